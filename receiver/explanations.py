@@ -14,7 +14,7 @@ from receiver.config.names import URL_SETTING, dsns_from_celery
 from receiver.django.installed import database_alias, is_django_app_ready
 from receiver.settings import DSN_VARIABLE
 
-_HINTS: Final[dict[str, str]] = {
+_SETTINGS_TO_CHECK: Final[dict[str, str]] = {
     ErrorCode.UNAUTHENTICATED: "ORBIT_CREDENTIALS_FILE and ORBIT_TOKEN; the credential may have been revoked",
     ErrorCode.PERMISSION_DENIED: "the credential's permissions and queue",
     ErrorCode.NOT_FOUND: "ORBIT_SUBSCRIPTION_ID, ORBIT_QUEUE_ID, the ids that you gave, and any path in ORBIT_URL",
@@ -39,18 +39,20 @@ def explain_error(error: Exception, variable: str = DSN_VARIABLE) -> str:
         return f"{error} (the database in {variable})"
     if advice.embedded and isinstance(error, HTTPError | SessionRefused | TransportError):
         return f"{error} (the embedded Orbit)"
-    return _with_settings_of_orbit(error)
+    return _explain_orbit_error(error)
 
 
-def _with_settings_of_orbit(error: Exception) -> str:
+def _explain_orbit_error(error: Exception) -> str:
     """Return the message. For an error of a separate Orbit, add which setting to check."""
     if isinstance(error, HTTPError | SessionRefused) and error.code is not None:
         if isinstance(error, HTTPError) and error.permission is not None:
             return f"{error}; create one that has it with `orbit-admin credentials create`"
-        look_at = _HINTS.get(error.code)
-        said = error.message if isinstance(error, HTTPError) and error.code == ErrorCode.PERMISSION_DENIED else None
-        reason = "" if said is None else f": {printable(said)}"
-        return f"{error}, from Orbit at ORBIT_URL{reason}" + ("" if look_at is None else f"; check {look_at}")
+        hint = _SETTINGS_TO_CHECK.get(error.code)
+        orbit_message = (
+            error.message if isinstance(error, HTTPError) and error.code == ErrorCode.PERMISSION_DENIED else None
+        )
+        reason = "" if orbit_message is None else f": {printable(orbit_message)}"
+        return f"{error}, from Orbit at ORBIT_URL{reason}" + ("" if hint is None else f"; check {hint}")
     if isinstance(error, InvalidResponse):
         return f"{error.reason}; check ORBIT_URL, and the proxies in front of Orbit"
     return f"{error} (Orbit at ORBIT_URL)" if isinstance(error, TransportError) else str(error)

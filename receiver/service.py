@@ -14,11 +14,11 @@ from orbit.runtime.records import enable_loggers
 from orbit.runtime.shutdown import Shutdown
 from orbit.sdk import InvalidConfiguration
 from orbit.sdk.greenlets import separate_loops
-from receiver.commands.errors import log_end, reason
-from receiver.commands.ignored import warn_of_ignored
+from receiver.commands.errors import describe_fatal_error, log_fatal_error
+from receiver.commands.ignored import warn_of_ignored_settings
 from receiver.consume.run import consume, resolve_subscription
-from receiver.django.config import from_running_django
-from receiver.settings import SETTINGS_ERRORS, from_arguments, warn_of_weak_tls
+from receiver.django.config import read_django_variables
+from receiver.settings import SETTINGS_ERRORS, settings_from_arguments, warn_of_weak_tls
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -51,10 +51,10 @@ class Receiver:
     ) -> None:
         """Read what is left out from `variables`, as `receiver consume` does. Raises InvalidConfiguration."""
         try:
-            variables = {**variables, **from_running_django(variables, dsn, needs_handler=handler is None)}
+            variables = {**variables, **read_django_variables(variables, dsn, needs_handler=handler is None)}
         except SETTINGS_ERRORS as error:
             raise InvalidConfiguration(str(error)) from None
-        self._settings = from_arguments(
+        self._settings = settings_from_arguments(
             variables,
             handler,
             credentials,
@@ -67,7 +67,7 @@ class Receiver:
         self._shutdown = Shutdown()
         self._task: asyncio.Task[None] | None = None
         self._monitor: Monitor | None = None
-        self._unseen = False
+        self._is_outcome_unreported = False
         """Whether the caller has yet to learn how the task ended."""
 
     @property
@@ -84,7 +84,7 @@ class Receiver:
             return {name: text for name, text in (await self._monitor.checks()).items() if text is not None}
         task = self._task
         error = task.exception() if task is not None and task.done() and not task.cancelled() else None
-        return {"receiver": "not running" if error is None else as_typed(reason(error))}
+        return {"receiver": "not running" if error is None else as_typed(describe_fatal_error(error))}
 
     async def wait(self) -> None:
         """Wait until the receiver has ended, and raise the error that ended it. Cancelling this does not stop it."""
@@ -92,7 +92,7 @@ class Receiver:
         if task is None:
             raise RuntimeError("the receiver has not been started; use `async with`")
         await asyncio.wait([task])
-        self._unseen = False
+        self._is_outcome_unreported = False
         if not task.cancelled():
             task.result()
 
@@ -103,11 +103,11 @@ class Receiver:
         separate_loops()
         enable_loggers()
         warn_of_weak_tls(self._settings.dsn)
-        warn_of_ignored(self._settings.handler)
-        self._shutdown, self._monitor, self._unseen = Shutdown(), None, True
+        warn_of_ignored_settings(self._settings.handler)
+        self._shutdown, self._monitor, self._is_outcome_unreported = Shutdown(), None, True
         started: asyncio.Future[Monitor] = asyncio.get_running_loop().create_future()
         task = self._task = asyncio.create_task(self._run(started), name="receiver")
-        await _own(task, started)
+        await _wait_or_cancel(task, started)
         if task.done():
             await self.wait()
         else:
@@ -118,14 +118,14 @@ class Receiver:
         """Drain. If this is cancelled, stop at once: deliveries that were not acknowledged come again."""
         assert self._task is not None
         self._shutdown.drain.set()
-        await _own(self._task)
+        await _wait_or_cancel(self._task)
         error = None if self._task.cancelled() else self._task.exception()
         # An exception of the block takes precedence. The receiver's error has been logged.
-        if error is not None and self._unseen and kind is None:
+        if error is not None and self._is_outcome_unreported and kind is None:
             raise error
 
     async def _run(self, started: asyncio.Future[Monitor]) -> None:
-        def ready(monitor: Monitor) -> nullcontext[None]:
+        def report_ready(monitor: Monitor) -> nullcontext[None]:
             started.set_result(monitor)
             return nullcontext()
 
@@ -133,13 +133,13 @@ class Receiver:
         settings = replace(self._settings, allowance=Allowance(self._settings.allowance.most))
         try:
             settings = await resolve_subscription(settings)
-            await consume(settings, self._shutdown, while_ready=ready)
+            await consume(settings, self._shutdown, while_ready=report_ready)
         except Exception as error:
-            log_end(error, settings.subscription_id)
+            log_fatal_error(error, settings.subscription_id)
             raise
 
 
-async def _own(task: asyncio.Task[None], *others: asyncio.Future[Any]) -> None:
+async def _wait_or_cancel(task: asyncio.Task[None], *others: asyncio.Future[Any]) -> None:
     """Wait until `task` or one of `others` is done. If this is cancelled, cancel `task` and wait for its end."""
     try:
         await asyncio.wait([task, *others], return_when=asyncio.FIRST_COMPLETED)

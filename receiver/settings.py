@@ -60,11 +60,11 @@ UNNAMED_HANDLER: Final = "the start of your Receiver"
 
 MAX_TRANSACTIONS: Final = 4
 """How many transactions run at once, if there are enough connections."""
-EMBEDDED_CONNECTIONS: Final = 9 + NODE_CONNECTIONS
+DEFAULT_EMBEDDED_CONNECTIONS: Final = 9 + NODE_CONNECTIONS
 """The default limit with an embedded node. With fewer than nine of its own, the relay could not wait for commits."""
 MIN_CONNECTIONS: Final = 2
 """A receiver needs one to write and one to read, and so does a node."""
-_CONNECTIONS: Final = range(MIN_CONNECTIONS, 1001)
+_VALID_CONNECTION_LIMITS: Final = range(MIN_CONNECTIONS, 1001)
 
 SETTINGS_ERRORS: Final = (SettingsError, InvalidDSN, InvalidConfiguration)
 """The exceptions for wrong settings. The command has not done anything yet."""
@@ -176,9 +176,9 @@ def load_settings(variables: Mapping[str, str]) -> Settings:
     """Read the settings of `demo`."""
     check_orbit_is_named(variables)
     return Settings(
-        url=_url(variables),
+        url=_load_url(variables),
         dsn=load_dsn(variables),
-        consumer_name=_consumer_name(variables),
+        consumer_name=_load_consumer_name(variables),
         credentials=Credentials.from_environment(variables),
         embedded=EMBEDDED_VARIABLE in variables,
     )
@@ -194,24 +194,24 @@ def load_consume_settings(variables: Mapping[str, str]) -> ConsumeSettings:
         url=settings.url,
         credentials=settings.credentials,
         embedded=settings.embedded,
-        subscription_id=_subscription_id(variables),
-        handler=(handler := _handler(variables)),
-        handler_name=_name_of(handler, variables),
-        auto_replay=_auto_replay(variables),
+        subscription_id=_load_subscription_id(variables),
+        handler=(handler := _load_handler(variables)),
+        handler_name=_find_handler_name(handler, variables),
+        auto_replay=_load_auto_replay(variables),
         mistakes=load_mistakes(variables),
-        max_connections=(most := load_max_connections(variables)),
-        allowance=_allowance(most, embedded=settings.embedded),
-        chosen_retention=_retention(variables),
-        chosen_message_retention=_message_retention(variables),
+        max_connections=(limit := load_max_connections(variables)),
+        allowance=_make_allowance(limit, embedded=settings.embedded),
+        chosen_retention=_load_retention(variables),
+        chosen_message_retention=_load_message_retention(variables),
     )
 
 
 def load_mistakes(variables: Mapping[str, str]) -> Mistakes:
     """Return a new collector of the handler's mistakes, configured by RECEIVER_ACCEPT_OUTSIDE_WRITES."""
-    return Mistakes(accept_outside_writes=bool(_switch(variables, ACCEPT_VARIABLE)))
+    return Mistakes(accept_outside_writes=bool(_load_flag(variables, ACCEPT_VARIABLE)))
 
 
-def from_arguments(
+def settings_from_arguments(
     variables: Mapping[str, str],
     handler: OnResult | None,
     credentials: Credentials | None,
@@ -234,24 +234,28 @@ def from_arguments(
         if url is not None:
             Endpoint.parse(url, source="url")
         return ConsumeSettings(
-            handler=(handler := _handler(variables) if handler is None else check_handler(handler)),
-            handler_name=_name_of(handler, variables),
-            auto_replay=_auto_replay(variables),
+            handler=(handler := _load_handler(variables) if handler is None else check_handler(handler)),
+            handler_name=_find_handler_name(handler, variables),
+            auto_replay=_load_auto_replay(variables),
             mistakes=load_mistakes(variables),
             max_connections=(
-                most := load_max_connections(variables)
+                limit := load_max_connections(variables)
                 if max_connections is None
-                else _at_most(max_connections, "max_connections")
+                else _check_connection_limit(max_connections, "max_connections")
             ),
-            allowance=Allowance(most),
+            allowance=Allowance(limit),
             dsn=load_dsn(variables) if dsn is None else DSN.parse(dsn, source="dsn"),
-            url=_url(variables) if url is None else url,
+            url=_load_url(variables) if url is None else url,
             credentials=credentials or Credentials.from_environment(variables),
             subscription_id=(
-                _subscription_id(variables) if subscription_id is None else typed_id(subscription_id, "subscription_id")
+                _load_subscription_id(variables)
+                if subscription_id is None
+                else typed_id(subscription_id, "subscription_id")
             ),
             consumer_name=(
-                _consumer_name(variables) if name is None else parse_name(name, "name", max_length=CONSUMER_NAME_LENGTH)
+                _load_consumer_name(variables)
+                if name is None
+                else parse_name(name, "name", max_length=CONSUMER_NAME_LENGTH)
             ),
         )
     except (SettingsError, InvalidDSN, InvalidValue) as error:
@@ -267,42 +271,52 @@ def check_handler(handler: OnResult) -> OnResult:
     return handler
 
 
-def _check_type(argument: str, value: object, kind: type) -> None:
-    if value is not None and not isinstance(value, kind):
-        raise InvalidConfiguration(f"{argument}: must be a {kind.__name__}, not a {type(value).__name__}")
+def _check_type(argument: str, value: object, expected_type: type) -> None:
+    if value is not None and not isinstance(value, expected_type):
+        raise InvalidConfiguration(f"{argument}: must be a {expected_type.__name__}, not a {type(value).__name__}")
 
 
 def find_wrong_settings(variables: Mapping[str, str]) -> dict[str, str]:
     """Return the messages of all settings of `consume` that are wrong, each with what to do about it."""
-    readers = {
+    advice_by_loader = {
         load_dsn: "set it to mysql://user:password@host:port/database",
-        _url: "set it to the address of Orbit, such as https://orbit.example.com; or run: receiver init --embedded",
+        _load_url: "set it to the address of Orbit, such as https://orbit.example.com; or run: receiver init --embedded",
         Credentials.from_environment: "set it to what the operator of Orbit gave you; see docs/credentials.md",
-        _subscription_id: "run: receiver init --subscribe",
+        _load_subscription_id: "run: receiver init --subscribe",
     }
-    found = {}
-    others = (_consumer_name, _handler, wants_details, _auto_replay, load_mistakes, load_max_connections, _retention)
-    for read in (*readers, *others, _message_retention):
-        try:
-            read(variables)
-        except SETTINGS_ERRORS as error:
-            found[str(error)] = readers.get(read, "correct it; docs/reference/receiver.md lists all variables")
-    return found
-
-
-def check_options(variables: Mapping[str, str]) -> None:
-    """Check the settings of `consume` that name neither a service nor the handler."""
-    for read in (
-        _consumer_name,
-        _subscription_id,
+    advice_by_message = {}
+    other_loaders = (
+        _load_consumer_name,
+        _load_handler,
         wants_details,
-        _auto_replay,
+        _load_auto_replay,
         load_mistakes,
         load_max_connections,
-        _retention,
-        _message_retention,
+        _load_retention,
+    )
+    for loader in (*advice_by_loader, *other_loaders, _load_message_retention):
+        try:
+            loader(variables)
+        except SETTINGS_ERRORS as error:
+            advice_by_message[str(error)] = advice_by_loader.get(
+                loader, "correct it; docs/reference/receiver.md lists all variables"
+            )
+    return advice_by_message
+
+
+def check_optional_settings(variables: Mapping[str, str]) -> None:
+    """Check the settings of `consume` that name neither a service nor the handler."""
+    for loader in (
+        _load_consumer_name,
+        _load_subscription_id,
+        wants_details,
+        _load_auto_replay,
+        load_mistakes,
+        load_max_connections,
+        _load_retention,
+        _load_message_retention,
     ):
-        read(variables)
+        loader(variables)
 
 
 def describe_weak_tls(dsn: DSN, variable: str = DSN_VARIABLE) -> str | None:
@@ -330,53 +344,55 @@ def warn_of_weak_tls(dsn: DSN, variable: str = DSN_VARIABLE) -> None:
         _log.warning("database connection exposed", reason=reason)
 
 
-def _url(variables: Mapping[str, str]) -> str:
+def _load_url(variables: Mapping[str, str]) -> str:
     url = Environment(variables).text(URL_VARIABLE)
     Endpoint.parse(url, source=URL_VARIABLE)
     return url
 
 
-def _handler(variables: Mapping[str, str]) -> OnResult | None:
+def _load_handler(variables: Mapping[str, str]) -> OnResult | None:
     name = Environment(variables).optional(HANDLER_VARIABLE)
     return None if name is None else load_handler(name)
 
 
-def _name_of(handler: OnResult | None, variables: Mapping[str, str]) -> str:
+def _find_handler_name(handler: OnResult | None, variables: Mapping[str, str]) -> str:
     """Return the handler's `module:name`, UNNAMED if no name resolves to it, or an empty string without a handler.
 
     `__qualname__` alone is not enough, because functions with the same decorator can all have the name of its wrapper.
     """
-    own = f"{getattr(handler, '__module__', '')}:{getattr(handler, '__qualname__', '')}".removeprefix("__main__")
-    names = (
+    qualified_name = f"{getattr(handler, '__module__', '')}:{getattr(handler, '__qualname__', '')}".removeprefix(
+        "__main__"
+    )
+    matching_names = (
         name
-        for name in (Environment(variables).optional(HANDLER_VARIABLE), own)
+        for name in (Environment(variables).optional(HANDLER_VARIABLE), qualified_name)
         if name and is_handler_named(handler, name)
     )
-    return "" if handler is None else next(names, UNNAMED_HANDLER)
+    return "" if handler is None else next(matching_names, UNNAMED_HANDLER)
 
 
-def _auto_replay(variables: Mapping[str, str]) -> bool | None:
-    return _switch(variables, "RECEIVER_AUTO_REPLAY")
+def _load_auto_replay(variables: Mapping[str, str]) -> bool | None:
+    return _load_flag(variables, "RECEIVER_AUTO_REPLAY")
 
 
-def _retention(variables: Mapping[str, str]) -> Retention | Literal["off"] | None:
+def _load_retention(variables: Mapping[str, str]) -> Retention | Literal["off"] | None:
     text = Environment(variables).optional(RETENTION_VARIABLE)
     return None if text is None else parse_retention(text)
 
 
-def _message_retention(variables: Mapping[str, str]) -> timedelta | Literal["off"] | None:
+def _load_message_retention(variables: Mapping[str, str]) -> timedelta | Literal["off"] | None:
     text = Environment(variables).optional(MESSAGES_VARIABLE)
     return None if text is None else parse_message_retention(text)
 
 
-def _switch(variables: Mapping[str, str], name: str) -> bool | None:
+def _load_flag(variables: Mapping[str, str], name: str) -> bool | None:
     value = Environment(variables).optional(name)
     if value not in {None, "0", "1"}:
         raise SettingsError(name, "must be 0 or 1")
     return None if value is None else value == "1"
 
 
-def _consumer_name(variables: Mapping[str, str]) -> str:
+def _load_consumer_name(variables: Mapping[str, str]) -> str:
     name = Environment(variables).text("RECEIVER_NAME", DEFAULT_NAME)
     try:
         return parse_name(name, "name", max_length=CONSUMER_NAME_LENGTH)
@@ -389,30 +405,32 @@ def load_max_connections(variables: Mapping[str, str]) -> int | None:
     text = Environment(variables).optional(CONNECTIONS_VARIABLE)
     if text is None:
         return None
-    return _at_most(int(text) if text.isdecimal() and len(text) < 9 else None, CONNECTIONS_VARIABLE)
+    return _check_connection_limit(int(text) if text.isdecimal() and len(text) < 9 else None, CONNECTIONS_VARIABLE)
 
 
-def count_node_connections(most: int | None) -> int:
+def count_node_connections(limit: int | None) -> int:
     """Return how many of a worker's connections its embedded node gets. No I/O.
 
     The receiver gets the larger half, because the application's code runs in its transactions.
     """
-    return max(MIN_CONNECTIONS, min(NODE_CONNECTIONS, ((most or EMBEDDED_CONNECTIONS) - 1) // 2))
+    return max(MIN_CONNECTIONS, min(NODE_CONNECTIONS, ((limit or DEFAULT_EMBEDDED_CONNECTIONS) - 1) // 2))
 
 
-def _allowance(most: int | None, *, embedded: bool) -> Allowance:
+def _make_allowance(limit: int | None, *, embedded: bool) -> Allowance:
     if not embedded:
-        return Allowance(most)
-    return Allowance(max(MIN_CONNECTIONS, (most or EMBEDDED_CONNECTIONS) - count_node_connections(most)))
+        return Allowance(limit)
+    return Allowance(max(MIN_CONNECTIONS, (limit or DEFAULT_EMBEDDED_CONNECTIONS) - count_node_connections(limit)))
 
 
-def _at_most(connections: object, source: str) -> int:
-    if not isinstance(connections, int) or connections not in _CONNECTIONS:
-        raise SettingsError(source, f"must be a whole number from {_CONNECTIONS[0]} to {_CONNECTIONS[-1]}")
+def _check_connection_limit(connections: object, source: str) -> int:
+    if not isinstance(connections, int) or connections not in _VALID_CONNECTION_LIMITS:
+        raise SettingsError(
+            source, f"must be a whole number from {_VALID_CONNECTION_LIMITS[0]} to {_VALID_CONNECTION_LIMITS[-1]}"
+        )
     return connections
 
 
-def _subscription_id(variables: Mapping[str, str]) -> str:
+def _load_subscription_id(variables: Mapping[str, str]) -> str:
     text = Environment(variables).optional("ORBIT_SUBSCRIPTION_ID")
     try:
         return "" if text is None else typed_id(text, "id")

@@ -25,7 +25,7 @@ log_level_option: Final = click.option(
 http_option: Final = partial(click.option, "--http", type=AddressOption(), envvar="RECEIVER_HTTP", show_envvar=True)
 
 
-def last_value(context: click.Context, option: click.Parameter, values: tuple[Any, ...]) -> Any:
+def keep_last_value(context: click.Context, option: click.Parameter, values: tuple[Any, ...]) -> Any:
     """The callback for a selecting option that takes one value. Give it `multiple=True`.
 
     Earlier releases took the last value. A script must neither fail now nor change more than before, so this warns.
@@ -37,7 +37,7 @@ def last_value(context: click.Context, option: click.Parameter, values: tuple[An
     return values[-1] if values else None
 
 
-single_option: Final = partial(click.option, multiple=True, callback=last_value)
+single_option: Final = partial(click.option, multiple=True, callback=keep_last_value)
 
 
 def serving_options(command: F) -> F:

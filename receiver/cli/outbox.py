@@ -10,8 +10,10 @@ from orbit.terminal.examples import examples
 from orbit.terminal.options import json_option
 from receiver.cli.lazy import LazyCommand
 
-_keys: Final = click.argument("keys", metavar="KEY...", nargs=-1)
-_all: Final = click.option("--all", "everything", is_flag=True, help="All refused tasks, except those of other queues.")
+_keys_argument: Final = click.argument("keys", metavar="KEY...", nargs=-1)
+_all_option: Final = click.option(
+    "--all", "everything", is_flag=True, help="All refused tasks, except those of other queues."
+)
 
 
 @click.group()
@@ -37,8 +39,8 @@ def list_entries() -> None:
     work="receiver.commands.outbox:retry",
     epilog=examples("receiver outbox retry order-17", "receiver outbox retry --all"),
 )
-@_keys
-@_all
+@_keys_argument
+@_all_option
 @click.option("--to-this-queue", is_flag=True, help="Send tasks that name no queue to that of the credentials.")
 def retry() -> None:
     """Let refused tasks wait again, or start blocked ones.
@@ -51,8 +53,8 @@ def retry() -> None:
 @outbox.command(
     cls=LazyCommand, work="receiver.commands.outbox:discard", epilog=examples("receiver outbox discard order-17")
 )
-@_keys
-@_all
+@_keys_argument
+@_all_option
 def discard() -> None:
     """Give up tasks that are not submitted.
 

@@ -14,9 +14,11 @@ from orbit.terminal.options import json_option
 from receiver.cli.lazy import LazyCommand
 from receiver.cli.options import single_option
 
-_delivery_ids: Final = click.argument("delivery_ids", metavar="DELIVERY_ID...", nargs=-1, type=IdArgument())
-_cause: Final = single_option("--cause", metavar="TEXT", help="Those with this cause, as `receiver status` prints it.")
-_attempts: Final = partial(click.option, "--attempts", type=click.IntRange(1, Limits().grant_max))
+_delivery_ids_argument: Final = click.argument("delivery_ids", metavar="DELIVERY_ID...", nargs=-1, type=IdArgument())
+_cause_option: Final = single_option(
+    "--cause", metavar="TEXT", help="Those with this cause, as `receiver status` prints it."
+)
+_attempts_option: Final = partial(click.option, "--attempts", type=click.IntRange(1, Limits().grant_max))
 
 
 @click.group()
@@ -52,7 +54,7 @@ def show() -> None:
     work="receiver.commands.quarantine:retry",
     epilog=examples("receiver quarantine retry DELIVERY_ID", "receiver quarantine retry --all"),
 )
-@_delivery_ids
+@_delivery_ids_argument
 @click.option("--all", "everything", is_flag=True, help="Try all events that wait for a person, oldest first.")
 @click.option("--include-discarded", is_flag=True, help="Store the named events although a person has discarded them.")
 @json_option
@@ -72,7 +74,7 @@ def retry() -> None:
     work="receiver.commands.quarantine:resubmit",
     epilog=examples("receiver quarantine resubmit DELIVERY_ID", "receiver quarantine resubmit --all"),
 )
-@_delivery_ids
+@_delivery_ids_argument
 @click.option("--all", "everything", is_flag=True, help="All that wait for a task which has lost the option.")
 @json_option
 def resubmit() -> None:
@@ -92,8 +94,8 @@ def resubmit() -> None:
     work="receiver.commands.quarantine:redeliver",
     epilog=examples("receiver quarantine redeliver", "receiver quarantine redeliver --cause version_conflict"),
 )
-@_cause
-@_attempts(default=5, show_default=True, help="Number of new attempts for each EXPIRED delivery.")
+@_cause_option
+@_attempts_option(default=5, show_default=True, help="Number of new attempts for each EXPIRED delivery.")
 def redeliver() -> None:
     """Let Orbit send all failed results again now.
 
@@ -107,8 +109,8 @@ def redeliver() -> None:
     work="receiver.commands.quarantine:discard",
     epilog=examples("receiver quarantine discard DELIVERY_ID", "receiver quarantine discard --cause invalid"),
 )
-@_delivery_ids
-@_cause
+@_delivery_ids_argument
+@_cause_option
 @click.option("--delivery", "strict", is_flag=True, help="Exit with 1 if a delivery could not be discarded in Orbit.")
 def discard() -> None:
     """Give up refused events, here and in Orbit.
@@ -135,9 +137,9 @@ def expired() -> None:
         "receiver quarantine grant DELIVERY_ID --attempts 5", "receiver quarantine grant --all --attempts 5"
     ),
 )
-@_delivery_ids
+@_delivery_ids_argument
 @click.option("--all", "everything", is_flag=True, help="All deliveries of the subscription that are EXPIRED now.")
-@_attempts(required=True, help="Number of additional attempts.")
+@_attempts_option(required=True, help="Number of additional attempts.")
 def grant() -> None:
     """Let Orbit send expired deliveries again.
 

@@ -19,10 +19,10 @@ TAIL_MAX: Final = 200
 """`receiver tail` reads its earlier events in one page of this size."""
 
 _STATES: Final = ("scheduled", "waiting", "running", "succeeded", "failed", "needs_review", "cancelled")
-_SHOW_RESULT: Final = click.option("--show-result", is_flag=True, help="Also print the result.")
+_show_result_option: Final = click.option("--show-result", is_flag=True, help="Also print the result.")
 
 
-def _key(_: click.Context, __: click.Parameter, value: str | None) -> str | None:
+def _parse_key_option(_: click.Context, __: click.Parameter, value: str | None) -> str | None:
     try:
         return None if value is None else parse_key(value, "key")
     except InvalidValue as error:
@@ -117,8 +117,10 @@ def show() -> None:
 
 @show.command("task", cls=LazyCommand, work="receiver.commands.show:show_task")
 @click.argument("task_id", type=TaskIdArgument(), required=False)
-@click.option("--key", callback=_key, help="Instead of TASK_ID: the task with this operation key, or its last retry.")
-@_SHOW_RESULT
+@click.option(
+    "--key", callback=_parse_key_option, help="Instead of TASK_ID: the task with this operation key, or its last retry."
+)
+@_show_result_option
 @json_option
 def show_task() -> None:
     """Show the view of a task: its newest known state.
@@ -135,7 +137,7 @@ def show_task() -> None:
 
 @show.command("event", cls=LazyCommand, work="receiver.commands.show:show_event")
 @click.argument("event_id", type=IdArgument())
-@_SHOW_RESULT
+@_show_result_option
 @json_option
 def show_event() -> None:
     """Show a stored event.
@@ -178,7 +180,7 @@ def tail() -> None:
 @click.option(
     "--ignore",
     "ignored",
-    type=click.Choice([one.value for one in Problem]),
+    type=click.Choice([problem.value for problem in Problem]),
     metavar="PROBLEM",
     multiple=True,
     help="Leave out a kind of problem that you have dealt with, such as two_ends. It can be repeated.",

@@ -14,8 +14,8 @@ from orbit.terminal.times import Since
 from receiver.cli.lazy import LazyCommand
 from receiver.cli.options import log_level_option, single_option
 
-SHORTEST: Final = timedelta(days=1)
-LONGEST: Final = timedelta(days=36500)
+MIN_PRUNE_AGE: Final = timedelta(days=1)
+MAX_PRUNE_AGE: Final = timedelta(days=36500)
 
 
 @click.command(cls=LazyCommand, work="receiver.commands.bind:bind", epilog=examples("receiver bind"))
@@ -54,7 +54,7 @@ def dismiss() -> None:
 )
 @click.option(
     "--older-than",
-    type=Duration(SHORTEST, LONGEST),
+    type=Duration(MIN_PRUNE_AGE, MAX_PRUNE_AGE),
     required=True,
     help="Only what was stored so long ago, such as 90d; at least 1d.",
 )

@@ -24,7 +24,7 @@ _wait_option: Final = click.option(
 )
 
 _NOT_NEEDED: Final = "leave it out, because it has no meaning without a broker"
-_INSTEAD_OF_CELERY: Final = {
+_ADVICE_FOR_CELERY_OPTIONS: Final = {
     "-s --schedule --schedule-filename": "leave it out, because --beat keeps its state in the database",
     "-P --pool": "use --processes or --threads, or Celery's setting worker_pool",
     "-E --events --task-events": "there are no events; use --page, or the metrics of --http",
@@ -114,7 +114,7 @@ def consume() -> None:
     """
 
 
-def _use_loglevel(ctx: click.Context, _option: click.Parameter, level: str | None) -> None:
+def _apply_celery_loglevel(ctx: click.Context, _option: click.Parameter, level: str | None) -> None:
     """Celery's line about a success has the return value, so only Celery's own option asks for it."""
     if level is not None:
         import logging
@@ -123,13 +123,13 @@ def _use_loglevel(ctx: click.Context, _option: click.Parameter, level: str | Non
         logging.getLogger("celery.app.trace").setLevel(level)
 
 
-loglevel_option: Final = click.option(
+celery_loglevel_option: Final = click.option(
     "--loglevel",
     "-l",
     type=LOG_LEVEL,
     is_eager=True,
     expose_value=False,
-    callback=_use_loglevel,
+    callback=_apply_celery_loglevel,
     help="Like --log-level, but from INFO on, Celery also logs each success with its return value.",
 )
 
@@ -142,10 +142,10 @@ class WorkCommand(LazyCommand):
         try:
             return super().parse_args(ctx, args)
         except click.NoSuchOption as error:
-            for names, instead in _INSTEAD_OF_CELERY.items():
+            for names, advice in _ADVICE_FOR_CELERY_OPTIONS.items():
                 if error.option_name in names.split():
                     raise click.UsageError(
-                        f"{error.option_name} is an option of `celery worker`; {as_typed(instead)}", ctx
+                        f"{error.option_name} is an option of `celery worker`; {as_typed(advice)}", ctx
                     ) from None
             raise
 
@@ -191,7 +191,7 @@ class WorkCommand(LazyCommand):
     help="Let visitors of --page retry, cancel and resolve tasks. This needs a password in RECEIVER_PAGE_TOKEN.",
 )
 @log_level_option
-@loglevel_option
+@celery_loglevel_option
 def work() -> None:
     """Run an App's tasks, and store their results.
 

@@ -11,30 +11,30 @@ from orbit.sdk.usercode.django import load_in_project
 from orbit.sdk.usercode.named import NotFound, not_imported
 from orbit.terminal.app import named_app
 from receiver.app.definition import App
-from receiver.django.config import from_running_django
+from receiver.django.config import read_django_variables
 from receiver.handler.adapters import as_handler
 from receiver.handler.call import HANDLER_VARIABLE
 from receiver.handler.function import is_handler_named
 
 
-def full_name(given: str) -> str:
+def resolve_app_option(option: str) -> str:
     """Return `module:name` for the value of --app. Raises SettingsError."""
-    if given.count(":") == 1:
-        return given
+    if option.count(":") == 1:
+        return option
     try:
         with needing("celery"):
             from receiver.celery.apps import resolve_app_name
     except MissingExtra as error:
         raise SettingsError("--app", str(error)) from None
-    return resolve_app_name(given)
+    return resolve_app_name(option)
 
 
 def use_app(name: str) -> None:
     """Make `module:name` the handler, and take the database from its settings. Raises SettingsError and InvalidDSN."""
-    app = _load(name, os.environ.get(HANDLER_VARIABLE))
+    app = _import_app(name, os.environ.get(HANDLER_VARIABLE))
     os.environ[HANDLER_VARIABLE] = name
-    os.environ.update(from_running_django(os.environ))  # the app's module may have named Django's settings
-    found = {}
+    os.environ.update(read_django_variables(os.environ))  # the app's module may have named Django's settings
+    celery_variables = {}
     if app.celery is not None:
         from receiver.celery.database import dsn_variable_from_celery
 
@@ -42,22 +42,24 @@ def use_app(name: str) -> None:
             app.celery.conf.get("imports")  # Celery imports its settings at their first use
         except Exception as error:  # noqa: BLE001 - the application's modules can do anything
             raise SettingsError("Celery's settings", str(not_imported(error))) from None
-        os.environ.update(found := dsn_variable_from_celery(os.environ))
-    if advice.program is None and (found or named_app()):
+        os.environ.update(celery_variables := dsn_variable_from_celery(os.environ))
+    if advice.program is None and (celery_variables or named_app()):
         advice.name_app(name)
 
 
-def _load(name: str, handler: str | None) -> App:
+def _import_app(name: str, handler_name: str | None) -> App:
     try:
         app = as_handler(load_in_project(name))
     except NotFound as error:
         raise SettingsError(name, str(error)) from None
     # `receiver replay` would otherwise store the app's results with a handler that does not know them.
-    if handler and not (isinstance(app, App) and is_handler_named(app, handler)):
+    if handler_name and not (isinstance(app, App) and is_handler_named(app, handler_name)):
         raise SettingsError(
             HANDLER_VARIABLE, 'is not the App; remove it, and pass its results on with app.on("*")(handler)'
         )
     if not isinstance(app, App):
-        kind = type(app).__name__
-        raise SettingsError(name, f"is not an App, and no Celery app, but of the type {kind}; name one as MODULE:APP")
+        type_name = type(app).__name__
+        raise SettingsError(
+            name, f"is not an App, and no Celery app, but of the type {type_name}; name one as MODULE:APP"
+        )
     return app

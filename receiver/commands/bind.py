@@ -8,7 +8,7 @@ from msgspec import UNSET
 
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
-from receiver.commands.run import connected, say, with_settings
+from receiver.commands.run import connect_orbit_and_database, print_stderr, with_settings
 from receiver.consume.run import find_subscription
 from receiver.settings import load_consume_settings
 from receiver.setup.binding import NODE_CANNOT_BIND, rebind
@@ -23,27 +23,31 @@ if TYPE_CHECKING:
 async def bind(settings: ConsumeSettings) -> None:
     """Bind the subscription, and say what has changed."""
     configure_logging("WARNING")
-    async with connected(settings, "receiver-bind") as (client, lane):
+    async with connect_orbit_and_database(settings, "receiver-bind") as (client, lane):
         subscription = await find_subscription(client, settings)
         await check_at_start(lane)
-        after = await rebind(client, lane, settings, subscription)
-    if after is None or after.binding is UNSET:
-        say(f"{NODE_CANNOT_BIND}; the database has only recorded whether there is a handler")
+        updated = await rebind(client, lane, settings, subscription)
+    if updated is None or updated.binding is UNSET:
+        print_stderr(f"{NODE_CANNOT_BIND}; the database has only recorded whether there is a handler")
         return
-    before, bound = subscription.binding, after.binding
-    write_lines(_line(bound))
-    if before is not UNSET and before != bound:
-        say(f"before: {_line(before)}")
-        if before.handler and not bound.handler:
-            say("results are now stored without your handler; to undo that, set RECEIVER_HANDLER and run this again")
-        if before.handler and before.name != bound.name:
-            say(f"your handler does not get the results again that this database has stored as {before.name}")
-            if after.earlier_names is UNSET:
-                say("this Orbit does not remember that name: do not restore a backup from before this command")
-        same_rows = before.name != bound.name and before.location == bound.location and before.handler
-        if before.database_id != bound.database_id and not same_rows:
-            say("this is another inbox: an event that is delivered again or replayed reaches your handler again")
+    old, new = subscription.binding, updated.binding
+    write_lines(_format_binding(new))
+    if old is not UNSET and old != new:
+        print_stderr(f"before: {_format_binding(old)}")
+        if old.handler and not new.handler:
+            print_stderr(
+                "results are now stored without your handler; to undo that, set RECEIVER_HANDLER and run this again"
+            )
+        if old.handler and old.name != new.name:
+            print_stderr(f"your handler does not get the results again that this database has stored as {old.name}")
+            if updated.earlier_names is UNSET:
+                print_stderr("this Orbit does not remember that name: do not restore a backup from before this command")
+        keeps_stored_rows = old.name != new.name and old.location == new.location and old.handler
+        if old.database_id != new.database_id and not keeps_stored_rows:
+            print_stderr(
+                "this is another inbox: an event that is delivered again or replayed reaches your handler again"
+            )
 
 
-def _line(binding: Binding) -> str:
+def _format_binding(binding: Binding) -> str:
     return f"name={binding.name} database_id={binding.database_id} handler={str(binding.handler).lower()}"

@@ -8,10 +8,10 @@ from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import get_logger
 from orbit.runtime.process import systemd
 from orbit.runtime.shutdown import shutdown_signals
-from receiver.commands.errors import log_end
-from receiver.commands.ignored import warn_of_ignored
-from receiver.commands.run import FAILURE, fail, read_settings, run
-from receiver.commands.serving import page_of
+from receiver.commands.errors import log_fatal_error
+from receiver.commands.ignored import warn_of_ignored_settings
+from receiver.commands.page_servers import make_page_server
+from receiver.commands.run import EXIT_FAILURE, fail, read_settings, run_or_exit
 from receiver.commands.waiting import wait_for_services
 from receiver.consume.run import DRAIN_S, consume, resolve_subscription
 from receiver.settings import load_consume_settings, warn_of_weak_tls
@@ -26,11 +26,11 @@ _log: Final = get_logger(__name__)
 
 def consume_command(http: Address | None, page: Address | None, *, wait: bool) -> None:
     """Consume with the settings of the environment."""
-    serve_page = page_of(page)
+    serve_page = make_page_server(page)
     if wait:
         wait_for_services(http)
     settings = read_settings(load_consume_settings)
-    warn_of_ignored(settings.handler)
+    warn_of_ignored_settings(settings.handler)
     run_consume(settings, http=http, page=serve_page)
 
 
@@ -39,30 +39,30 @@ def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page:
     collect_less_often()
     warn_of_weak_tls(settings.dsn)
 
-    async def find() -> None:
+    async def find_subscription() -> None:
         nonlocal settings
         settings = await resolve_subscription(settings)
 
-    async def work() -> bool:
-        with shutdown_signals(DRAIN_S, _late) as shutdown:
+    async def consume_until_signal() -> bool:
+        with shutdown_signals(DRAIN_S, _report_incomplete_drain) as shutdown:
             try:
-                if settings.subscription_id or await shutdown.unless(find()):
+                if settings.subscription_id or await shutdown.unless(find_subscription()):
                     await consume(
                         settings, shutdown, http=http, page=page, while_ready=lambda _: systemd.watched(shutdown.drain)
                     )
             except Exception as error:
-                log_end(error, settings.subscription_id)
+                log_fatal_error(error, settings.subscription_id)
                 raise
             return shutdown.hard.is_set()
 
-    if run(work()):
-        fail("stopped by a second signal before the drain was complete", FAILURE)
+    if run_or_exit(consume_until_signal()):
+        fail("stopped by a second signal before the drain was complete", EXIT_FAILURE)
 
 
-def _late(signals: int) -> int:
+def _report_incomplete_drain(signals: int) -> int:
     """Log that the process ends before its drain is complete, and return the exit code.
 
     Deliveries that are not acknowledged come again.
     """
     _log.warning("stopped before the drain was complete", signals=signals)
-    return 0 if signals == 1 else FAILURE
+    return 0 if signals == 1 else EXIT_FAILURE

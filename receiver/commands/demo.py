@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.output import write_lines
 from orbit.runtime.shutdown import Shutdown, shutdown_signals
-from receiver.commands.run import INTERRUPTED, USAGE, fail, read_settings, run, say
+from receiver.commands.run import EXIT_INTERRUPTED, EXIT_USAGE, fail, print_stderr, read_settings, run_or_exit
 from receiver.consume.demo import demo
 from receiver.settings import load_settings, warn_of_weak_tls
 
 if TYPE_CHECKING:
     from receiver.settings import Settings
 
-STOP_S: Final = 5.0
+STOP_TIMEOUT_S: Final = 5.0
 """How long the demo may take to stop after a signal."""
 
 
@@ -21,7 +21,7 @@ def demo_command() -> None:
     """Run the demo with the settings of the environment."""
     settings = read_settings(load_settings)
     if settings.embedded:
-        fail("the demo needs a queue that nobody else uses, and an embedded Orbit only has one", USAGE)
+        fail("the demo needs a queue that nobody else uses, and an embedded Orbit only has one", EXIT_USAGE)
     run_demo(settings)
 
 
@@ -29,17 +29,17 @@ def run_demo(settings: Settings) -> None:
     """Run the demo. Print its two lines after everything in them was checked."""
     warn_of_weak_tls(settings.dsn)
 
-    async def show_lines(shutdown: Shutdown) -> None:
+    async def run_and_print(shutdown: Shutdown) -> None:
         write_lines(*await demo(settings, shutdown.drain))
 
-    async def work() -> bool:
-        with shutdown_signals(STOP_S, _interrupted) as shutdown:
-            return await shutdown.unless(show_lines(shutdown))
+    async def run_until_signal() -> bool:
+        with shutdown_signals(STOP_TIMEOUT_S, _report_interruption) as shutdown:
+            return await shutdown.unless(run_and_print(shutdown))
 
-    if not run(work()):
-        raise SystemExit(_interrupted())
+    if not run_or_exit(run_until_signal()):
+        raise SystemExit(_report_interruption())
 
 
-def _interrupted(_signals: int = 1) -> int:
-    say("error: interrupted; the demo's task, subscription and rows still exist")
-    return INTERRUPTED
+def _report_interruption(_signals: int = 1) -> int:
+    print_stderr("error: interrupted; the demo's task, subscription and rows still exist")
+    return EXIT_INTERRUPTED

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
 from orbit.terminal.lines import printable
-from receiver.commands.run import connected, say, with_settings
+from receiver.commands.run import connect_orbit_and_database, print_stderr, with_settings
 from receiver.flows.repairs import dismiss_chords, dismiss_lost
 from receiver.observe import mistakes
 from receiver.observe.beat import BeatStore
@@ -26,22 +26,23 @@ if TYPE_CHECKING:
 async def dismiss(settings: ConsumeSettings) -> None:
     """Dismiss and name the lost results and chords, the mistakes, the changed tasks, and an abandoned schedule."""
     configure_logging("WARNING")
-    async with connected(settings, "receiver-dismiss") as (client, lane):
-        gone = await PermanentLosses(client, lane, settings.scope, settings.subscription_id).dismiss()
-        found = await mistakes.dismiss(lane, settings)
-        changed = await Outbox(lane, settings.credentials.queue_id).dismiss_changed()
-        chords = await dismiss_lost(lane, settings.credentials.queue_id)
+    async with connect_orbit_and_database(settings, "receiver-dismiss") as (client, lane):
+        lost_results = await PermanentLosses(client, lane, settings.scope, settings.subscription_id).dismiss()
+        handler_mistakes = await mistakes.dismiss(lane, settings)
+        changed_keys = await Outbox(lane, settings.credentials.queue_id).dismiss_changed()
+        lost_chords = await dismiss_lost(lane, settings.credentials.queue_id)
         cancelled = await find_cancelled_chords(client, lane, settings.subscription_id)
-        chords += await dismiss_chords(lane, [chord.join for chord in cancelled], JoinState.RELEASED)
-        schedule = await BeatStore(lane, settings.scope, budget_s=CALL_TIMEOUT_S).dismiss()
-    if gone:
-        say(f"at least {len(gone)} lost results")
-    for one in found:
-        say(printable(one.mistake.title))
-    if changed:
-        say(printable(f"tasks that had other arguments in a replay: {' '.join(changed)}"))
-    if chords:
-        say(printable(f"chords whose callbacks are lost: {' '.join(chords)}"))
-    if schedule:
-        say("no worker is in charge of Celery's schedule")
-    write_lines(f"dismissed={len(found) + bool(gone) + bool(changed) + bool(chords) + schedule}")
+        lost_chords += await dismiss_chords(lane, [chord.join for chord in cancelled], JoinState.RELEASED)
+        had_leaderless_schedule = await BeatStore(lane, settings.scope, budget_s=CALL_TIMEOUT_S).dismiss()
+    if lost_results:
+        print_stderr(f"at least {len(lost_results)} lost results")
+    for recorded in handler_mistakes:
+        print_stderr(printable(recorded.mistake.title))
+    if changed_keys:
+        print_stderr(printable(f"tasks that had other arguments in a replay: {' '.join(changed_keys)}"))
+    if lost_chords:
+        print_stderr(printable(f"chords whose callbacks are lost: {' '.join(lost_chords)}"))
+    if had_leaderless_schedule:
+        print_stderr("no worker is in charge of Celery's schedule")
+    count = len(handler_mistakes) + bool(lost_results) + bool(changed_keys) + bool(lost_chords)
+    write_lines(f"dismissed={count + had_leaderless_schedule}")

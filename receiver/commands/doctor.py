@@ -17,14 +17,14 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.durations import in_words
 from orbit.terminal.lines import line, members
-from receiver.commands.diagnosis.check import Check, State, check_ignored_settings
+from receiver.commands.diagnosis.check import Check, CheckState, check_ignored_settings
 from receiver.commands.diagnosis.database import diagnose_database
 from receiver.commands.diagnosis.first_time import diagnose_first_time
-from receiver.commands.errors import expected, explain_error
+from receiver.commands.errors import expected_errors, explain_error
 from receiver.commands.ignored import describe_ambiguous_retention
-from receiver.commands.orbit import orbit_variables
-from receiver.commands.run import FAILURE, add_handler_of_django, connected, run
-from receiver.commands.status import survey
+from receiver.commands.orbit_access import get_orbit_variables
+from receiver.commands.run import EXIT_FAILURE, connect_orbit_and_database, export_django_handler, run_or_exit
+from receiver.commands.status import survey_receiver
 from receiver.commands.without_orbit import database_has_orbit, settings_have_orbit
 from receiver.consume.run import find_subscription
 from receiver.django.installed import has_embedded_app
@@ -43,49 +43,51 @@ if TYPE_CHECKING:
 def doctor(*, as_json: bool) -> None:
     """Print the checks, and exit with 1 if one has failed."""
     configure_logging("ERROR")
-    has_orbit = _has_orbit(as_json=as_json)
-    checks = diagnose(_with_orbit(as_json=as_json)) if has_orbit else diagnose_first_time(os.environ)
-    if run(_print_all(checks, as_json=as_json)):
-        raise SystemExit(FAILURE)
+    has_orbit = _project_uses_orbit(as_json=as_json)
+    checks = diagnose(_prepare_orbit_variables(as_json=as_json)) if has_orbit else diagnose_first_time(os.environ)
+    if run_or_exit(_print_checks(checks, as_json=as_json)):
+        raise SystemExit(EXIT_FAILURE)
 
 
-def _has_orbit(*, as_json: bool) -> bool:
+def _project_uses_orbit(*, as_json: bool) -> bool:
     """Ends the process if only the database could tell, and it cannot be asked."""
     try:
         return settings_have_orbit() or database_has_orbit()
     except SETTINGS_ERRORS as error:
-        problem = Check(State.FAILED, "settings", str(error), find_wrong_settings(os.environ).get(str(error), UNSET))
+        problem = Check(
+            CheckState.FAILED, "settings", str(error), find_wrong_settings(os.environ).get(str(error), UNSET)
+        )
     except DatabaseError as error:
-        problem = Check(State.FAILED, "server and tables", explain_error(error))
-    _print(problem, as_json=as_json)
-    raise SystemExit(FAILURE)
+        problem = Check(CheckState.FAILED, "server and tables", explain_error(error))
+    _print_check(problem, as_json=as_json)
+    raise SystemExit(EXIT_FAILURE)
 
 
-def _with_orbit(*, as_json: bool) -> Mapping[str, str]:
+def _prepare_orbit_variables(*, as_json: bool) -> Mapping[str, str]:
     """Return the variables that lead to Orbit. Ends the process if an embedded one cannot be started."""
-    add_handler_of_django()
+    export_django_handler()
     try:
-        return orbit_variables()
+        return get_orbit_variables()
     except (EmbeddedFailed, DatabaseError) as error:
-        _print(Check(State.FAILED, "embedded Orbit", explain_error(error)), as_json=as_json)
-        raise SystemExit(FAILURE) from None
+        _print_check(Check(CheckState.FAILED, "embedded Orbit", explain_error(error)), as_json=as_json)
+        raise SystemExit(EXIT_FAILURE) from None
     except SETTINGS_ERRORS as error:
         if has_embedded_app():
-            _print(Check(State.FAILED, "settings", str(error)), as_json=as_json)
-            raise SystemExit(FAILURE) from None
+            _print_check(Check(CheckState.FAILED, "settings", str(error)), as_json=as_json)
+            raise SystemExit(EXIT_FAILURE) from None
         return os.environ  # `diagnose` names this setting together with all others
 
 
-async def _print_all(checks: AsyncIterator[Check], *, as_json: bool) -> bool:
+async def _print_checks(checks: AsyncIterator[Check], *, as_json: bool) -> bool:
     """Return whether one has failed."""
     failed = False
     async for check in checks:
-        _print(check, as_json=as_json)
-        failed |= check.state is State.FAILED
+        _print_check(check, as_json=as_json)
+        failed |= check.state is CheckState.FAILED
     return failed
 
 
-def _print(check: Check, *, as_json: bool) -> None:
+def _print_check(check: Check, *, as_json: bool) -> None:
     typed = Check(check.state, check.check, *(one and as_typed(one) for one in (check.detail, check.advice)))
     write_lines(line(members(typed), as_json=True) if as_json else typed.text())
 
@@ -94,57 +96,61 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     """Yield the result of each check. Checks that need a setting that is wrong are left out."""
     with importing_application():
         problems = find_wrong_settings(variables)
-    for problem, todo in problems.items():
-        yield Check(State.FAILED, "settings", problem, todo)
+    for problem, remedy in problems.items():
+        yield Check(CheckState.FAILED, "settings", problem, remedy)
     settings = None if problems else load_consume_settings(variables)
     subscribed = False
     for check in check_ignored_settings(settings):
         yield check
     if settings is not None:
-        settings, subscription = await _subscription(settings)
-        subscribed = subscription.state is not State.FAILED
-        yield subscription
+        settings, subscription_check = await _check_subscription(settings)
+        subscribed = subscription_check.state is not CheckState.FAILED
+        yield subscription_check
     try:
         dsn = load_dsn(variables)
     except SETTINGS_ERRORS:
         return
-    starts = subscribed
+    can_start = subscribed
     async for check in diagnose_database(dsn, settings, subscribed=subscribed):
-        starts &= check.state is not State.FAILED
+        can_start &= check.state is not CheckState.FAILED
         yield check
-    if settings is not None and starts:
-        for check in await _retention(settings, variables):
+    if settings is not None and can_start:
+        for check in await _check_retention(settings, variables):
             yield check
-        facts, found, silent, warnings = await survey(settings, None)
+        facts, found, silent, warnings = await survey_receiver(settings, None)
         for reason in silent:
-            yield Check(State.WARNING, "events", f"not checked: {reason}")
+            yield Check(CheckState.WARNING, "events", f"not checked: {reason}")
         if until := facts.get("not_compared_until"):
             detail = f"Orbit has removed those up to {until}, so only the last of them were compared"
-            yield Check(State.WARNING if "gone_at_least" in facts else State.OK, "events", detail)
+            yield Check(CheckState.WARNING if "gone_at_least" in facts else CheckState.OK, "events", detail)
         for one in (*found, *warnings):
             name = {"Orbit": "subscription", "outbox": "outbox", "beat": "beat"}.get(one.source, "events")
-            yield Check(State.WARNING, name, one.title, one.todo)
+            yield Check(CheckState.WARNING, name, one.title, one.todo)
 
 
-async def _subscription(settings: ConsumeSettings) -> tuple[ConsumeSettings, Check]:
+async def _check_subscription(settings: ConsumeSettings) -> tuple[ConsumeSettings, Check]:
     try:
         settings = await with_subscription(settings)
         async with OrbitClient(settings.url, settings.credentials) as client:
             await find_subscription(client, settings)
-    except expected() as error:
-        return settings, Check(State.FAILED, "subscription", explain_error(error), advice.for_subscription(error))
-    return settings, Check(State.OK, "subscription")
+    except expected_errors() as error:
+        return settings, Check(CheckState.FAILED, "subscription", explain_error(error), advice.for_subscription(error))
+    return settings, Check(CheckState.OK, "subscription")
 
 
-async def _retention(settings: ConsumeSettings, variables: Mapping[str, str]) -> list[Check]:
+async def _check_retention(settings: ConsumeSettings, variables: Mapping[str, str]) -> list[Check]:
     if settings.retention is None:
         return []
     try:
-        async with connected(settings, "receiver-doctor") as (client, lane):
-            found = [Check(State.FAILED, "retention", *one) for one in await find_unmet_requirements(client, lane)]
-    except expected() as error:
-        return [Check(State.FAILED, "retention", explain_error(error))]
-    if not found and (doubt := describe_ambiguous_retention(variables, settings.retention)):
-        return [Check(State.WARNING, "retention", doubt)]
-    finished, failed = map(in_words, settings.retention)
-    return found or [Check(State.OK, "retention", f"`receiver work` keeps tasks for {finished}, if failed {failed}")]
+        async with connect_orbit_and_database(settings, "receiver-doctor") as (client, lane):
+            failures = [
+                Check(CheckState.FAILED, "retention", *unmet) for unmet in await find_unmet_requirements(client, lane)
+            ]
+    except expected_errors() as error:
+        return [Check(CheckState.FAILED, "retention", explain_error(error))]
+    if not failures and (ambiguity := describe_ambiguous_retention(variables, settings.retention)):
+        return [Check(CheckState.WARNING, "retention", ambiguity)]
+    keep_finished, keep_failed = map(in_words, settings.retention)
+    return failures or [
+        Check(CheckState.OK, "retention", f"`receiver work` keeps tasks for {keep_finished}, if failed {keep_failed}")
+    ]

@@ -21,7 +21,7 @@ from receiver.setup.binding import BindingRefused
 from receiver.setup.install import InstallRefused
 from receiver.setup.startup import DatabaseRefused
 
-_EXPECTED: Final = (
+_EXPECTED_ERRORS: Final = (
     DatabaseError,
     OrbitError,
     EmbeddedFailed,
@@ -35,7 +35,7 @@ _EXPECTED: Final = (
     CannotListen,
     TooLarge,
 )
-_EXPECTED_IF_LOADED: Final = (
+_EXPECTED_ERRORS_IF_IMPORTED: Final = (
     "receiver.consume.demo:DemoFailed",
     "receiver.consume.run:SubscriptionRefused",
     "receiver.restore.replay:ReplayRefused",
@@ -45,16 +45,18 @@ _EXPECTED_IF_LOADED: Final = (
 _log: Final = get_logger(__name__)
 
 
-def expected() -> tuple[type[Exception], ...]:
+def expected_errors() -> tuple[type[Exception], ...]:
     """Return the errors whose messages come from this project. They are safe to print: without rows and secrets."""
-    return *_EXPECTED, *(load(one) for one in _EXPECTED_IF_LOADED if one.partition(":")[0] in sys.modules)
+    return *_EXPECTED_ERRORS, *(
+        load(one) for one in _EXPECTED_ERRORS_IF_IMPORTED if one.partition(":")[0] in sys.modules
+    )
 
 
-def reason(error: BaseException) -> str:
+def describe_fatal_error(error: BaseException) -> str:
     """Return why a receiver has ended. The text of an unexpected error is left out, because it can contain secrets."""
-    return explain_error(error) if isinstance(error, expected()) else f"unexpected {type(error).__name__}"
+    return explain_error(error) if isinstance(error, expected_errors()) else f"unexpected {type(error).__name__}"
 
 
-def log_end(error: Exception, subscription_id: str) -> None:
+def log_fatal_error(error: Exception, subscription_id: str) -> None:
     """Log the error that ends a receiver."""
-    _log.error("ended by an error", reason=reason(error), subscription_id=subscription_id)
+    _log.error("ended by an error", reason=describe_fatal_error(error), subscription_id=subscription_id)

@@ -21,14 +21,14 @@ if TYPE_CHECKING:
 _log: Final = get_logger(__name__)
 
 
-def ignored_with(handler: object) -> list[IgnoredSetting]:
+def find_ignored_settings(handler: object) -> list[IgnoredSetting]:
     """Return the ignored ones for this process, whose handler can be None."""
     return find_ignored(os.environ, django_settings() if is_django_app_ready() else None, handler)
 
 
-def warn_of_ignored(handler: object) -> None:
+def warn_of_ignored_settings(handler: object) -> None:
     """Log a warning for each."""
-    for ignored in ignored_with(handler):
+    for ignored in find_ignored_settings(handler):
         _log.warning("setting has no effect", reason=ignored.reason, todo=ignored.todo)
 
 
@@ -39,9 +39,9 @@ def describe_ambiguous_retention(variables: Mapping[str, str], retention: Retent
     finished, failed = map(spelled_out, retention)
     effect = f"tasks are removed after {finished}" + ("" if failed == finished else f", and failed ones after {failed}")
     if text := Environment(variables).optional(RETENTION_VARIABLE):
-        doubt = next(filter(None, map(doubt_about, split_durations(text))), None)
-        forms = "Write a time such as 6min or 180d, or 7d,failed=30d to keep failed tasks longer"
-        return doubt and f"{RETENTION_VARIABLE}: {doubt}, so {effect}. {forms}"
+        ambiguity = next(filter(None, map(doubt_about, split_durations(text))), None)
+        examples = "Write a time such as 6min or 180d, or 7d,failed=30d to keep failed tasks longer"
+        return ambiguity and f"{RETENTION_VARIABLE}: {ambiguity}, so {effect}. {examples}"
     # In other settings of Django, None often means "for ever".
     if is_django_app_ready() and hasattr(django_settings(), RETENTION_VARIABLE):
         return (

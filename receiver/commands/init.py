@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from orbit.runtime.output import write_lines
-from receiver.commands.run import errors_end_the_command, read_settings, run, say
+from receiver.commands.run import exit_on_error, print_stderr, read_settings, run_or_exit
 from receiver.embedded import install
 from receiver.records.migrate import migrate
 from receiver.settings import DEFAULT_NAME, load_dsn, load_settings, warn_of_weak_tls
@@ -27,31 +27,33 @@ def init_command(*, subscribing: bool, embedded: bool = False, switch: bool = Fa
     if switch and not embedded:
         raise click.UsageError("--switch needs --embedded")
     if embedded:
-        _embed(switch=switch)
+        _init_embedded(switch=switch)
     elif separate:
-        with errors_end_the_command():
+        with exit_on_error():
             install.forget_embedded(os.environ)
         write_lines("embedded=false")
-        say("next: set ORBIT_URL and ORBIT_CREDENTIALS_FILE, and start the workers")
+        print_stderr("next: set ORBIT_URL and ORBIT_CREDENTIALS_FILE, and start the workers")
     elif subscribing:
         settings = read_settings(load_settings)
-        run(_create_tables(settings.dsn, again=True))
+        run_or_exit(_create_tables(settings.dsn, exist_ok=True))
         _subscribe(settings)
     else:
-        run(_create_tables(read_settings(load_dsn)))
-        say("if you only use `first_time`, nothing more is needed")
-        say("next: run `receiver work` for an App; otherwise `receiver init --subscribe`, and then `receiver consume`")
+        run_or_exit(_create_tables(read_settings(load_dsn)))
+        print_stderr("if you only use `first_time`, nothing more is needed")
+        print_stderr(
+            "next: run `receiver work` for an App; otherwise `receiver init --subscribe`, and then `receiver consume`"
+        )
 
 
-def _embed(*, switch: bool) -> None:
+def _init_embedded(*, switch: bool) -> None:
     read_settings(install.refuse_separate_url)
     dsn = read_settings(load_dsn)
     warn_of_weak_tls(dsn)
-    run(_create_or_migrate(dsn))
-    with errors_end_the_command():
+    run_or_exit(_create_or_migrate(dsn))
+    with exit_on_error():
         install.install(os.environ, switch=switch)
     write_lines("embedded=true")
-    say("next, run: receiver work")
+    print_stderr("next, run: receiver work")
 
 
 async def _create_or_migrate(dsn: DSN) -> None:
@@ -61,31 +63,33 @@ async def _create_or_migrate(dsn: DSN) -> None:
         await migrate(dsn)
 
 
-async def _create_tables(dsn: DSN, *, again: bool = False) -> None:
+async def _create_tables(dsn: DSN, *, exist_ok: bool = False) -> None:
     """Create the tables and print the result. With `again`, tables that exist are no error."""
     warn_of_weak_tls(dsn)
     try:
         foreign_keys = await init(dsn)
     except AlreadyInstalled:
-        if not again:
+        if not exist_ok:
             raise
-        say("the tables already exist and were not changed; after an upgrade, run: receiver migrate")
+        print_stderr("the tables already exist and were not changed; after an upgrade, run: receiver migrate")
     else:
         write_lines(f"receiver_schema_initialized=true foreign_keys={foreign_keys}")
 
 
 def _subscribe(settings: Settings) -> None:
-    subscription = run(subscribe(settings))
+    subscription = run_or_exit(subscribe(settings))
     write_lines(f"subscription_id={subscription.subscription_id}")
     if not subscription.enabled:
-        say(f"the subscription is paused; to resume it, run: orbit sub resume {subscription.subscription_id}")
+        print_stderr(f"the subscription is paused; to resume it, run: orbit sub resume {subscription.subscription_id}")
     if advice := window_advice(subscription):
-        say(advice)
-    say("if results are to update your own tables, set RECEIVER_HANDLER first: it is not called for stored results")
-    if others := run(list_other_receivers(settings)):
-        say(
-            f"note: {settings.consumer_name} is a receiver beside {', '.join(others)}, and each one gets every result;"
-            " if you meant one of these, correct RECEIVER_NAME; to rename one, see `receiver bind --help`"
+        print_stderr(advice)
+    print_stderr(
+        "if results are to update your own tables, set RECEIVER_HANDLER first: it is not called for stored results"
+    )
+    if other_receivers := run_or_exit(list_other_receivers(settings)):
+        print_stderr(
+            f"note: {settings.consumer_name} is a receiver beside {', '.join(other_receivers)}, and each one gets every"
+            " result; if you meant one of these, correct RECEIVER_NAME; to rename one, see `receiver bind --help`"
         )
-    name = "" if settings.consumer_name == DEFAULT_NAME else f"RECEIVER_NAME={settings.consumer_name} "
-    say(f"next, run: {name}receiver consume")
+    name_prefix = "" if settings.consumer_name == DEFAULT_NAME else f"RECEIVER_NAME={settings.consumer_name} "
+    print_stderr(f"next, run: {name_prefix}receiver consume")

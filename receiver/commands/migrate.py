@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from orbit.runtime.output import write_lines
-from receiver.commands.run import FAILURE, errors_end_the_command, read_settings, run, say
+from receiver.commands.run import EXIT_FAILURE, exit_on_error, print_stderr, read_settings, run_or_exit
 from receiver.embedded import install as embedded
 from receiver.records.migrate import STEPS
 from receiver.records.migrate import migrate as run_steps
@@ -16,17 +16,17 @@ def migrate(*, check: bool) -> None:
     """Run the missing steps. With `check`, only name them."""
     dsn = read_settings(load_dsn)
     warn_of_weak_tls(dsn)
-    steps = run(run_steps(dsn, check=check))
+    steps = run_or_exit(run_steps(dsn, check=check))
     for step in steps:
-        say(f"{'missing' if check else 'done'}: {step.effect}")
+        print_stderr(f"{'missing' if check else 'done'}: {step.effect}")
     if not (check and steps):
-        with errors_end_the_command():
+        with exit_on_error():
             if embedded.read_embedded_queue_id(os.environ) is not None:
                 embedded.migrate(os.environ, check=check)
-                say("the tables of the embedded Orbit have its version")
+                print_stderr("the tables of the embedded Orbit have its version")
     if not steps:
-        say("nothing to do: the tables have the version of this receiver")
+        print_stderr("nothing to do: the tables have the version of this receiver")
     if check and steps:
         write_lines(f"missing_steps={len(steps)}")
-        raise SystemExit(FAILURE)
+        raise SystemExit(EXIT_FAILURE)
     write_lines(f"version={STEPS[-1].version}")

@@ -16,7 +16,14 @@ from orbit.protocol.json.values import format_time
 from orbit.runtime.output import write_lines
 from orbit.sdk import ErrorCode, HTTPError, OrbitClient
 from orbit.terminal.progress import progress
-from receiver.commands.run import USAGE, fail, reach_embedded, read_settings, run, say
+from receiver.commands.run import (
+    EXIT_USAGE,
+    fail,
+    get_orbit_variables_or_exit,
+    print_stderr,
+    read_settings,
+    run_or_exit,
+)
 from receiver.records.access import RowReader
 from receiver.records.outbox.pruning import remove_entries
 from receiver.records.outbox.rows import CALL_TIMEOUT_S, Outbox
@@ -53,7 +60,7 @@ if TYPE_CHECKING:
     from receiver.repair.prune.common import Commit
     from receiver.settings import Settings
 
-_USE_ACCOUNT: Final = f"set {PRUNE_DSN_VARIABLE} to an account with"
+_ACCOUNT_ADVICE: Final = f"set {PRUNE_DSN_VARIABLE} to an account with"
 
 
 def prune(older_than: timedelta, *, dry_run: bool, whole_tasks: bool, messages: bool) -> None:
@@ -70,7 +77,7 @@ def _prune_messages(older_than: timedelta, *, dry_run: bool) -> None:
     dsn = read_settings(load_prune_dsn)
     dsn, variable = (read_settings(load_dsn), DSN_VARIABLE) if dsn is None else (dsn, PRUNE_DSN_VARIABLE)
     warn_of_weak_tls(dsn, variable)
-    count = run(_remove_messages(dsn, older_than, dry_run=dry_run), variable)
+    count = run_or_exit(_remove_messages(dsn, older_than, dry_run=dry_run), variable)
     write_lines(f"{'would_remove' if dry_run else 'removed'}_messages={count}")
 
 
@@ -82,15 +89,17 @@ async def _remove_messages(dsn: DSN, older_than: timedelta, *, dry_run: bool) ->
         except NotCommitted as error:
             if error.errno != TABLE_DENIED:
                 raise
-            raise RepairRefused(f"old messages stay; {_USE_ACCOUNT} SELECT and DELETE on receiver_messages") from None
+            raise RepairRefused(
+                f"old messages stay; {_ACCOUNT_ADVICE} SELECT and DELETE on receiver_messages"
+            ) from None
 
 
 def _require_orbit() -> None:
     """End the process if there is no Orbit. Its user may only have forgotten --messages."""
     try:
-        check_orbit_is_named(reach_embedded())
+        check_orbit_is_named(get_orbit_variables_or_exit())
     except SETTINGS_ERRORS as error:
-        fail(f"{error}. To remove the messages of first_time, which needs no Orbit, add --messages", USAGE)
+        fail(f"{error}. To remove the messages of first_time, which needs no Orbit, add --messages", EXIT_USAGE)
 
 
 def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> None:
@@ -101,106 +110,116 @@ def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> 
     if dsn is None and whole_tasks:
         fail(
             f"{PRUNE_DSN_VARIABLE}: is not set; set it to an account with SELECT, UPDATE and DELETE on the tables",
-            USAGE,
+            EXIT_USAGE,
         )
     dsn, variable = (settings.dsn, DSN_VARIABLE) if dsn is None else (dsn, PRUNE_DSN_VARIABLE)
     warn_of_weak_tls(dsn, variable)
     if not dry_run:  # first, because a join keeps the rows of its members, and a receipt those of its history
-        run(_prune_receipts(dsn, settings, older_than), variable)
-        run(_prune_flows(dsn, settings, older_than), variable)
+        run_or_exit(_prune_receipts(dsn, settings, older_than), variable)
+        run_or_exit(_prune_flows(dsn, settings, older_than), variable)
     # Before the inbox, because a row of the outbox stays unless its task has a view.
-    sent = run(_prune_outbox(dsn, settings, older_than, dry_run=dry_run), variable)
-    pruned = run(_prune(settings, dsn, variable, older_than, dry_run=dry_run, whole_tasks=whole_tasks), variable)
+    outbox_count = run_or_exit(_prune_outbox(dsn, settings, older_than, dry_run=dry_run), variable)
+    pruned = run_or_exit(
+        _prune_inbox(settings, dsn, variable, older_than, dry_run=dry_run, whole_tasks=whole_tasks), variable
+    )
     if not dry_run:
-        run(_prune_leftovers(dsn, settings, older_than), variable)
-    would = "would_remove" if dry_run else "removed"
-    more = "" if sent is None else f" {would}_outbox_rows={sent}"
+        run_or_exit(_prune_leftovers(dsn, settings, older_than), variable)
+    prefix = "would_remove" if dry_run else "removed"
+    outbox_field = "" if outbox_count is None else f" {prefix}_outbox_rows={outbox_count}"
     if whole_tasks:
-        write_lines(f"{would}_events={pruned.events} {would}_views={pruned.views}{more}")
+        write_lines(f"{prefix}_events={pruned.events} {prefix}_views={pruned.views}{outbox_field}")
     else:
-        write_lines(f"{would}_results={pruned.events} saved_bytes={pruned.saved_bytes}{more}")
+        write_lines(f"{prefix}_results={pruned.events} saved_bytes={pruned.saved_bytes}{outbox_field}")
 
 
-async def _prune(
+async def _prune_inbox(
     settings: Settings, dsn: DSN, variable: str, older_than: timedelta, *, dry_run: bool, whole_tasks: bool
 ) -> PruneCounts:
     async with OrbitClient(settings.url, settings.credentials) as client:
         horizon = await read_horizon(client)
         if whole_tasks and not dry_run:
-            await _note_losses(client, settings)
+            await _record_losses(client, settings)
     async with TableReader(dsn) as reader:
-        length = await reader.estimate_rows()
-    with progress("pruning", length) as shown:
-        async with Pruner(dsn, **settings.scope, progress=shown, state_dsn=settings.dsn) as pruner:
-            limit = horizon.oldest if whole_tasks else horizon.pending
-            before = await pruner.cutoff(older_than, limit)
-            if limit is not None and before == limit.replace(tzinfo=None):  # Orbit decides, and not the option
-                say(f"only events from before {format_time(before)} are removed, because Orbit still has later ones")
+        row_count = await reader.estimate_rows()
+    with progress("pruning", row_count) as advance:
+        async with Pruner(dsn, **settings.scope, progress=advance, state_dsn=settings.dsn) as pruner:
+            orbit_limit = horizon.oldest if whole_tasks else horizon.pending
+            cutoff = await pruner.cutoff(older_than, orbit_limit)
+            if orbit_limit is not None and cutoff == orbit_limit.replace(
+                tzinfo=None
+            ):  # Orbit decides, and not the option
+                print_stderr(
+                    f"only events from before {format_time(cutoff)} are removed, because Orbit still has later ones"
+                )
             if not await pruner.has_events():
-                whose = f"RECEIVER_NAME={settings.consumer_name} and the queue of the credentials"
-                say(f"the database in {variable} has no events for {whose}; check that it is the right one")
+                scope_description = f"RECEIVER_NAME={settings.consumer_name} and the queue of the credentials"
+                print_stderr(
+                    f"the database in {variable} has no events for {scope_description}; check that it is the right one"
+                )
             if not dry_run:
                 async with Lane(dsn, name="receiver-prune-check") as lane:
                     await check_essentials(lane)
             if whole_tasks:
-                return await pruner.prune_tasks(before, dry_run=dry_run)
-            return await pruner.prune_results(before, without=horizon.leased_or_expired, dry_run=dry_run)
+                return await pruner.prune_tasks(cutoff, dry_run=dry_run)
+            return await pruner.prune_results(cutoff, without=horizon.leased_or_expired, dry_run=dry_run)
 
 
 async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, dry_run: bool) -> int | None:
     """Delete the outbox's old, finished rows. Return their number, or None if nobody uses the outbox."""
-    async with Lane(settings.dsn, name="receiver-prune") as lane, Lane(dsn, name="receiver-prune") as deleting:
-        rows = Outbox(lane, settings.credentials.queue_id)
-        if await rows.summary() is None:
+    async with Lane(settings.dsn, name="receiver-prune") as lane, Lane(dsn, name="receiver-prune") as delete_lane:
+        outbox = Outbox(lane, settings.credentials.queue_id)
+        if await outbox.summary() is None:
             return None
-        count, awaited = 0, Dependencies(lane, settings.credentials.queue_id)
+        count, dependencies = 0, Dependencies(lane, settings.credentials.queue_id)
         try:
-            async for done in rows.prunable_pages(await rows.now() - older_than):
-                page = await awaited.removable_entries(done)
+            async for finished_entries in outbox.prunable_pages(await outbox.now() - older_than):
+                page = await dependencies.removable_entries(finished_entries)
                 if dry_run:
                     count += len(page)
                     continue
                 for entries in await split_outbox_entries(RowReader(lane, {}, CALL_TIMEOUT_S), page):
-                    count += await deleting.run(partial(remove_entries, entries), budget_s=CALL_TIMEOUT_S)
+                    count += await delete_lane.run(partial(remove_entries, entries), budget_s=CALL_TIMEOUT_S)
         except NotCommitted as error:
             if error.errno != TABLE_DENIED:
                 raise
-            say(f"old rows of the outbox stay; set {PRUNE_DSN_VARIABLE} to an account with SELECT and DELETE on it")
+            print_stderr(
+                f"old rows of the outbox stay; set {PRUNE_DSN_VARIABLE} to an account with SELECT and DELETE on it"
+            )
         return count
 
 
 @asynccontextmanager
-async def _cleaning_up(
+async def _cleanup_session(
     dsn: DSN, settings: Settings, older_than: timedelta, *, if_mysql_denies: str, if_orbit_denies: str
 ) -> AsyncIterator[tuple[OrbitClient, Lane, Commit, datetime]]:
     """Yield the arguments of a `Cleanup`, and the cutoff. A missing privilege only ends the block, with its advice."""
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
         Lane(settings.dsn, name="receiver-prune") as lane,
-        Lane(dsn, name="receiver-prune") as deleting,
+        Lane(dsn, name="receiver-prune") as delete_lane,
     ):
-        before = await Outbox(lane, settings.credentials.queue_id).now() - older_than
+        cutoff = await Outbox(lane, settings.credentials.queue_id).now() - older_than
         try:
-            yield client, lane, partial(deleting.run, budget_s=CALL_TIMEOUT_S), before
+            yield client, lane, partial(delete_lane.run, budget_s=CALL_TIMEOUT_S), cutoff
         except NotCommitted as error:
             if error.errno != TABLE_DENIED:
                 raise
-            say(if_mysql_denies)
+            print_stderr(if_mysql_denies)
         except HTTPError as error:
             if error.code != ErrorCode.PERMISSION_DENIED:
                 raise
-            say(if_orbit_denies)
+            print_stderr(if_orbit_denies)
 
 
 async def _prune_receipts(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
     advice = {
-        "if_mysql_denies": f"old rows of receiver_receipts stay; {_USE_ACCOUNT} SELECT and DELETE",
+        "if_mysql_denies": f"old rows of receiver_receipts stay; {_ACCOUNT_ADVICE} SELECT and DELETE",
         "if_orbit_denies": "old rows of receiver_receipts stay; asking whether Orbit still needs them takes tasks:read",
     }
-    async with _cleaning_up(dsn, settings, older_than, **advice) as (client, lane, commit, before):
-        receipts = ReceiptCleanup(client, lane, commit, Cutoffs(finished=before, failed=before))
+    async with _cleanup_session(dsn, settings, older_than, **advice) as (client, lane, commit, cutoff):
+        receipts = ReceiptCleanup(client, lane, commit, Cutoffs(finished=cutoff, failed=cutoff))
         if await receipts.is_table_hidden():  # this command does not know the application's tasks
-            say(
+            print_stderr(
                 "the receiver's account cannot read receiver_receipts; if you use once, grant it SELECT and prune"
                 " again, or a task that reuses a key can skip its steps"
             )
@@ -210,39 +229,39 @@ async def _prune_receipts(dsn: DSN, settings: Settings, older_than: timedelta) -
 async def _prune_flows(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
     advice = {
         "if_mysql_denies": (
-            f"old joins and expired results stay; {_USE_ACCOUNT} SELECT, UPDATE and DELETE on the tables"
+            f"old joins and expired results stay; {_ACCOUNT_ADVICE} SELECT, UPDATE and DELETE on the tables"
         ),
         "if_orbit_denies": "old joins stay; asking whether Orbit can still retry their tasks takes tasks:read",
     }
-    async with _cleaning_up(dsn, settings, older_than, **advice) as (client, lane, commit, before):
+    async with _cleanup_session(dsn, settings, older_than, **advice) as (client, lane, commit, cutoff):
         joins = JoinCleanup(client, lane, commit)
         await remove_expired(lane, commit)
         await LeftoverCleanup(client, lane, commit).start_aging_bodies()
         if await joins.exist():
-            await joins.remove_finished(Cutoffs(finished=before, failed=before))
+            await joins.remove_finished(Cutoffs(finished=cutoff, failed=cutoff))
             # This command deletes the outbox's row of a failed member while Orbit can still retry that.
             oldest = (await read_horizon(client)).oldest
-            await joins.remove_broken_chords(min(before, oldest.replace(tzinfo=None)) if oldest else before)
-        await joins.remove_rows_without_chords(before)
+            await joins.remove_broken_chords(min(cutoff, oldest.replace(tzinfo=None)) if oldest else cutoff)
+        await joins.remove_rows_without_chords(cutoff)
 
 
 async def _prune_leftovers(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
     advice = {
         "if_mysql_denies": (
-            f"old rows of receiver_revocations or receiver_bodies stay; {_USE_ACCOUNT} SELECT and DELETE on both"
+            f"old rows of receiver_revocations or receiver_bodies stay; {_ACCOUNT_ADVICE} SELECT and DELETE on both"
         ),
         "if_orbit_denies": "old rows of receiver_bodies stay; asking whether Orbit still needs them takes tasks:read",
     }
-    async with _cleaning_up(dsn, settings, older_than, **advice) as (client, lane, commit, before):
+    async with _cleanup_session(dsn, settings, older_than, **advice) as (client, lane, commit, cutoff):
         leftovers = LeftoverCleanup(client, lane, commit)
         await leftovers.remove_control_messages()
-        await leftovers.remove_revocations(before)
-        await leftovers.remove_bodies(before)
+        await leftovers.remove_revocations(cutoff)
+        await leftovers.remove_bodies(cutoff)
 
 
-async def _note_losses(client: OrbitClient, settings: Settings) -> None:
+async def _record_losses(client: OrbitClient, settings: Settings) -> None:
     """Record lost events before a prune, because afterwards they could not be told from pruned ones."""
     async with Lane(settings.dsn, name="receiver-prune-check") as lane:
-        for one in (await client.list_subscriptions()).subscriptions:
-            if one.binding is not UNSET and one.binding.name == settings.consumer_name:
-                await PermanentLosses(client, lane, settings.scope, one.subscription_id).record()
+        for subscription in (await client.list_subscriptions()).subscriptions:
+            if subscription.binding is not UNSET and subscription.binding.name == settings.consumer_name:
+                await PermanentLosses(client, lane, settings.scope, subscription.subscription_id).record()

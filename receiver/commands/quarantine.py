@@ -29,15 +29,22 @@ from orbit.terminal.lines import members, shown, word
 from orbit.terminal.printer import Printer
 from receiver.app.definition import App
 from receiver.commands.errors import explain_error
-from receiver.commands.reading import ask_orbit, damage, discards_of_orbit, document, open_tables, with_discards
-from receiver.commands.run import FAILURE, USAGE, fail, say, with_settings
+from receiver.commands.inspection import (
+    apply_orbit_discards,
+    damage_field,
+    find_orbit_discards,
+    json_field,
+    open_tables,
+    try_orbit_request,
+)
+from receiver.commands.run import EXIT_FAILURE, EXIT_USAGE, fail, print_stderr, with_settings
 from receiver.consume.run import UNAVAILABLE_STATUSES
 from receiver.inbox.outcome import EventRefused, HandlerFailed, Undecided
 from receiver.inbox.store import Store
 from receiver.observe.backlog import delivery_cause
 from receiver.quarantine import resubmission
 from receiver.quarantine.refusal import differing_members, explain_refusal
-from receiver.quarantine.retry import retry_event as apply_again
+from receiver.quarantine.retry import retry_event
 from receiver.quarantine.rows import Quarantine
 from receiver.records.body import BodyState, classify_body
 from receiver.records.quarantine import QuarantineState
@@ -56,47 +63,49 @@ if TYPE_CHECKING:
     from receiver.quarantine.rows import QuarantineEntry
     from receiver.settings import ConsumeSettings, Settings
 
-CHANGED: Final = "the stored row was changed after it arrived; run: receiver verify"
-LATER: Final = (
+_ROW_CHANGED: Final = "the stored row was changed after it arrived; run: receiver verify"
+_HOW_TO_FINISH_DISCARD: Final = (
     "the receiver will not store what is marked here. To finish, with the permission events:manage, run:"
     " receiver quarantine discard --cause discarded"
 )
-HELD_S: Final = 5
+_DISCARD_RETRY_S: Final = 5
 """For how many seconds a discard is retried, because Orbit cannot discard a delivery while a consumer has it."""
 
 
 @with_settings(load_settings)
 async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -> None:
     """Print the open rows, or all."""
-    out = Printer(as_json, ("delivery_id", "key", "reason", "handler"))  # the first columns of a table
-    async with open_tables(settings) as (_, rows):
-        entries = await with_discards(await rows.list_entries())
-    with out.table(nothing="there are no refused events"):
+    printer = Printer(as_json, ("delivery_id", "key", "reason", "handler"))  # the first columns of a table
+    async with open_tables(settings) as (_, quarantine):
+        entries = await apply_orbit_discards(await quarantine.list_entries())
+    with printer.table(nothing="there are no refused events"):
         for entry in entries:
             if everything or entry.state is QuarantineState.OPEN:
-                out.members(_members(entry))
+                printer.members(_entry_fields(entry))
 
 
 @with_settings(load_settings)
 async def show(settings: Settings, delivery_id: str, *, show_event: bool, as_json: bool) -> None:
     """Print one row, with the members that differ from the stored event."""
-    async with open_tables(settings) as (queries, rows):
-        if (found := await rows.read(delivery_id)) is None:
-            fail(_unknown(delivery_id), FAILURE)
-        entry, text = found
-        said = _members(*await with_discards([entry]))
+    async with open_tables(settings) as (queries, quarantine):
+        if (row := await quarantine.read(delivery_id)) is None:
+            fail(_unknown_delivery_message(delivery_id), EXIT_FAILURE)
+        entry, text = row
+        fields = _entry_fields(*await apply_orbit_discards([entry]))
         if entry.recorded_event_id is not None:
             stored = await queries.event(entry.recorded_event_id)
             if stored is not None:
-                said |= (
-                    damage("event", stored.event, is_object=True)
-                    or damage("refused event", text, is_object=True)
+                fields |= (
+                    damage_field("event", stored.event, is_object=True)
+                    or damage_field("refused event", text, is_object=True)
                     or {"different_members": msgspec.Raw(msgspec.json.encode(differing_members(stored.event, text)))}
                 )
                 if classify_body(stored.event, stored.sha256) is BodyState.CHANGED:
-                    said["detail"] = word(as_typed(CHANGED))
-    last = {name: said.pop(name) for name in ("key", "handler") if name in said}  # scripts count the other fields
-    Printer(as_json).members(said | (document("event", text) if show_event else {}) | last)
+                    fields["detail"] = word(as_typed(_ROW_CHANGED))
+    trailing_fields = {
+        name: fields.pop(name) for name in ("key", "handler") if name in fields
+    }  # scripts count the other fields
+    Printer(as_json).members(fields | (json_field("event", text) if show_event else {}) | trailing_fields)
 
 
 @with_settings(load_consume_settings)
@@ -104,140 +113,153 @@ async def retry(
     settings: ConsumeSettings, delivery_ids: Sequence[str], *, everything: bool, include_discarded: bool, as_json: bool
 ) -> None:
     """Store the chosen events, and have Orbit send them again to be acknowledged."""
-    _either(delivery_ids, everything, "--all")
-    await _store(settings, delivery_ids, include_discarded=include_discarded, as_json=as_json)
+    _require_ids_or_option(delivery_ids, everything, "--all")
+    await _store_events(settings, delivery_ids, include_discarded=include_discarded, as_json=as_json)
 
 
 @with_settings(load_consume_settings)
 async def resubmit(settings: ConsumeSettings, delivery_ids: Sequence[str], *, everything: bool, as_json: bool) -> None:
     """Store the chosen events with an ordinary task in the place of their bodies."""
-    _either(delivery_ids, everything, "--all")
+    _require_ids_or_option(delivery_ids, everything, "--all")
     if not isinstance(app := settings.handler, App):
-        fail("RECEIVER_HANDLER must name the App or the Celery app, as for `receiver work`", USAGE)
+        fail("RECEIVER_HANDLER must name the App or the Celery app, as for `receiver work`", EXIT_USAGE)
     if everything:
-        async with open_tables(settings) as (_, rows):
-            delivery_ids = await resubmission.find_ready_deliveries(app, rows)
+        async with open_tables(settings) as (_, quarantine):
+            delivery_ids = await resubmission.find_ready_deliveries(app, quarantine)
         if not delivery_ids:
-            say("no result waits for a task that has lost exactly_once; remove the option first")
+            print_stderr("no result waits for a task that has lost exactly_once; remove the option first")
             return
     resubmitting = dataclasses.replace(settings, handler=resubmission.make_handler(app))
-    await _store(resubmitting, delivery_ids, include_discarded=False, as_json=as_json)
+    await _store_events(resubmitting, delivery_ids, include_discarded=False, as_json=as_json)
 
 
-async def _store(
+async def _store_events(
     settings: ConsumeSettings, delivery_ids: Sequence[str], *, include_discarded: bool, as_json: bool
 ) -> None:
     """Store these events of the quarantine, or all that are open if none is named."""
     configure_logging("ERROR")
-    out = Printer(as_json, one_by_one=True)
-    stored = set()
+    printer = Printer(as_json, one_by_one=True)
+    stored_ids = set()
     async with Lane(settings.dsn, name="receiver-retry") as lane:
         await check_at_start(lane)
         subscription = await _check_binding(lane, settings)
-        names, rows = await read_names(lane, settings.scope, subscription), Quarantine(lane, **settings.scope)
+        names, quarantine = await read_names(lane, settings.scope, subscription), Quarantine(lane, **settings.scope)
         store = Store(lane, **settings.store_arguments, earlier_names=lambda: names.others)
-        entries = [] if delivery_ids else reversed(await rows.list_entries())
-        states = await rows.read_states(delivery_ids) | {one.delivery_id: one.state for one in entries}
-        states |= dict.fromkeys(await discards_of_orbit(_with(QuarantineState.OPEN, states)), QuarantineState.DISCARDED)
-        chosen = delivery_ids or _with(QuarantineState.OPEN, states)
-        for delivery_id in chosen:
+        entries = [] if delivery_ids else reversed(await quarantine.list_entries())
+        states = await quarantine.read_states(delivery_ids) | {one.delivery_id: one.state for one in entries}
+        states |= dict.fromkeys(
+            await find_orbit_discards(_ids_in_state(QuarantineState.OPEN, states)), QuarantineState.DISCARDED
+        )
+        chosen_ids = delivery_ids or _ids_in_state(QuarantineState.OPEN, states)
+        for delivery_id in chosen_ids:
             if states.get(delivery_id) is QuarantineState.DISCARDED and not include_discarded:
                 result = {"outcome": "discarded", "reason": "to store it all the same, add --include-discarded"}
-            elif "reason" not in (result := await _try(store, rows, delivery_id)):
-                stored.add(delivery_id)
-            out.members({name: word(value) for name, value in ({"delivery_id": delivery_id} | result).items()})
-        earlier = [one.delivery_id for one in await rows.list_entries() if one.event_id == one.delivery_id in stored]
-    if stored:
-        later = "Orbit may only learn of the stored events after `receiver quarantine redeliver`"
-        await ask_orbit(partial(_redeliver, attempts=1, wanted=lambda one: one.delivery_id in stored), later)
-        if earlier:
-            await ask_orbit(
-                partial(results.note_replayed, stored=earlier), "Orbit has not recorded the replayed events"
+            elif "reason" not in (result := await _try_to_store(store, quarantine, delivery_id)):
+                stored_ids.add(delivery_id)
+            printer.members({name: word(value) for name, value in ({"delivery_id": delivery_id} | result).items()})
+        replayed_ids = [
+            one.delivery_id for one in await quarantine.list_entries() if one.event_id == one.delivery_id in stored_ids
+        ]
+    if stored_ids:
+        failure_message = "Orbit may only learn of the stored events after `receiver quarantine redeliver`"
+        await try_orbit_request(
+            partial(_redeliver, attempts=1, is_selected=lambda one: one.delivery_id in stored_ids), failure_message
+        )
+        if replayed_ids:
+            await try_orbit_request(
+                partial(results.note_replayed, stored=replayed_ids), "Orbit has not recorded the replayed events"
             )
-    if stored != set(chosen):
-        raise SystemExit(FAILURE)
+    if stored_ids != set(chosen_ids):
+        raise SystemExit(EXIT_FAILURE)
 
 
 @with_settings(load_consume_settings)
 async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int) -> None:
     """Have Orbit send the failed deliveries that are not discarded."""
-    async with open_tables(settings) as (_, rows), OrbitClient(settings.url, settings.credentials) as client:
-        discarded = await rows.discarded_event_ids()
+    async with open_tables(settings) as (_, quarantine), OrbitClient(settings.url, settings.credentials) as client:
+        discarded = await quarantine.discarded_event_ids()
 
-        def wanted(one: DeliveryRecord) -> bool:
-            return one.event_id not in discarded and cause in (None, one.cause)
+        def is_selected(delivery: DeliveryRecord) -> bool:
+            return delivery.event_id not in discarded and cause in (None, delivery.cause)
 
-        waiting, granted = await _redeliver(client, settings.subscription_id, attempts, wanted)
+        waiting, granted = await _redeliver(client, settings.subscription_id, attempts, is_selected)
     if cause is not None and not (waiting or granted):
-        say("no result with this cause waits for another attempt; `receiver status` has the causes")
+        print_stderr("no result with this cause waits for another attempt; `receiver status` has the causes")
     write_lines(f"waiting={waiting} expired={granted}")
 
 
 @with_settings(load_settings)
 async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | None, *, strict: bool) -> None:
     """Discard the chosen events, first here and then in Orbit."""
-    _either(delivery_ids, cause is not None, "--cause")
+    _require_ids_or_option(delivery_ids, cause is not None, "--cause")
     async with Lane(settings.dsn, name="receiver-quarantine") as lane:
         await check_essentials(lane)
-        rows = Quarantine(lane, **settings.scope)
-        await rows.discard(*delivery_ids)  # first, so that it holds whatever Orbit says
-        known = set(await rows.read_states(delivery_ids))
-        if cause is not None or known != set(delivery_ids):
-            copy = partial(_discard_copies, rows=rows, delivery_ids=delivery_ids, cause=cause)
-            if (found := await ask_orbit(copy, "Orbit does not say which results have failed")) is None and cause:
-                raise SystemExit(FAILURE)
-            known.update(found or ())
-        remains = await _discard_in_orbit(settings, rows, sorted(known))
-        states = await rows.read_states(known)
-        if cause is not None and not known and await rows.open_delivery_ids():
-            say(
+        quarantine = Quarantine(lane, **settings.scope)
+        await quarantine.discard(*delivery_ids)  # first, so that it holds whatever Orbit says
+        known_ids = set(await quarantine.read_states(delivery_ids))
+        if cause is not None or known_ids != set(delivery_ids):
+            discard_failed = partial(
+                _discard_failed_deliveries, quarantine=quarantine, delivery_ids=delivery_ids, cause=cause
+            )
+            if (
+                failed_ids := await try_orbit_request(discard_failed, "Orbit does not say which results have failed")
+            ) is None and cause:
+                raise SystemExit(EXIT_FAILURE)
+            known_ids.update(failed_ids or ())
+        orbit_problem = await _discard_in_orbit(settings, quarantine, sorted(known_ids))
+        states = await quarantine.read_states(known_ids)
+        if cause is not None and not known_ids and await quarantine.open_delivery_ids():
+            print_stderr(
                 "Orbit has no failure with this cause; for events that a replay has refused, give the ids of deliveries"
             )
-    for one in _with(QuarantineState.STORED, states):
-        say(f"the result of delivery {one} is already stored, and a discard does not undo that")
+    for delivery_id in _ids_in_state(QuarantineState.STORED, states):
+        print_stderr(f"the result of delivery {delivery_id} is already stored, and a discard does not undo that")
     if cause is not None:
-        write_lines(f"discarded={len(known)}")
-    elif not remains:  # on stderr, because scripts know this form of the command without any output
-        for one in _with(QuarantineState.DISCARDED, states):
-            say(f"the result of delivery {one} is discarded")
-    if remains and not strict:
-        say(remains)
-    if problems := [*map(_unknown, set(delivery_ids) - known), *([remains] if remains and strict else [])]:
-        fail("; ".join(problems), FAILURE)
+        write_lines(f"discarded={len(known_ids)}")
+    elif not orbit_problem:  # on stderr, because scripts know this form of the command without any output
+        for delivery_id in _ids_in_state(QuarantineState.DISCARDED, states):
+            print_stderr(f"the result of delivery {delivery_id} is discarded")
+    if orbit_problem and not strict:
+        print_stderr(orbit_problem)
+    if problems := [
+        *map(_unknown_delivery_message, set(delivery_ids) - known_ids),
+        *([orbit_problem] if orbit_problem and strict else []),
+    ]:
+        fail("; ".join(problems), EXIT_FAILURE)
 
 
 @with_settings(load_consume_settings)
 async def expired(settings: ConsumeSettings, *, as_json: bool) -> None:
     """Print the expired deliveries, with what the quarantine knows of them."""
-    first = ("delivery_id", "attempts", "quarantine", "reason", "event_id", "updated_at")
-    out = Printer(as_json, ("delivery_id", "key", "handler", *first))
-    async with open_tables(settings) as (_, rows), OrbitClient(settings.url, settings.credentials) as client:
+    leading_fields = ("delivery_id", "attempts", "quarantine", "reason", "event_id", "updated_at")
+    printer = Printer(as_json, ("delivery_id", "key", "handler", *leading_fields))
+    async with open_tables(settings) as (_, quarantine), OrbitClient(settings.url, settings.credentials) as client:
         deliveries = await list_deliveries_in_state(client, settings.subscription_id, DeliveryState.EXPIRED)
-        known = {
+        details_by_event = {
             one.event_id: {"quarantine": one.state, "reason": one.reason, "key": one.key, "handler": one.handler}
-            for one in (await rows.list_entries() if deliveries else ())
+            for one in (await quarantine.list_entries() if deliveries else ())
         }
-        others = [one.event_id for one in deliveries if one.event_id not in known]
+        unknown_event_ids = [one.event_id for one in deliveries if one.event_id not in details_by_event]
         with suppress(HTTPError):  # an older node does not give its events out
-            async for event in fetch_events(client, settings.subscription_id, others):
-                known[event.event_id] = {"key": event.key, "handler": event.handler}
-    with out.table(nothing="there are no expired deliveries"):
+            async for event in fetch_events(client, settings.subscription_id, unknown_event_ids):
+                details_by_event[event.event_id] = {"key": event.key, "handler": event.handler}
+    with printer.table(nothing="there are no expired deliveries"):
         for one in deliveries:
-            said = {name: word(value) for name, value in known.get(one.event_id, {}).items() if value}
-            out.members(shown(members(one) | said, first=first))
+            fields = {name: word(value) for name, value in details_by_event.get(one.event_id, {}).items() if value}
+            printer.members(shown(members(one) | fields, first=leading_fields))
 
 
 @with_settings(load_consume_settings)
 async def grant(settings: ConsumeSettings, delivery_ids: Sequence[str], attempts: int, *, everything: bool) -> None:
     """Give expired deliveries more attempts."""
-    _either(delivery_ids, everything, "--all")
+    _require_ids_or_option(delivery_ids, everything, "--all")
     async with OrbitClient(settings.url, settings.credentials) as client:
-        listed = (
+        expired_deliveries = (
             await list_deliveries_in_state(client, settings.subscription_id, DeliveryState.EXPIRED)
             if everything
             else []
         )
-        chosen = delivery_ids or [one.delivery_id for one in listed]
+        chosen = delivery_ids or [delivery.delivery_id for delivery in expired_deliveries]
         granted = await results.grant_attempts(client, chosen, attempts)
     write_lines(f"granted={granted} already_acknowledged={len(chosen) - granted}")
 
@@ -256,67 +278,73 @@ async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription 
 
 
 async def _redeliver(
-    client: OrbitClient, subscription_id: str, attempts: int, wanted: Callable[[DeliveryRecord], bool]
+    client: OrbitClient, subscription_id: str, attempts: int, is_selected: Callable[[DeliveryRecord], bool]
 ) -> tuple[int, int]:
     """Have Orbit send the `wanted` failed deliveries again. Return how many were waiting, and how many had expired."""
-    chosen = [one for one in await list_tried_deliveries(client, subscription_id) if wanted(one)]
+    chosen = [delivery for delivery in await list_tried_deliveries(client, subscription_id) if is_selected(delivery)]
     return await results.redeliver(client, subscription_id, chosen, attempts)
 
 
-async def _discard_copies(
-    client: OrbitClient, subscription_id: str, rows: Quarantine, delivery_ids: Collection[str], cause: str | None
+async def _discard_failed_deliveries(
+    client: OrbitClient, subscription_id: str, quarantine: Quarantine, delivery_ids: Collection[str], cause: str | None
 ) -> list[str]:
     """Mark Orbit's failed deliveries as discarded in the quarantine, by id or by cause. Return their ids."""
-    discarded = await rows.discarded_event_ids()
+    discarded = await quarantine.discarded_event_ids()
     chosen = {
-        one.delivery_id: one
-        for one in await list_tried_deliveries(client, subscription_id)
-        if one.delivery_id in delivery_ids or (cause is not None and delivery_cause(one, discarded) == cause)
+        delivery.delivery_id: delivery
+        for delivery in await list_tried_deliveries(client, subscription_id)
+        if delivery.delivery_id in delivery_ids or (cause is not None and delivery_cause(delivery, discarded) == cause)
     }
-    await results.add_missing_rows(client, subscription_id, rows, chosen.values())
-    await rows.discard(*chosen)
+    await results.add_missing_rows(client, subscription_id, quarantine, chosen.values())
+    await quarantine.discard(*chosen)
     return list(chosen)
 
 
-async def _discard_in_orbit(settings: Settings, rows: Quarantine, delivery_ids: Sequence[str]) -> str | None:
+async def _discard_in_orbit(settings: Settings, quarantine: Quarantine, delivery_ids: Sequence[str]) -> str | None:
     """Discard in Orbit what the quarantine has already discarded. If that fails, return a message for the user."""
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
-            for pause_s in (0, *[1] * HELD_S):
+            for pause_s in (0, *[1] * _DISCARD_RETRY_S):
                 await asyncio.sleep(pause_s)
-                if not (delivery_ids := await results.discard_in_orbit(client, rows, delivery_ids)):
+                if not (delivery_ids := await results.discard_in_orbit(client, quarantine, delivery_ids)):
                     return None
     except OrbitError as error:
-        return f"Orbit has not discarded all deliveries: {explain_error(error)}; {LATER}"
-    return f"Orbit still sends {len(delivery_ids)} of the deliveries, such as {delivery_ids[0]}; {LATER}"
+        return f"Orbit has not discarded all deliveries: {explain_error(error)}; {_HOW_TO_FINISH_DISCARD}"
+    return (
+        f"Orbit still sends {len(delivery_ids)} of the deliveries, such as {delivery_ids[0]}; {_HOW_TO_FINISH_DISCARD}"
+    )
 
 
-async def _try(store: Store, rows: Quarantine, delivery_id: str) -> dict[str, str]:
+async def _try_to_store(store: Store, quarantine: Quarantine, delivery_id: str) -> dict[str, str]:
     """Try to store a refused event. Return the outcome, with a reason if the event is not stored."""
     try:
-        applied = await apply_again(store, rows, delivery_id)
+        applied = await retry_event(store, quarantine, delivery_id)
     except (EventRefused, Undecided) as error:
         reason = explain_refusal(error if isinstance(error, EventRefused) else error.failure)
-        is_defect = isinstance(error, HandlerFailed) and not resubmission.is_refusal(error)
-        todo = "; repair the function" if is_defect else ""
-        return {"outcome": error.outcome, "reason": reason + todo}
-    return {"outcome": "unknown", "reason": _unknown(delivery_id)} if applied is None else {"outcome": applied.outcome}
+        is_handler_bug = isinstance(error, HandlerFailed) and not resubmission.is_refusal(error)
+        advice = "; repair the function" if is_handler_bug else ""
+        return {"outcome": error.outcome, "reason": reason + advice}
+    return (
+        {"outcome": "unknown", "reason": _unknown_delivery_message(delivery_id)}
+        if applied is None
+        else {"outcome": applied.outcome}
+    )
 
 
-def _with(state: QuarantineState, states: dict[str, QuarantineState]) -> list[str]:
-    return [delivery_id for delivery_id, found in states.items() if found is state]
+def _ids_in_state(state: QuarantineState, states: dict[str, QuarantineState]) -> list[str]:
+    return [delivery_id for delivery_id, current_state in states.items() if current_state is state]
 
 
-def _either(delivery_ids: Sequence[str], given: bool, option: str) -> None:
-    if bool(delivery_ids) is given:
+def _require_ids_or_option(delivery_ids: Sequence[str], has_option: bool, option: str) -> None:
+    if bool(delivery_ids) is has_option:
         raise click.UsageError(f"give either the ids of deliveries, or {option}")
 
 
-def _unknown(delivery_id: str) -> str:
+def _unknown_delivery_message(delivery_id: str) -> str:
     return f"the quarantine has no event of delivery {delivery_id}; to list all, run: receiver quarantine list --all"
 
 
-def _members(entry: QuarantineEntry) -> Members:
+def _entry_fields(entry: QuarantineEntry) -> Members:
     """Return the fields that are printed for a row of the quarantine, leaving out those that are None.
 
     The message of an exception is left out too, because it can have the user's data, as the event can.

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from orbit.mysql.lane import Lane
 from orbit.runtime.output import write_lines
 from orbit.terminal.progress import progress
-from receiver.commands.reading import task_to_repair
-from receiver.commands.run import FAILURE, say, with_settings
+from receiver.commands.inspection import resolve_task_id
+from receiver.commands.run import EXIT_FAILURE, print_stderr, with_settings
 from receiver.repair.verify.reading import TableReader
 from receiver.repair.verify.rebuild import rebuild_views
 from receiver.settings import load_dsn, warn_of_weak_tls
@@ -23,32 +23,32 @@ async def rebuild_view(dsn: DSN, task_id: str | None, *, dry_run: bool, include_
     """Rebuild the views of all scopes, and say what remains."""
     warn_of_weak_tls(dsn)
     if task_id is not None:
-        task_id = await task_to_repair(task_id)
-    changes = left = 0
-    left_out: set[str] = set()
+        task_id = await resolve_task_id(task_id)
+    changes = unrepairable = 0
+    skipped_tasks: set[str] = set()
     async with TableReader(dsn, task_id=task_id) as reader, Lane(dsn, name="receiver-rebuild") as lane:
         if not dry_run:
             await check_essentials(lane)
         with progress("rebuilding", await reader.estimate_rows()) as reader.progress:
             scopes = await reader.scopes()
             for scope in scopes:
-                done, rest, out = await rebuild_views(
+                scope_changes, scope_unrepairable, scope_skipped = await rebuild_views(
                     reader, lane, scope, include_refused=include_refused, dry_run=dry_run
                 )
-                changes += done
-                left += rest
-                left_out |= out
+                changes += scope_changes
+                unrepairable += scope_unrepairable
+                skipped_tasks |= scope_skipped
         # An event without a view would have been a change or a problem, so the views tell whether the task is known.
-        if task_id is not None and not (changes or left or left_out):
+        if task_id is not None and not (changes or unrepairable or skipped_tasks):
             views = [await reader.views_of(scope, [task_id]) for scope in scopes]
             if not any(views):
-                say(f"nothing to rebuild: task {task_id} has no stored event and no view")
+                print_stderr(f"nothing to rebuild: task {task_id} has no stored event and no view")
     write_lines(f"{'would_change' if dry_run else 'changed'}={changes}")
-    for one in sorted(left_out):
-        say(f"left out: task {one}, because a refused event of it waits for a person")
-    if left_out:
-        say("to see which event is right, run: receiver quarantine list")
-    if left:
-        say(f"problems that the inbox cannot repair: {left}; to list them, run: receiver verify")
-    if left or left_out:
-        raise SystemExit(FAILURE)
+    for skipped_id in sorted(skipped_tasks):
+        print_stderr(f"left out: task {skipped_id}, because a refused event of it waits for a person")
+    if skipped_tasks:
+        print_stderr("to see which event is right, run: receiver quarantine list")
+    if unrepairable:
+        print_stderr(f"problems that the inbox cannot repair: {unrepairable}; to list them, run: receiver verify")
+    if unrepairable or skipped_tasks:
+        raise SystemExit(EXIT_FAILURE)

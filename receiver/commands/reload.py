@@ -20,7 +20,7 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.process.lifetime import SIGNALS, NewSignals, received
 from orbit.runtime.records import DETAILS_VARIABLE
 from orbit.runtime.shutdown import HARD_S
-from receiver.commands.run import FAILURE, USAGE, fail
+from receiver.commands.run import EXIT_FAILURE, EXIT_USAGE, fail
 
 if TYPE_CHECKING:
     from orbit.runtime.shutdown import Shutdown
@@ -30,75 +30,75 @@ _PIPE_VARIABLE: Final = "_RECEIVER_RELOAD_PIPE"
 _log: Final = get_logger(__name__)
 
 
-class _Child:
+class _WorkerProcess:
     """This command without --reload. It stays in the parent's process group, so that a debugger has the terminal."""
 
     def __init__(self) -> None:
-        reading, self._writing = os.pipe()
+        read_fd, self._write_fd = os.pipe()
         self._process = subprocess.Popen(  # noqa: S603 - the user's own command line
-            [sys.executable, *(one for one in sys.orig_argv[1:] if one != "--reload")],
-            env=os.environ | {_PIPE_VARIABLE: str(reading)},
-            pass_fds=[reading],
+            [sys.executable, *(argument for argument in sys.orig_argv[1:] if argument != "--reload")],
+            env=os.environ | {_PIPE_VARIABLE: str(read_fd)},
+            pass_fds=[read_fd],
         )
-        os.close(reading)
+        os.close(read_fd)
 
-    def drain(self, within_s: float) -> int:
+    def drain(self, timeout_s: float) -> int:
         """Ask for the drain, and return the exit code. Call it only once."""
-        os.close(self._writing)
+        os.close(self._write_fd)
         try:
-            return self._process.wait(within_s + HARD_S)
+            return self._process.wait(timeout_s + HARD_S)
         except subprocess.TimeoutExpired:  # it keeps its time itself, unless it hangs in an import
             self._process.kill()
             return self._process.wait()
 
     def halt(self) -> None:
         """Cut the drain short. That takes two signals, and the child may not have got any."""
-        for which in SIGNALS:
-            self._process.send_signal(which)
+        for signal_number in SIGNALS:
+            self._process.send_signal(signal_number)
 
 
-class _Parent:
+class _Supervisor:
     """The running child, and the signals so far. For watchfiles, it is the event that ends the watching."""
 
     def __init__(self) -> None:
-        self.child: _Child | None = None
-        self._is_new = NewSignals()
+        self.child: _WorkerProcess | None = None
+        self._is_new_signal = NewSignals()
         self._signalled = False
-        for which in SIGNALS:
-            signal.signal(which, self._note)
+        for signal_number in SIGNALS:
+            signal.signal(signal_number, self._handle_signal)
 
     def is_set(self) -> bool:
         return self._signalled or bool(received())
 
-    def _note(self, number: int, _frame: object) -> None:
-        if self._is_new(number) and self.is_set() and self.child is not None:
+    def _handle_signal(self, number: int, _frame: object) -> None:
+        if self._is_new_signal(number) and self.is_set() and self.child is not None:
             self.child.halt()
         self._signalled = True
 
 
-def run_with_reload(stop_s: float) -> int:
+def run_with_reload(stop_timeout_s: float) -> int:
     """Run children until a signal arrives, and return the exit code. Each may take `stop_s` seconds to stop."""
     try:
         with needing("reload"):
             from watchfiles import PythonFilter, watch
     except MissingExtra as error:
-        fail(f"--reload {error}", USAGE)
+        fail(f"--reload {error}", EXIT_USAGE)
     os.environ.setdefault(DETAILS_VARIABLE, "1")
     logging.getLogger("watchfiles").setLevel(logging.ERROR)
-    parent = _Parent()
-    changes = watch(".", watch_filter=PythonFilter(), stop_event=parent, ignore_permission_denied=True)
-    code = 0
-    while not parent.is_set():
-        parent.child = _Child()
+    supervisor = _Supervisor()
+    changes = watch(".", watch_filter=PythonFilter(), stop_event=supervisor, ignore_permission_denied=True)
+    exit_code = 0
+    while not supervisor.is_set():
+        supervisor.child = _WorkerProcess()
         try:
             if changed := next(changes, None):
                 _log.info("reloading", file=min(path for _, path in changed))
         finally:
-            code = parent.child.drain(stop_s)
-    return FAILURE if code < 0 else code
+            exit_code = supervisor.child.drain(stop_timeout_s)
+    return EXIT_FAILURE if exit_code < 0 else exit_code
 
 
-def take_requests() -> int | None:
+def take_reload_pipe() -> int | None:
     """In a child, return its end of the pipe, and hide it from the processes that tasks start. Otherwise None."""
     if (text := os.environ.pop(_PIPE_VARIABLE, None)) is None:
         return None
@@ -106,7 +106,7 @@ def take_requests() -> int | None:
     return int(text)
 
 
-def drain_on_request(pipe: int | None, shutdown: Shutdown, stop_s: float) -> None:
+def drain_when_pipe_closes(pipe: int | None, shutdown: Shutdown, stop_timeout_s: float) -> None:
     """Begin the drain when the parent closes the pipe. Needs a running event loop."""
     if pipe is None:
         return
@@ -114,7 +114,7 @@ def drain_on_request(pipe: int | None, shutdown: Shutdown, stop_s: float) -> Non
 
     def drain() -> None:
         loop.remove_reader(pipe)
-        shutdown.end_within(stop_s)
+        shutdown.end_within(stop_timeout_s)
         shutdown.drain.set()
 
     loop.add_reader(pipe, drain)

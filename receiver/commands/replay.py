@@ -21,8 +21,8 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import DeliveryState, HTTPError, OrbitClient, Subscription
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
-from receiver.commands.reading import task_to_repair
-from receiver.commands.run import FAILURE, fail, read_located, run, say
+from receiver.commands.inspection import resolve_task_id
+from receiver.commands.run import EXIT_FAILURE, fail, print_stderr, read_subscribed_settings, run_or_exit
 from receiver.consume.run import find_subscription
 from receiver.handler.function import is_handler_named
 from receiver.handler.mistakes import MistakeKind
@@ -45,36 +45,45 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
     """Replay the chosen results, and print the numbers."""
     if [missing, everything, since is not None, task_id is not None].count(True) != 1:
         raise click.UsageError("give exactly one of --missing, --since, --task and --all")
-    settings = read_located()
+    settings = read_subscribed_settings()
     warn_of_weak_tls(settings.dsn)
     collect_less_often()
     if task_id is not None:
-        task_id = run(task_to_repair(task_id))
+        task_id = run_or_exit(resolve_task_id(task_id))
     if since is not None:
-        say(f"results since {format_time(since)}, which is {span((datetime.now(UTC) - since).total_seconds())} ago")
+        print_stderr(
+            f"results since {format_time(since)}, which is {span((datetime.now(UTC) - since).total_seconds())} ago"
+        )
     # Earlier events first: they have the lower versions.
     sources = [ReplaySource.ACKNOWLEDGED] if missing else [ReplaySource.EARLIER, ReplaySource.SUBSCRIBED]
-    done = run(_replay(settings, [ReplaySelection(one, since, task_id) for one in sources], dry_run=dry_run))
-    stored = f"applied={done.applied} stale={done.stale} refused={done.refused}"
-    skipped = f"duplicate={done.duplicate} pruned={done.pruned} discarded={done.discarded}"
-    write_lines(f"would_store={done.missing} {skipped}" if dry_run else f"{stored} {skipped}")
-    if done.applied and settings.handler is None:
-        say(
+    counts = run_or_exit(
+        _replay(settings, [ReplaySelection(source, since, task_id) for source in sources], dry_run=dry_run)
+    )
+    stored = f"applied={counts.applied} stale={counts.stale} refused={counts.refused}"
+    skipped = f"duplicate={counts.duplicate} pruned={counts.pruned} discarded={counts.discarded}"
+    write_lines(f"would_store={counts.missing} {skipped}" if dry_run else f"{stored} {skipped}")
+    if counts.applied and settings.handler is None:
+        print_stderr(
             "RECEIVER_HANDLER is not set; if your own tables need these results, run `receiver reprocess`. It passes"
             " all stored results to a function, so that must skip those whose rows exist"
         )
-    if done.pruned:
-        say("skipped events that are no newer than those that `receiver prune --tasks` has removed")
-    if done.gone:
-        say(f"events that Orbit removed or discarded during the replay: {done.gone}")
-    if done.held_tasks:
-        say(f"tasks that the replay has made, and that wait for a person: {done.held_tasks}; see: receiver status")
-    if done.changed_tasks:
-        say(f"tasks that had other arguments in the replay: {done.changed_tasks}; see: receiver status")
-    if done.refused:
-        fail("not all events were stored; see `receiver quarantine list`, remove the cause, and replay again", FAILURE)
-    if task_id is not None and not done.listed:
-        fail(f"Orbit has no result of task {task_id} for this subscription and credential", FAILURE)
+    if counts.pruned:
+        print_stderr("skipped events that are no newer than those that `receiver prune --tasks` has removed")
+    if counts.gone:
+        print_stderr(f"events that Orbit removed or discarded during the replay: {counts.gone}")
+    if counts.held_tasks:
+        print_stderr(
+            f"tasks that the replay has made, and that wait for a person: {counts.held_tasks}; see: receiver status"
+        )
+    if counts.changed_tasks:
+        print_stderr(f"tasks that had other arguments in the replay: {counts.changed_tasks}; see: receiver status")
+    if counts.refused:
+        fail(
+            "not all events were stored; see `receiver quarantine list`, remove the cause, and replay again",
+            EXIT_FAILURE,
+        )
+    if task_id is not None and not counts.listed:
+        fail(f"Orbit has no result of task {task_id} for this subscription and credential", EXIT_FAILURE)
 
 
 async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], *, dry_run: bool) -> ReplayCounts:
@@ -90,31 +99,41 @@ async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], 
         if not dry_run:
             await _warn_of_dangers(lane, settings, subscription, selections[0].source)
             await fence.resume(lane)
-        work = await stack.enter_async_context(open_replay(client, settings, admission))
+        replayer = await stack.enter_async_context(open_replay(client, settings, admission))
         pages = {}
         for selection in selections:
             try:
-                pages[selection] = await work.page(selection)
+                pages[selection] = await replayer.page(selection)
             except HTTPError as error:
                 if selection.source is not ReplaySource.EARLIER or error.code != ErrorCode.PERMISSION_DENIED:
                     raise
-                say("results from before the subscription are left out: the credential lacks tasks:read")
-        with progress("replaying", sum(page.total or 0 for page in pages.values())) as shown:
+                print_stderr("results from before the subscription are left out: the credential lacks tasks:read")
+        with progress("replaying", sum(page.total or 0 for page in pages.values())) as advance:
             for selection, page in pages.items():
-                await work.run(selection, page, dry_run=dry_run, progress=shown)
+                await replayer.run(selection, page, dry_run=dry_run, progress=advance)
         if not dry_run:
             for selection in pages:
-                if selection.source is ReplaySource.EARLIER and not await work.note_earlier(selection):
-                    say("this Orbit cannot record results from before the subscription: replay again after a restore")
+                if selection.source is ReplaySource.EARLIER and not await replayer.note_earlier(selection):
+                    print_stderr(
+                        "this Orbit cannot record results from before the subscription: replay again after a restore"
+                    )
             if await PermanentLosses(client, lane, settings.scope, settings.subscription_id).record():
-                say("some lost results cannot be replayed, because Orbit has removed them; see: receiver status")
+                print_stderr(
+                    "some lost results cannot be replayed, because Orbit has removed them; see: receiver status"
+                )
     source, since, task_id = selections[0]
     if source is ReplaySource.ACKNOWLEDGED:
         since = parse_time(subscription.created_at, "created_at")
-    until = work.counts.removed_until
-    if until is not None and (since is None or since <= until) and not (task_id and work.counts.listed):
-        say(f"Orbit's retention has removed tasks that finished up to {format_time(until)}; they cannot be replayed")
-    return work.counts
+    removed_until = replayer.counts.removed_until
+    if (
+        removed_until is not None
+        and (since is None or since <= removed_until)
+        and not (task_id and replayer.counts.listed)
+    ):
+        print_stderr(
+            f"Orbit's retention has removed tasks that finished up to {format_time(removed_until)}; they cannot be replayed"
+        )
+    return replayer.counts
 
 
 async def _check_database(
@@ -123,12 +142,12 @@ async def _check_database(
     probe = Probe(lane, **settings.store_arguments)
     for check in probe.checks().values():
         await check()
-    if subscription.binding is UNSET and (others := await probe.other_names()):
+    if subscription.binding is UNSET and (other_names := await probe.other_names()):
         # Nothing else would notice a forgotten name, and the handler would get every result again.
         acknowledged = await client.list_deliveries(settings.subscription_id, state=DeliveryState.ACKED, limit=1)
         if acknowledged.deliveries:
             raise BindingRefused(
-                f"this queue's events are stored as {', '.join(others)}, and none as {settings.consumer_name}",
+                f"this queue's events are stored as {', '.join(other_names)}, and none as {settings.consumer_name}",
                 "correct RECEIVER_NAME, or confirm it with: receiver bind",
             )
     await (check_binding(client, lane, settings) if dry_run else bind(client, lane, settings, subscription))
@@ -143,29 +162,32 @@ async def _warn_of_dangers(
     if settings.handler is None:
         await mistakes.record_configured_handler(lane, settings, ())
         return
-    usual = await mistakes.read_configured_handler(lane, settings)
-    if usual and usual != UNNAMED_HANDLER and not is_handler_named(settings.handler, usual):
-        _confirm(f"the receiver last ran with {usual}, which never gets what is replayed with {settings.handler_name}")
-    earlier = (await read_names(lane, settings.scope, subscription)).others
+    last_handler = await mistakes.read_configured_handler(lane, settings)
+    if last_handler and last_handler != UNNAMED_HANDLER and not is_handler_named(settings.handler, last_handler):
+        _warn_and_confirm(
+            f"the receiver last ran with {last_handler}, which never gets what is replayed with"
+            f" {settings.handler_name}"
+        )
+    earlier_names = (await read_names(lane, settings.scope, subscription)).others
     # A replay of lost events doubles nothing, because the restore has taken the other receiver's rows back too.
     if source is not ReplaySource.ACKNOWLEDGED and (
-        other := await mistakes.find_receiver_with_same_handler(lane, settings, earlier)
+        other_receiver := await mistakes.find_receiver_with_same_handler(lane, settings, earlier_names)
     ):
-        _confirm(f"the receiver {other} has the same handler, so a replay can double your rows")
-        await mistakes.record_configuration_mistake(lane, settings, MistakeKind.SAME_HANDLER, other)
+        _warn_and_confirm(f"the receiver {other_receiver} has the same handler, so a replay can double your rows")
+        await mistakes.record_configuration_mistake(lane, settings, MistakeKind.SAME_HANDLER, other_receiver)
 
 
-def _confirm(danger: str) -> None:
+def _warn_and_confirm(danger: str) -> None:
     """Warn of a danger, and ask at a terminal whether to go on. A script goes on, because it may intend this."""
-    say(f"warning: {printable(danger)}")
-    if not all(one is not None and one.isatty() for one in (sys.stdin, sys.stderr)):
+    print_stderr(f"warning: {printable(danger)}")
+    if not all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr)):
         return
-    say("replay all the same? [y/N]")
+    print_stderr("replay all the same? [y/N]")
     # The event loop has nothing to do meanwhile, but its own handler of Ctrl-C would wait for the line.
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    previous_handler = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         answer = sys.stdin.readline()
     finally:
-        signal.signal(signal.SIGINT, before)
+        signal.signal(signal.SIGINT, previous_handler)
     if answer.strip().lower() not in {"y", "yes"}:
-        fail("nothing was replayed", FAILURE)
+        fail("nothing was replayed", EXIT_FAILURE)

@@ -17,7 +17,7 @@ from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import wants_details
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
-from receiver.commands.run import USAGE, fail, read_settings, run, say
+from receiver.commands.run import EXIT_USAGE, fail, print_stderr, read_settings, run_or_exit
 from receiver.handler.call import HANDLER_VARIABLE, Handler, load_handler
 from receiver.handler.function import is_handler_named
 from receiver.inbox.outcome import HandlerFailed
@@ -35,35 +35,39 @@ if TYPE_CHECKING:
     from receiver.handler.transaction import OnResult
     from receiver.settings import Settings
 
-_NAME_LENGTH: Final = 48
+_MAX_NAME_LENGTH: Final = 48
 
 
 def reprocess(name: str, function: str) -> None:
     """Begin or continue the run `name`, and print the numbers."""
     settings = read_settings(load_settings)
-    details = read_settings(wants_details)
+    show_traceback = read_settings(wants_details)
     try:
-        parse_name(name, "--run", max_length=_NAME_LENGTH)
+        parse_name(name, "--run", max_length=_MAX_NAME_LENGTH)
         with importing_application():
-            loaded = load_handler(function)
+            handler = load_handler(function)
     except (InvalidValue, SettingsError) as error:
-        fail(str(error).replace(HANDLER_VARIABLE, "--handler"), USAGE)
+        fail(str(error).replace(HANDLER_VARIABLE, "--handler"), EXIT_USAGE)
     warn_of_weak_tls(settings.dsn)
-    done = run(_reprocess(settings, name, loaded, read_settings(load_mistakes), details=details))
-    write_lines(f"processed={done.processed} stale={done.stale} pruned={done.pruned}")
-    if done.pruned:
-        say(f"results that `receiver prune` has removed, and the function did not get: {done.pruned}")
-    if done.twice:
-        say(
-            f"{done.twice} of the processed results arrived during the run, so the receiver's handler has had them too;"
-            " if both add to the same number, it is too high"
+    counts = run_or_exit(
+        _reprocess(settings, name, handler, read_settings(load_mistakes), show_traceback=show_traceback)
+    )
+    write_lines(f"processed={counts.processed} stale={counts.stale} pruned={counts.pruned}")
+    if counts.pruned:
+        print_stderr(f"results that `receiver prune` has removed, and the function did not get: {counts.pruned}")
+    if counts.twice:
+        print_stderr(
+            f"{counts.twice} of the processed results arrived during the run, so the receiver's handler has had them"
+            " too; if both add to the same number, it is too high"
         )
-    if not done.events:
-        say(f"the run found no events for RECEIVER_NAME={settings.consumer_name} and the queue of the credentials")
+    if not counts.events:
+        print_stderr(
+            f"the run found no events for RECEIVER_NAME={settings.consumer_name} and the queue of the credentials"
+        )
 
 
 async def _reprocess(
-    settings: Settings, name: str, function: OnResult, mistakes: Mistakes, *, details: bool
+    settings: Settings, name: str, function: OnResult, mistakes: Mistakes, *, show_traceback: bool
 ) -> Position:
     try:
         async with Lane(settings.dsn, LaneTimes(statement_s=BUDGET_S), name="receiver-reprocess") as lane:
@@ -71,34 +75,36 @@ async def _reprocess(
             if reason := await state.why_unusable(lane):
                 raise RepairRefused(f"the position of a run cannot be stored: {reason}; see `receiver migrate`")
             if is_handler_named(function, await read_configured_handler(lane, settings) or ""):
-                say(
+                print_stderr(
                     "warning: this is the receiver's own handler, which has had these results before; if it inserts"
                     " rows or adds to a number, that is done a second time"
                 )
             async with TableReader(settings.dsn) as reader:
-                size = await reader.estimate_rows()
+                row_count = await reader.estimate_rows()
             with closing(SubjectIndex()) as index:
                 handler = Handler(function, mistakes, f"reprocess {settings.consumer_name} {name}")
-                return await _finish(ReprocessRun(lane, index, settings.scope, name, handler), index, size)
-    except HandlerFailed as failed:
-        if details and failed.error is not None:
-            for line in "".join(traceback.format_exception(failed.error)).splitlines():
-                say(printable(line))
-        raise RepairRefused(f"{failed}; correct it, and repeat the command to go on") from None
+                return await _run_to_completion(
+                    ReprocessRun(lane, index, settings.scope, name, handler), index, row_count
+                )
+    except HandlerFailed as failure:
+        if show_traceback and failure.error is not None:
+            for line in "".join(traceback.format_exception(failure.error)).splitlines():
+                print_stderr(printable(line))
+        raise RepairRefused(f"{failure}; correct it, and repeat the command to go on") from None
     except sqlite3.OperationalError as error:
         raise RepairRefused(f"cannot use a temporary file: {error}; check TMPDIR") from None
 
 
-async def _finish(work: ReprocessRun, index: SubjectIndex, size: int) -> Position:
-    position = await work.begin()
+async def _run_to_completion(job: ReprocessRun, index: SubjectIndex, row_count: int) -> Position:
+    position = await job.begin()
     if position.finished:
-        say("this run had already finished; to start again, give --run another name")
+        print_stderr("this run had already finished; to start again, give --run another name")
         return position
-    with progress("reading", size) as shown:
-        await work.read_inbox(position, shown)
-    with progress("reprocessing", index.count(position.after)) as shown:
+    with progress("reading", row_count) as advance:
+        await job.read_inbox(position, advance)
+    with progress("reprocessing", index.count(position.after)) as advance:
         while True:
-            before, position = position, await work.step()
-            shown(position.events - before.events)
+            previous, position = position, await job.step()
+            advance(position.events - previous.events)
             if position.finished:
                 return position

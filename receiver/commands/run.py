@@ -20,9 +20,9 @@ from orbit.runtime.process.journal import as_error
 from orbit.sdk import InvalidConfiguration, OrbitClient
 from orbit.sdk.greenlets import separate_loops
 from orbit.terminal.app import named_app
-from receiver.commands.errors import expected, explain_error
-from receiver.commands.orbit import SERVICES, orbit_variables
-from receiver.django.config import from_django
+from receiver.commands.errors import expected_errors, explain_error
+from receiver.commands.orbit_access import LONG_RUNNING_COMMANDS, get_orbit_variables
+from receiver.django.config import set_up_django_and_read_variables
 from receiver.embedded.child import EmbeddedFailed
 from receiver.settings import DSN_VARIABLE, SETTINGS_ERRORS, check_orbit_is_named, load_consume_settings, load_settings
 from receiver.setup.subscribe import with_subscription
@@ -33,13 +33,13 @@ if TYPE_CHECKING:
 
     from receiver.settings import ConsumeSettings, Settings
 
-FAILURE: Final = 1
-USAGE: Final = 2
-INTERRUPTED: Final = 130
+EXIT_FAILURE: Final = 1
+EXIT_USAGE: Final = 2
+EXIT_INTERRUPTED: Final = 130
 
-_STORING: Final = frozenset({"consume", "replay", "bind", "quarantine.retry", "quarantine.resubmit"})
+_STORING_COMMANDS: Final = frozenset({"consume", "replay", "bind", "quarantine.retry", "quarantine.resubmit"})
 """The commands that store results: whole modules, or single functions."""
-_GROUPS: Final = frozenset({"outbox", "quarantine", "show"})
+_COMMAND_GROUPS: Final = frozenset({"outbox", "quarantine", "show"})
 """Their commands have no --log-level, and log warnings."""
 
 T = TypeVar("T")
@@ -47,30 +47,32 @@ T = TypeVar("T")
 _log: Final = get_logger(__name__)
 
 
-def prepare(command: str, function: str, log_level: str | None) -> None:
+def prepare_process(command: str, function: str, log_level: str | None) -> None:
     """Add the app's settings to the environment, and configure the log. `command` is the name of a module here."""
-    if command not in SERVICES:
+    if command not in LONG_RUNNING_COMMANDS:
         reserve_stdout()
     if command != "work":  # with --reload, its child must read Django's settings anew
-        _add_settings(stores=not _STORING.isdisjoint({command, f"{command}.{function}"}))
-    if log_level is not None or command in _GROUPS:
-        configure_logging(log_level or "WARNING", prints_data=command not in SERVICES)
+        _export_app_settings(stores_results=not _STORING_COMMANDS.isdisjoint({command, f"{command}.{function}"}))
+    if log_level is not None or command in _COMMAND_GROUPS:
+        configure_logging(log_level or "WARNING", prints_data=command not in LONG_RUNNING_COMMANDS)
 
 
-def _add_settings(*, stores: bool) -> None:
+def _export_app_settings(*, stores_results: bool) -> None:
     """Add Django's settings to the environment, and those of the app in --app."""
-    given = named_app()
-    os.environ.update(read_settings(partial(from_django, stores=stores and not given)))
-    if given:
-        from receiver.commands.application import full_name, use_app  # only now is an App needed
+    app_option = named_app()
+    os.environ.update(
+        read_settings(partial(set_up_django_and_read_variables, stores_results=stores_results and not app_option))
+    )
+    if app_option:
+        from receiver.commands.application import resolve_app_option, use_app  # only now is an App needed
 
-        read_settings(lambda _: use_app(full_name(given)))
+        read_settings(lambda _: use_app(resolve_app_option(app_option)))
 
 
-def add_handler_of_django() -> None:
+def export_django_handler() -> None:
     """Add what `prepare` only adds for a command that stores results. Ends the process if the handler is forgotten."""
     if not named_app():
-        os.environ.update(read_settings(partial(from_django, stores=True)))
+        os.environ.update(read_settings(partial(set_up_django_and_read_variables, stores_results=True)))
 
 
 def current_options() -> Mapping[str, Any]:
@@ -79,20 +81,20 @@ def current_options() -> Mapping[str, Any]:
     return options
 
 
-def read_settings(read: Callable[[Mapping[str, str]], T]) -> T:
+def read_settings(loader: Callable[[Mapping[str, str]], T]) -> T:
     """Read the settings from the environment. Ends the process with 2 if one is wrong.
 
     For settings that name Orbit, this starts an embedded one.
     """
-    variables = reach_embedded() if read in {load_settings, load_consume_settings} else os.environ
-    with errors_end_the_command(), importing_application():
-        return read(variables)
+    variables = get_orbit_variables_or_exit() if loader in {load_settings, load_consume_settings} else os.environ
+    with exit_on_error(), importing_application():
+        return loader(variables)
 
 
-def reach_embedded() -> Mapping[str, str]:
+def get_orbit_variables_or_exit() -> Mapping[str, str]:
     """Return `orbit_variables`, or end the process with a message."""
-    with errors_end_the_command():
-        return orbit_variables()
+    with exit_on_error():
+        return get_orbit_variables()
 
 
 def orbit_command_variables(*, starts_node: bool) -> Mapping[str, str]:
@@ -102,84 +104,84 @@ def orbit_command_variables(*, starts_node: bool) -> Mapping[str, str]:
     """
     if starts_node:
         reserve_stdout()
-    _add_settings(stores=False)
+    _export_app_settings(stores_results=False)
     if not starts_node:
         return os.environ
-    variables = reach_embedded()
-    with errors_end_the_command():
+    variables = get_orbit_variables_or_exit()
+    with exit_on_error():
         check_orbit_is_named(variables)
     return variables
 
 
 @contextmanager
-def errors_end_the_command() -> Iterator[None]:
+def exit_on_error() -> Iterator[None]:
     """End the process with 2 after a wrong setting, and with 1 after an error of the database or an embedded Orbit."""
     try:
         yield
     except SETTINGS_ERRORS as error:
-        fail(str(error), USAGE)
+        fail(str(error), EXIT_USAGE)
     except EmbeddedFailed as error:
-        fail(str(error), USAGE if error.wrong_setting else FAILURE)
+        fail(str(error), EXIT_USAGE if error.wrong_setting else EXIT_FAILURE)
     except DatabaseError as error:
-        fail(explain_error(error), FAILURE)
+        fail(explain_error(error), EXIT_FAILURE)
 
 
-def read_located() -> ConsumeSettings:
+def read_subscribed_settings() -> ConsumeSettings:
     """Read the settings of `consume`, and ask Orbit for the subscription if none is configured."""
-    return run(with_subscription(read_settings(load_consume_settings)))
+    return run_or_exit(with_subscription(read_settings(load_consume_settings)))
 
 
-def run(work: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE) -> T:
+def run_or_exit(coroutine: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE) -> T:
     """Run the work of a command and return its result. If it fails, end the process with a message.
 
     `variable` names the environment variable with the DSN that the work uses, for the message.
     """
     try:
         separate_loops()
-        return loop.run(work)
+        return loop.run(coroutine)
     except InvalidConfiguration as error:
-        work.close()
-        fail(str(error), USAGE)
-    except expected() as error:
-        fail(explain_error(error, variable), FAILURE)
+        coroutine.close()
+        fail(str(error), EXIT_USAGE)
+    except expected_errors() as error:
+        fail(explain_error(error, variable), EXIT_FAILURE)
     except (OutputFailed, OSError, click.UsageError):
         # The launcher and click report them.
         raise
     except KeyboardInterrupt:
-        fail("interrupted", INTERRUPTED)
+        fail("interrupted", EXIT_INTERRUPTED)
     except Exception as error:  # noqa: BLE001 - the process ends here
         # Log only classes and positions, because the text of an unexpected error can contain secrets.
         _log.exception("unexpected error")
-        fail(f"unexpected {type(error).__name__}; the log has its position in the code", FAILURE)
+        fail(f"unexpected {type(error).__name__}; the log has its position in the code", EXIT_FAILURE)
 
 
 def with_settings(
-    read: Callable[[Mapping[str, str]], object],
+    loader: Callable[[Mapping[str, str]], object],
 ) -> Callable[[Callable[..., Coroutine[Any, Any, None]]], Callable[..., None]]:
     """Make a command of an async function, which gets the settings before its options."""
-    settings = read_located if read is load_consume_settings else partial(read_settings, read)
-    return lambda work: wraps(work)(lambda **options: run(work(settings(), **options)))
+    settings = read_subscribed_settings if loader is load_consume_settings else partial(read_settings, loader)
+    return lambda work: wraps(work)(lambda **options: run_or_exit(work(settings(), **options)))
 
 
 @asynccontextmanager
-async def connected(settings: Settings, name: str) -> AsyncIterator[tuple[OrbitClient, Lane]]:
+async def connect_orbit_and_database(settings: Settings, name: str) -> AsyncIterator[tuple[OrbitClient, Lane]]:
     """Open a client for Orbit, and a lane with this name to the receiver's database."""
     async with OrbitClient(settings.url, settings.credentials) as client, Lane(settings.dsn, name=name) as lane:
         yield client, lane
 
 
-def say(text: str) -> None:
+def print_stderr(text: str) -> None:
     """Print a message for the user on stderr."""
     click.echo(as_typed(text), err=True)
 
 
 def fail(message: str, code: int) -> NoReturn:
     """Print an error on stderr and end the process with this exit code."""
-    say(as_error(f"error: {message}"))
+    print_stderr(as_error(f"error: {message}"))
     raise SystemExit(code)
 
 
-def clear_line() -> None:
+def clear_progress_bar() -> None:
     """Erase the progress bar before other output. The bar's next update draws it again."""
     if sys.stderr is not None and sys.stderr.isatty():
         click.echo("\r\033[K", nl=False, err=True)

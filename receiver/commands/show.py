@@ -15,21 +15,21 @@ from orbit.sdk.task_ids import NamedTask, as_orbit_id
 from orbit.terminal.celery import print_with_history, run_of
 from orbit.terminal.lines import line, members, printable, shown, word
 from orbit.terminal.printer import Printer
-from receiver.commands.outbox import members_of as entry_members
-from receiver.commands.reading import (
-    EVENT_FIRST,
-    ID_IN_TEXT,
-    ask_orbit,
-    damage,
-    document,
-    history_named,
-    members_of,
+from receiver.commands.inspection import (
+    ID_IN_TEXT_FIELD,
+    LEADING_EVENT_FIELDS,
+    apply_orbit_discards,
+    damage_field,
+    event_fields,
+    fetch_celery_history,
+    json_field,
     open_tables,
-    task_in,
-    with_discards,
+    resolve_task,
+    try_orbit_request,
 )
-from receiver.commands.run import FAILURE, fail, say, with_settings
-from receiver.commands.tasks import say_state
+from receiver.commands.outbox import outbox_fields
+from receiver.commands.run import EXIT_FAILURE, fail, print_stderr, with_settings
+from receiver.commands.tasks import print_task_state
 from receiver.flows.reading import FlowReader
 from receiver.observe.find import (
     FailedResult,
@@ -61,28 +61,30 @@ async def show_task(
     """Print the view of a task, and what the quarantine and the outbox know of it."""
     if (task_id is None) == (key is None):
         raise click.UsageError("give either TASK_ID or --key")
-    async with open_tables(settings) as (queries, rows):
+    async with open_tables(settings) as (queries, quarantine):
         history = None
         if task_id is not None:
-            task_id, history = await _named(settings, queries, rows, task_id, as_json=as_json)
-        failed = await _failed(rows, task_id, key)
-        wanted = task_id or ""
-        sent = None
+            task_id, history = await _identify_task(settings, queries, quarantine, task_id, as_json=as_json)
+        failed_results = await _report_failed_results(quarantine, task_id, key)
+        view_id = task_id or ""
+        outbox_entry = None
         if key is not None:
-            sent = await _in_outbox(settings, key)
-            wanted = await _last_task(settings, queries, key, sent)
-        if (view := await queries.view(wanted)) is None:
-            if sent is not None:
-                Printer(as_json).members(await _story(sent))
+            outbox_entry = await _find_outbox_entry(settings, key)
+            view_id = await _find_last_task_id(settings, queries, key, outbox_entry)
+        if (view := await queries.view(view_id)) is None:
+            if outbox_entry is not None:
+                Printer(as_json).members(await _describe_outbox_task(outbox_entry))
             if history is not None:
                 print_with_history(Printer(as_json), run_of(history.tasks[-1]), history)
-            await say_state(settings, key or wanted)
-            _missing(
-                settings, f"task {task_id}" if key is None else f"key {key}", known=bool(failed or sent or history)
+            await print_task_state(settings, key or view_id)
+            _exit_not_found(
+                settings,
+                f"task {task_id}" if key is None else f"key {key}",
+                is_known=bool(failed_results or outbox_entry or history),
             )
-        last = await queries.events([view.last_event_id])
+        last_events = await queries.events([view.last_event_id])
     row = {
-        "task_id": wanted,
+        "task_id": view_id,
         "state": view.state,
         "task_version": str(view.task_version),
         "last_event_id": view.last_event_id,
@@ -90,19 +92,27 @@ async def show_task(
         "created_at": format_time(view.created_at),
         "updated_at": format_time(view.updated_at),
     }
-    found = {name: word(value) for name, value in row.items()}
-    if last:
-        told, names = members(summarize_event(last[0])), ("error_code", "key", "handler", "retry_of", "labels")
-        found |= {name: told[name] for name in names if msgspec.json.decode(told[name])}
-        found |= damage("event", last[0].event, is_object=True)
+    fields = {name: word(value) for name, value in row.items()}
+    if last_events:
+        event_summary, names = (
+            members(summarize_event(last_events[0])),
+            ("error_code", "key", "handler", "retry_of", "labels"),
+        )
+        fields |= {name: event_summary[name] for name in names if msgspec.json.decode(event_summary[name])}
+        fields |= damage_field("event", last_events[0].event, is_object=True)
     if view.result is not None:
-        found |= document("result", view.result)
-    if failed := [one for one in failed if not one.waits_for_retry]:
-        found |= {"failed_delivery_id": word(failed[0].delivery_id), "cause": word(failed[0].cause)}
-    if sent is not None and sent.state != RowState.SUBMITTED:  # the result is that of an earlier task with the key
-        say(f"the outbox has a task with this key that is not submitted: {line(entry_members(sent), as_json=False)}")
-    print_with_history(Printer(as_json), shown(found, documents={"result"} if show_result else ()), history)
-    await say_state(settings, wanted)
+        fields |= json_field("result", view.result)
+    if failed_results := [result for result in failed_results if not result.waits_for_retry]:
+        fields |= {"failed_delivery_id": word(failed_results[0].delivery_id), "cause": word(failed_results[0].cause)}
+    if (
+        outbox_entry is not None and outbox_entry.state != RowState.SUBMITTED
+    ):  # the result is that of an earlier task with the key
+        print_stderr(
+            f"the outbox has a task with this key that is not submitted:"
+            f" {line(outbox_fields(outbox_entry), as_json=False)}"
+        )
+    print_with_history(Printer(as_json), shown(fields, documents={"result"} if show_result else ()), history)
+    await print_task_state(settings, view_id)
 
 
 @with_settings(load_settings)
@@ -110,40 +120,42 @@ async def show_event(settings: Settings, event_id: str, *, show_result: bool, as
     """Print a stored event, and whether it is intact."""
     async with open_tables(settings) as (queries, _):
         if (stored := await queries.event(event_id)) is None:
-            _missing(settings, f"event {event_id}")
-    body = classify_body(stored.event, stored.sha256)
-    found = members_of(stored) | {"sha256": word(stored.sha256)}
-    if ID_IN_TEXT in found:
-        say("the row and its text have different ids; see event_foreign in docs/reference/stored-events.md")
-    intact = body is not BodyState.CHANGED and ID_IN_TEXT not in found
-    said = {"intact": intact} | ({"pruned": True} if body is BodyState.PRUNED else {})
-    found |= {name: msgspec.Raw(msgspec.json.encode(value)) for name, value in said.items()}
-    Printer(as_json).members(shown(found, first=EVENT_FIRST, documents={"result"} if show_result else ()))
+            _exit_not_found(settings, f"event {event_id}")
+    body_state = classify_body(stored.event, stored.sha256)
+    fields = event_fields(stored) | {"sha256": word(stored.sha256)}
+    if ID_IN_TEXT_FIELD in fields:
+        print_stderr("the row and its text have different ids; see event_foreign in docs/reference/stored-events.md")
+    intact = body_state is not BodyState.CHANGED and ID_IN_TEXT_FIELD not in fields
+    flags = {"intact": intact} | ({"pruned": True} if body_state is BodyState.PRUNED else {})
+    fields |= {name: msgspec.Raw(msgspec.json.encode(value)) for name, value in flags.items()}
+    Printer(as_json).members(shown(fields, first=LEADING_EVENT_FIELDS, documents={"result"} if show_result else ()))
 
 
-async def _named(settings: Settings, queries: Queries, rows: Quarantine, typed: str, *, as_json: bool) -> NamedTask:
+async def _identify_task(
+    settings: Settings, queries: Queries, quarantine: Quarantine, id_text: str, *, as_json: bool
+) -> NamedTask:
     """Only ask Orbit for an id that the receiver's tables do not know. Exit if it names a blocked task."""
-    task_id = as_orbit_id(typed)
-    if task_id is not None and (await queries.view(task_id) or await rows.search(task_id, None)):
+    task_id = as_orbit_id(id_text)
+    if task_id is not None and (await queries.view(task_id) or await quarantine.search(task_id, None)):
         return NamedTask(task_id)
-    if (history := await history_named(typed)) is None:
-        await _exit_if_flow(settings, typed, as_json=as_json)
-    return task_in(typed, history)
+    if (history := await fetch_celery_history(id_text)) is None:
+        await _exit_if_blocked(settings, id_text, as_json=as_json)
+    return resolve_task(id_text, history)
 
 
-async def _exit_if_flow(settings: Settings, typed: str, *, as_json: bool) -> None:
+async def _exit_if_blocked(settings: Settings, id_text: str, *, as_json: bool) -> None:
     async with Lane(settings.dsn, name="receiver-queries") as lane:
         queue_id = settings.credentials.queue_id
-        if (flow := await FlowReader(lane, queue_id).find(typed)) is None:
+        if (flow := await FlowReader(lane, queue_id).find(id_text)) is None:
             return
         rows = await Outbox(lane, queue_id).find_by_keys(flow.join.key or "")
-    row = next((entry_members(one) for one in rows if one.queue_id == flow.join.queue_id), {})
-    Printer(as_json).members(row | {"reason": word(describe_progress(flow))})
-    await say_state(settings, typed)
-    _missing(settings, f"task {printable(typed)}", known=True)
+    fields = next((outbox_fields(entry) for entry in rows if entry.queue_id == flow.join.queue_id), {})
+    Printer(as_json).members(fields | {"reason": word(describe_progress(flow))})
+    await print_task_state(settings, id_text)
+    _exit_not_found(settings, f"task {printable(id_text)}", is_known=True)
 
 
-async def _in_outbox(settings: Settings, key: str) -> OutboxEntry | None:
+async def _find_outbox_entry(settings: Settings, key: str) -> OutboxEntry | None:
     """Return the outbox's row with this key, or None.
 
     A key can have two rows, one with a queue and one without. Then prefer a row that is not submitted.
@@ -156,49 +168,57 @@ async def _in_outbox(settings: Settings, key: str) -> OutboxEntry | None:
             await outbox.without_other_queues(rows) or rows,
             members=True,
         )
-    return min(rows, key=lambda one: one.state == RowState.SUBMITTED, default=None)
+    return min(rows, key=lambda row: row.state == RowState.SUBMITTED, default=None)
 
 
-async def _last_task(settings: Settings, queries: Queries, key: str, sent: OutboxEntry | None) -> str:
+async def _find_last_task_id(settings: Settings, queries: Queries, key: str, outbox_entry: OutboxEntry | None) -> str:
     """Return the id of the last task with this key that has a stored result, or an empty text."""
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
-            events = [summarize_event(one) for one in await find_events_by_key(queries, client, key)]
+            events = [summarize_event(event) for event in await find_events_by_key(queries, client, key)]
     except NoKeyIndex as error:
-        if sent is None:
+        if outbox_entry is None:
             raise
-        say(f"manual retries are not shown: {error}")
-        return sent.task_id or ""
+        print_stderr(f"manual retries are not shown: {error}")
+        return outbox_entry.task_id or ""
     # A task that was retried can be resolved later, so the last event need not be that of the last retry.
-    retried = {one.retry_of for one in events}
-    return next((one.task_id for one in reversed(events) if one.task_id not in retried), "")
+    retried_ids = {event.retry_of for event in events}
+    return next((event.task_id for event in reversed(events) if event.task_id not in retried_ids), "")
 
 
-async def _story(sent: OutboxEntry) -> Members:
+async def _describe_outbox_task(outbox_entry: OutboxEntry) -> Members:
     """Return the row of the outbox, and for a submitted task its state in Orbit."""
-    found = entry_members(sent)
-    if (task_id := sent.task_id) and (
-        task := await ask_orbit(lambda client, _: client.get_task(task_id), "Orbit does not say how far the task is")
+    fields = outbox_fields(outbox_entry)
+    if (task_id := outbox_entry.task_id) and (
+        task := await try_orbit_request(
+            lambda client, _: client.get_task(task_id), "Orbit does not say how far the task is"
+        )
     ):
-        found["state_in_orbit"] = word(task.state.value)
-    return found
+        fields["state_in_orbit"] = word(task.state.value)
+    return fields
 
 
-async def _failed(rows: Quarantine, task_id: str | None, key: str | None) -> list[FailedResult]:
+async def _report_failed_results(quarantine: Quarantine, task_id: str | None, key: str | None) -> list[FailedResult]:
     """Find the failed results of a task or a key, in the quarantine or else in Orbit. Print each on stderr."""
     failed = []
-    for one in await with_discards(await rows.search(task_id, key)):
-        cause = f"{one.reason}: {one.detail}" + ("; it was discarded" if one.state is QuarantineState.DISCARDED else "")
-        failed.append(FailedResult(one.delivery_id, one.task_id, one.key, one.handler, cause))
-    asking = partial(find_failed_results, task_id=task_id, key=key)
-    failed = failed or await ask_orbit(asking, "it is not known whether Orbit has a failed result of this task") or []
+    for entry in await apply_orbit_discards(await quarantine.search(task_id, key)):
+        cause = f"{entry.reason}: {entry.detail}" + (
+            "; it was discarded" if entry.state is QuarantineState.DISCARDED else ""
+        )
+        failed.append(FailedResult(entry.delivery_id, entry.task_id, entry.key, entry.handler, cause))
+    request = partial(find_failed_results, task_id=task_id, key=key)
+    failed = (
+        failed
+        or await try_orbit_request(request, "it is not known whether Orbit has a failed result of this task")
+        or []
+    )
     for result in failed:
-        names = {name: word(value) for name, value in result._asdict().items() if value}
-        fate = "waits for the retry that its function has asked for," if result.waits_for_retry else "has failed"
-        say(f"a result {fate} and is not stored: {line(names, as_json=False)}")
+        fields = {name: word(value) for name, value in result._asdict().items() if value}
+        situation = "waits for the retry that its function has asked for," if result.waits_for_retry else "has failed"
+        print_stderr(f"a result {situation} and is not stored: {line(fields, as_json=False)}")
     return failed
 
 
-def _missing(settings: Settings, what: str, *, known: bool = False) -> NoReturn:
-    has = "has stored no result of" if known else "has nothing about"
-    fail(f"{settings.consumer_name} {has} {what} of queue {settings.credentials.queue_id}", FAILURE)
+def _exit_not_found(settings: Settings, subject: str, *, is_known: bool = False) -> NoReturn:
+    phrase = "has stored no result of" if is_known else "has nothing about"
+    fail(f"{settings.consumer_name} {phrase} {subject} of queue {settings.credentials.queue_id}", EXIT_FAILURE)

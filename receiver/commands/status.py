@@ -20,7 +20,7 @@ from orbit.runtime.logs import configure_logging
 from orbit.sdk import OrbitClient, OrbitError
 from orbit.terminal.lines import printable
 from orbit.terminal.printer import Printer
-from receiver.commands.run import FAILURE, say, with_settings
+from receiver.commands.run import EXIT_FAILURE, print_stderr, with_settings
 from receiver.inbox.outcome import Outcome
 from receiver.observe.problems import NO_QUARANTINE
 from receiver.observe.survey import CHECKS_KEY, Survey, result_or_reason, run_survey
@@ -38,8 +38,8 @@ if TYPE_CHECKING:
     from receiver.observe.tasks.summary import TasksOverview
     from receiver.settings import ConsumeSettings
 
-ANSWER_S: Final = 5.0
-_LAST_FIELDS: Final = (
+QUERY_TIMEOUT_S: Final = 5.0
+_LATE_OUTBOX_FIELDS: Final = (
     "outbox_changed_keys",
     "outbox_lost_at_least",
     "outbox_not_compared_until",
@@ -49,58 +49,60 @@ _LAST_FIELDS: Final = (
 _FLOW_FIELDS: Final = ("flows_waiting", "flows", "notes")
 _BEAT_FIELDS: Final = ("beat_in_charge", "beat_entries")
 _STALL_FIELDS: Final = ("flows_stalled", "flows_unchecked")
-ENTRIES_SHOWN: Final = 20
+MAX_BEAT_ENTRIES: Final = 20
 
 
 @with_settings(load_consume_settings)
 async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bool) -> None:
     """Print what `collect` finds, and exit with 1 if there are problems."""
     configure_logging("WARNING")
-    found = await collect_status(settings, http)
-    wrong = found["problems"]
+    report = await collect_status(settings, http)
+    problems = report["problems"]
     repeat, notes = None, []
     if not as_json:
-        notes = [*found.pop("notes", []), *_entry_lines(found.pop("beat_entries", []))]
-        notes += [f"warning: {warning}" for warning in found.pop("warnings", [])]
-        found.pop("flows", None)
-        found.pop("flows_stalled", None)
-        repeat = found.pop("tasks_not_started_command", None)
-        found.pop("outbox_changed_keys", None)
-        for name in found.keys() & {"paused_queues", "unserved_queues", "missing_keys"}:
-            found[name] = ", ".join(found[name])
+        notes = [*report.pop("notes", []), *_describe_beat_entries(report.pop("beat_entries", []))]
+        notes += [f"warning: {warning}" for warning in report.pop("warnings", [])]
+        report.pop("flows", None)
+        report.pop("flows_stalled", None)
+        repeat = report.pop("tasks_not_started_command", None)
+        report.pop("outbox_changed_keys", None)
+        for name in report.keys() & {"paused_queues", "unserved_queues", "missing_keys"}:
+            report[name] = ", ".join(report[name])
         for name in ("events_last_15_min", "events_since_start", "failing_by_cause"):
-            if events := found.get(name):
-                found[name] = ", ".join(f"{number} {what}" for what, number in events.items())
-        found["problems"] = len(wrong)
-    Printer(as_json)(msgspec.Raw(msgspec.json.encode(found)))
+            if events := report.get(name):
+                report[name] = ", ".join(f"{number} {what}" for what, number in events.items())
+        report["problems"] = len(problems)
+    Printer(as_json)(msgspec.Raw(msgspec.json.encode(report)))
     if not as_json:
-        for problem in wrong:
-            say(f"problem: {printable(problem)}")
+        for problem in problems:
+            print_stderr(f"problem: {printable(problem)}")
         for note in notes:
-            say(printable(note))
-        if number := found.get("tasks_failed"):
-            least = "at least " if found.get("tasks_failed_capped") else ""
-            say(f"tasks that have failed: {least}{number}; see: receiver tasks")
-        if number := found.get("tasks_needing_review"):
-            least = "at least " if found.get("tasks_needing_review_capped") else ""
-            command = "receiver tasks" if "verdict" in found else "orbit task list"  # an older node only has the second
-            say(f"tasks that need review: {least}{number}; see: {command}")
+            print_stderr(printable(note))
+        if number := report.get("tasks_failed"):
+            least = "at least " if report.get("tasks_failed_capped") else ""
+            print_stderr(f"tasks that have failed: {least}{number}; see: receiver tasks")
+        if number := report.get("tasks_needing_review"):
+            least = "at least " if report.get("tasks_needing_review_capped") else ""
+            command = (
+                "receiver tasks" if "verdict" in report else "orbit task list"
+            )  # an older node only has the second
+            print_stderr(f"tasks that need review: {least}{number}; see: {command}")
         if repeat:
-            least = "at least " if found.get("tasks_not_started_capped") else ""
-            number = found["tasks_not_started"]
-            say(f"tasks that failed without a start: {least}{number}; to repeat them, run: {repeat}")
-        if found.get("queue_paused"):
-            say("the queue is paused, so no task starts; to go on, run: orbit queue resume")
-    if wrong:
-        raise SystemExit(FAILURE)
+            least = "at least " if report.get("tasks_not_started_capped") else ""
+            number = report["tasks_not_started"]
+            print_stderr(f"tasks that failed without a start: {least}{number}; to repeat them, run: {repeat}")
+        if report.get("queue_paused"):
+            print_stderr("the queue is paused, so no task starts; to go on, run: orbit queue resume")
+    if problems:
+        raise SystemExit(EXIT_FAILURE)
 
 
-def _entry_lines(entries: list[dict[str, Any]]) -> Iterator[str]:
+def _describe_beat_entries(entries: list[dict[str, Any]]) -> Iterator[str]:
     """Tell the last runs of Celery's schedule. Those that could not be sent come first, so that they are shown."""
-    for one in sorted(entries, key=lambda one: one["error"] is None)[:ENTRIES_SHOWN]:
-        unsent = f"; it fails to send its task: {one['error']}" if one["error"] else ""
-        yield f"last run of {one['name']}: {one['last_run_at'] or 'never'}{unsent}"
-    if len(entries) > ENTRIES_SHOWN:
+    for entry in sorted(entries, key=lambda entry: entry["error"] is None)[:MAX_BEAT_ENTRIES]:
+        send_error = f"; it fails to send its task: {entry['error']}" if entry["error"] else ""
+        yield f"last run of {entry['name']}: {entry['last_run_at'] or 'never'}{send_error}"
+    if len(entries) > MAX_BEAT_ENTRIES:
         yield "the schedule has more entries; see: receiver status --json"
 
 
@@ -108,62 +110,64 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
     """Return what `status` prints."""
     async with OrbitClient(settings.url, settings.credentials) as client:
         surveyed, causes, paused, tasks = await asyncio.gather(
-            survey(settings, http),
-            read_causes(client, ANSWER_S),
-            is_queue_paused(client, ANSWER_S),
-            _tasks(settings, client),
+            survey_receiver(settings, http),
+            read_causes(client, QUERY_TIMEOUT_S),
+            is_queue_paused(client, QUERY_TIMEOUT_S),
+            _read_task_overview(settings, client),
         )
-    found, wrong, silent = dict(surveyed.fields), list(surveyed.problems), surveyed.unanswered
+    report, problems, silent = dict(surveyed.fields), list(surveyed.problems), surveyed.unanswered
     if causes is not None:
         reviews, unstarted = sum_reviews(causes), sum_unstarted(causes)
-        found["tasks_needing_review"] = reviews.tasks
+        report["tasks_needing_review"] = reviews.tasks
         if reviews.is_capped:
-            found["tasks_needing_review_capped"] = True
-        found["tasks_not_started"] = unstarted.tasks
+            report["tasks_needing_review_capped"] = True
+        report["tasks_not_started"] = unstarted.tasks
         if unstarted.is_capped:
-            found["tasks_not_started_capped"] = True
+            report["tasks_not_started_capped"] = True
         if unstarted.tasks:
-            found["tasks_not_started_command"] = as_typed(unstarted.command)
-    found |= {name: found.pop(name) for name in _LAST_FIELDS if name in found}
+            report["tasks_not_started_command"] = as_typed(unstarted.command)
+    report |= {name: report.pop(name) for name in _LATE_OUTBOX_FIELDS if name in report}
     if paused:  # no problem, because a person has wanted it
-        found["queue_paused"] = True
-    found |= {name: found.pop(name) for name in _FLOW_FIELDS if name in found}
+        report["queue_paused"] = True
+    report |= {name: report.pop(name) for name in _FLOW_FIELDS if name in report}
     if tasks is not None:
         summary, queues = tasks
         if queues.paused:
-            found["paused_queues"] = sorted(queues.paused)
+            report["paused_queues"] = sorted(queues.paused)
         if failed := [one for one in summary.groups if one.state is DisplayState.FAILED]:
-            found["tasks_failed"] = sum(one.count for one in failed)
+            report["tasks_failed"] = sum(one.count for one in failed)
         if any(one.is_capped for one in failed):
-            found["tasks_failed_capped"] = True
-        found["verdict"] = decide_verdict(surveyed.all_problems, summary, surveyed.warnings).sentence
-    found |= {name: found.pop(name) for name in _BEAT_FIELDS if name in found}
+            report["tasks_failed_capped"] = True
+        report["verdict"] = decide_verdict(surveyed.all_problems, summary, surveyed.warnings).sentence
+    report |= {name: report.pop(name) for name in _BEAT_FIELDS if name in report}
     if tasks is not None:  # no problem, because a deploy or an autoscaler can be about to start the worker
         lacking = {"unserved_queues": tasks[0].unserved, "missing_keys": tasks[0].missing_keys}
-        found |= {name: list(values) for name, values in lacking.items() if values}
-    found |= {name: found.pop(name) for name in _STALL_FIELDS if name in found}
+        report |= {name: list(values) for name, values in lacking.items() if values}
+    report |= {name: report.pop(name) for name in _STALL_FIELDS if name in report}
     if surveyed.warnings:
-        found["warnings"] = [as_typed(f"{warning.title}. {warning.todo}") for warning in surveyed.warnings]
-    if found.get("quarantined", 0) is None:
-        wrong.append(NO_QUARANTINE)
-    texts = silent + [f"{one.source}: {one.title}. {one.todo}" for one in wrong]
-    return {"problems": [as_typed(one) for one in texts]} | found
+        report["warnings"] = [as_typed(f"{warning.title}. {warning.todo}") for warning in surveyed.warnings]
+    if report.get("quarantined", 0) is None:
+        problems.append(NO_QUARANTINE)
+    texts = silent + [f"{one.source}: {one.title}. {one.todo}" for one in problems]
+    return {"problems": [as_typed(one) for one in texts]} | report
 
 
-async def survey(settings: ConsumeSettings, http: Address | None) -> Survey:
+async def survey_receiver(settings: ConsumeSettings, http: Address | None) -> Survey:
     """Ask the running receiver, the database and Orbit."""
-    async with OrbitClient(settings.url, settings.credentials) as client, _lanes(settings) as lanes:
+    async with OrbitClient(settings.url, settings.credentials) as client, _open_pool(settings) as lanes:
         return await run_survey(settings, client, lanes, await result_or_reason(query_running_receiver(http)))
 
 
-def _lanes(settings: ConsumeSettings) -> LanePool:
+def _open_pool(settings: ConsumeSettings) -> LanePool:
     return LanePool(settings.dsn, 2, name="receiver-status")
 
 
-async def _tasks(settings: ConsumeSettings, client: OrbitClient) -> tuple[TasksOverview, QueueDirectory] | None:
+async def _read_task_overview(
+    settings: ConsumeSettings, client: OrbitClient
+) -> tuple[TasksOverview, QueueDirectory] | None:
     """As for `read_causes`, a failure is no problem here."""
     with suppress(OrbitError, DatabaseError, TimeoutError):
-        async with asyncio.timeout(ANSWER_S), _lanes(settings) as lanes:
+        async with asyncio.timeout(QUERY_TIMEOUT_S), _open_pool(settings) as lanes:
             reader = await TaskReader.open(settings, client, lanes)
             return await read_summary(reader), reader.queues
     return None
@@ -176,18 +180,18 @@ async def query_running_receiver(http: Address | None) -> dict[str, Any] | str:
     """
     if http is None:
         return {}
-    ready, page = [await asyncio.to_thread(_get, http, path) for path in ("/readyz", "/metrics")]
+    readyz, metrics = [await asyncio.to_thread(_http_get, http, path) for path in ("/readyz", "/metrics")]
     try:
-        return _read_instance(ready, page)
+        return _parse_monitoring_pages(readyz, metrics)
     except (ValueError, KeyError):
         return f"{http} is not the address of a receiver"
 
 
-def _read_instance(ready: bytes, page: bytes) -> dict[str, Any]:
-    health = json.loads(ready)
+def _parse_monitoring_pages(readyz: bytes, metrics: bytes) -> dict[str, Any]:
+    health = json.loads(readyz)
     samples = {
         (sample.name, *sample.labels.values()): sample.value
-        for family in text_string_to_metric_families(page.decode())
+        for family in text_string_to_metric_families(metrics.decode())
         for sample in family.samples
     }
     applied_at = samples["receiver_last_applied_timestamp_seconds",]
@@ -202,7 +206,7 @@ def _read_instance(ready: bytes, page: bytes) -> dict[str, Any]:
     }
 
 
-def _get(http: Address, path: str) -> bytes:
-    with closing(HTTPConnection(*http, timeout=ANSWER_S)) as connection:
+def _http_get(http: Address, path: str) -> bytes:
+    with closing(HTTPConnection(*http, timeout=QUERY_TIMEOUT_S)) as connection:
         connection.request("GET", path)
         return connection.getresponse().read()

@@ -11,8 +11,8 @@ from orbit.runtime.output import reader_left
 from orbit.runtime.shutdown import shutdown_signals
 from orbit.terminal.lines import shown
 from orbit.terminal.printer import Printer
-from receiver.commands.reading import EVENT_FIRST, members_of, open_tables
-from receiver.commands.run import say, with_settings
+from receiver.commands.inspection import LEADING_EVENT_FIELDS, event_fields, open_tables
+from receiver.commands.run import print_stderr, with_settings
 from receiver.settings import load_settings
 
 if TYPE_CHECKING:
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 PAGE_SIZE: Final = 200
 """At most this many events are read at a time."""
 
-PAUSE_S: Final = 1.0
-STOP_S: Final = 2.0
+POLL_INTERVAL_S: Final = 1.0
+STOP_TIMEOUT_S: Final = 2.0
 
 
 class Tail:
@@ -34,49 +34,49 @@ class Tail:
 
     def __init__(self, queries: Queries) -> None:
         self._queries = queries
-        self._seen: set[str] | None = None
+        self._seen_ids: set[str] | None = None
 
-    async def poll(self, first: int) -> tuple[list[StoredEvent], bool]:
+    async def poll(self, initial_count: int) -> tuple[list[StoredEvent], bool]:
         """Return the events since the last call, oldest first, and whether some were left out.
 
         The first call returns at most `first` events. Raises NotCommitted and TooLarge. Safe to cancel.
         """
-        newest = await self._queries.newest_ids(PAGE_SIZE)
-        if self._seen is None:
-            chosen, missed = newest[:first], False
+        newest_ids = await self._queries.newest_ids(PAGE_SIZE)
+        if self._seen_ids is None:
+            new_ids, has_gap = newest_ids[:initial_count], False
         else:
-            chosen = [event_id for event_id in newest if event_id not in self._seen]
-            missed = len(chosen) == PAGE_SIZE
-        events = await self._queries.events(chosen)
-        self._seen = set(newest)
-        return events, missed
+            new_ids = [event_id for event_id in newest_ids if event_id not in self._seen_ids]
+            has_gap = len(new_ids) == PAGE_SIZE
+        events = await self._queries.events(new_ids)
+        self._seen_ids = set(newest_ids)
+        return events, has_gap
 
 
 @with_settings(load_settings)
 async def tail(settings: Settings, lines: int, *, as_json: bool) -> None:
     """Print the last `lines` events, and then new ones until a signal arrives."""
     configure_logging("WARNING")
-    with shutdown_signals(STOP_S) as shutdown:
+    with shutdown_signals(STOP_TIMEOUT_S) as shutdown:
         await shutdown.unless(_follow(settings, lines, Printer(as_json, one_by_one=True)))
 
 
-async def _follow(settings: Settings, lines: int, out: Printer) -> None:
+async def _follow(settings: Settings, lines: int, printer: Printer) -> None:
     async with open_tables(settings) as (queries, _):
         source = Tail(queries)
-        away = False
+        is_unavailable = False
         while not reader_left():
             try:
-                events, missed = await source.poll(lines)
+                events, has_gap = await source.poll(lines)
             except NotCommitted as error:
                 if not error.kind.is_transient:
                     raise
-                if not away:
-                    say(f"{error}; trying again")
-                away = True
+                if not is_unavailable:
+                    print_stderr(f"{error}; trying again")
+                is_unavailable = True
             else:
-                away = False
-                if missed:
-                    say(f"more than {PAGE_SIZE} events at a time; some are left out")
+                is_unavailable = False
+                if has_gap:
+                    print_stderr(f"more than {PAGE_SIZE} events at a time; some are left out")
                 for event in events:
-                    out.members(shown(members_of(event), first=EVENT_FIRST))
-            await asyncio.sleep(PAUSE_S)
+                    printer.members(shown(event_fields(event), first=LEADING_EVENT_FIELDS))
+            await asyncio.sleep(POLL_INTERVAL_S)

@@ -18,8 +18,8 @@ from orbit.runtime.logs import configure_logging
 from orbit.sdk import OrbitClient, OrbitError
 from orbit.terminal.lines import printable, word
 from orbit.terminal.printer import Printer
-from receiver.commands.orbit import find_orbit_variables
-from receiver.commands.run import say, with_settings
+from receiver.commands.orbit_access import get_orbit_variables_async
+from receiver.commands.run import print_stderr, with_settings
 from receiver.handler.call import HANDLER_VARIABLE
 from receiver.observe.flow_problems import HELD
 from receiver.observe.tasks.history import find_task
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings, Settings
 
 _Field: TypeAlias = Literal["name", "queue"]
-_NEEDY: Final = (
+_NEEDING_ATTENTION: Final = (
     TaskFilter(state=DisplayState.NEEDS_REVIEW),
     TaskFilter(cause=HELD),
     TaskFilter(state=DisplayState.FAILED),
@@ -56,44 +56,49 @@ async def tasks(
 ) -> None:
     """Print the tasks in these states, or those that need a person."""
     configure_logging("WARNING")
-    out = Printer(as_json, columns=("id", "name", "state", "cause", "arguments"))
-    in_states = [TaskFilter(state=DisplayState(state)) for state in dict.fromkeys(states)] or _NEEDY
+    printer = Printer(as_json, columns=("id", "name", "state", "cause", "arguments"))
+    state_filters = [TaskFilter(state=DisplayState(state)) for state in dict.fromkeys(states)] or _NEEDING_ATTENTION
     printed = 0
-    async with OrbitClient(settings.url, settings.credentials) as client, _lanes(settings) as lanes:
+    async with OrbitClient(settings.url, settings.credentials) as client, _open_pool(settings) as lanes:
         reader = await TaskReader.open(settings, client, lanes)
-        names, queues = await _values(reader, "name", names), await _values(reader, "queue", queues)
-        lists = [
-            dataclasses.replace(wanted, name=name, queue=queue)
-            for wanted, name, queue in product(in_states, names or [""], queues or [""])
+        names, queues = (
+            await _parse_filter_values(reader, "name", names),
+            await _parse_filter_values(reader, "queue", queues),
+        )
+        filters = [
+            dataclasses.replace(task_filter, name=name, queue=queue)
+            for task_filter, name, queue in product(state_filters, names or [""], queues or [""])
         ]
-        nothing = "no such task needs a person" if names or queues else "no task needs a person"
-        with out.table(nothing="there are no such tasks" if states else nothing):
-            async for task in _all_in(reader, lists):
+        empty_message = "no such task needs a person" if names or queues else "no task needs a person"
+        with printer.table(nothing="there are no such tasks" if states else empty_message):
+            async for task in _iterate_tasks(reader, filters):
                 if printed == limit:
-                    say(f"there are more than {limit}; raise --limit")
+                    print_stderr(f"there are more than {limit}; raise --limit")
                     break
-                out.members(_members(task))
+                printer.members(_task_fields(task))
                 printed += 1
 
 
-async def _values(reader: TaskReader, field: _Field, given: Sequence[str]) -> list[str]:
+async def _parse_filter_values(reader: TaskReader, field: _Field, option_values: Sequence[str]) -> list[str]:
     """Return the values of --name or --queue, and warn of those that nothing has. A real name can have a comma."""
     values: list[str] = []
-    for text in filter(None, given):
-        is_list = "," in text and not await _exists(reader, field, text)
+    for text in filter(None, option_values):
+        is_list = "," in text and not await _name_exists(reader, field, text)
         parts = [part.strip() for part in text.split(",") if part.strip()] if is_list else []
         values += parts or [text]
     # A task can be named as in the application and as in Orbit, and must still be listed once.
     values = list({name_of(value): value for value in values}.values())
     for value in values:
-        if not await _exists(reader, field, value):
-            near = get_close_matches(value, _known(reader, field))
-            hint = f"; perhaps you mean: {', '.join(near)}" if near else ""
-            say(printable(f"no {'task' if field == 'name' else 'queue'} with the name {value} was found{hint}"))
+        if not await _name_exists(reader, field, value):
+            similar = get_close_matches(value, _known_names(reader, field))
+            hint = f"; perhaps you mean: {', '.join(similar)}" if similar else ""
+            print_stderr(
+                printable(f"no {'task' if field == 'name' else 'queue'} with the name {value} was found{hint}")
+            )
     return values
 
 
-def _known(reader: TaskReader, field: _Field) -> set[str]:
+def _known_names(reader: TaskReader, field: _Field) -> set[str]:
     """Return the names that workers have told Orbit."""
     queues = reader.queues
     if field == "queue":
@@ -101,23 +106,25 @@ def _known(reader: TaskReader, field: _Field) -> set[str]:
     return {kind.handler for queue in queues.names for kind in queues.kinds_in(queue)}.difference(SHARED_HANDLERS)
 
 
-async def _exists(reader: TaskReader, field: _Field, value: str) -> bool:
+async def _name_exists(reader: TaskReader, field: _Field, value: str) -> bool:
     """A sender can also use a name that no worker knows."""
-    stored, wanted = (name_of(value), TaskFilter(name=value)) if field == "name" else (value, TaskFilter(queue=value))
-    return stored in _known(reader, field) or bool((await read_page(reader, wanted, 1)).tasks)
+    orbit_name, task_filter = (
+        (name_of(value), TaskFilter(name=value)) if field == "name" else (value, TaskFilter(queue=value))
+    )
+    return orbit_name in _known_names(reader, field) or bool((await read_page(reader, task_filter, 1)).tasks)
 
 
-async def _all_in(reader: TaskReader, lists: list[TaskFilter]) -> AsyncIterator[Task]:
-    for wanted in lists:
-        positions = None
-        while positions is None or positions:
-            page = await read_page(reader, wanted, FOUND_MAX, positions)
-            positions = page.next
+async def _iterate_tasks(reader: TaskReader, filters: list[TaskFilter]) -> AsyncIterator[Task]:
+    for task_filter in filters:
+        cursors = None
+        while cursors is None or cursors:
+            page = await read_page(reader, task_filter, FOUND_MAX, cursors)
+            cursors = page.next
             for task in page.tasks:
                 yield task
 
 
-def _members(task: Task) -> Members:
+def _task_fields(task: Task) -> Members:
     status, run, refusal = task.status, task.facts.run, task.facts.refusal
     fields = {
         "id": task.id,
@@ -135,19 +142,21 @@ def _members(task: Task) -> Members:
     return {name: word(value) for name, value in fields.items() if value}
 
 
-def _lanes(settings: Settings) -> LanePool:
+def _open_pool(settings: Settings) -> LanePool:
     return LanePool(settings.dsn, 1, name="receiver-tasks")
 
 
-async def say_state(settings: Settings, text: str) -> None:
+async def print_task_state(settings: Settings, id_or_key: str) -> None:
     """Say on stderr what the dashboard says of a task. `show` must also work without Orbit, so a failure is none."""
     with suppress(OrbitError, DatabaseError, TimeoutError, *SETTINGS_ERRORS):
-        async with asyncio.timeout(QUERY_TIMEOUT_S), _lanes(settings) as lanes:
-            variables = {name: one for name, one in (await find_orbit_variables()).items() if name != HANDLER_VARIABLE}
-            whole = await with_subscription(load_consume_settings(variables))
-            async with OrbitClient(whole.url, whole.credentials) as client:
-                task = await find_task(await TaskReader.open(whole, client, lanes), text)
+        async with asyncio.timeout(QUERY_TIMEOUT_S), _open_pool(settings) as lanes:
+            variables = {
+                name: one for name, one in (await get_orbit_variables_async()).items() if name != HANDLER_VARIABLE
+            }
+            consume_settings = await with_subscription(load_consume_settings(variables))
+            async with OrbitClient(consume_settings.url, consume_settings.credentials) as client:
+                task = await find_task(await TaskReader.open(consume_settings, client, lanes), id_or_key)
         if task is not None:
             status, worker = task.status, task.facts.run and task.facts.run.task.worker
             parts = [f"{task.name} {task.id}: {status.state.value}", status.cause, status.detail]
-            say(printable("; ".join(one for one in [*parts, worker and f"worker: {worker}"] if one)))
+            print_stderr(printable("; ".join(one for one in [*parts, worker and f"worker: {worker}"] if one)))

@@ -11,8 +11,15 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.lines import line, word
 from orbit.terminal.progress import progress
-from receiver.commands.reading import discards_of_orbit
-from receiver.commands.run import FAILURE, clear_line, read_located, read_settings, run, say
+from receiver.commands.inspection import find_orbit_discards
+from receiver.commands.run import (
+    EXIT_FAILURE,
+    clear_progress_bar,
+    print_stderr,
+    read_settings,
+    read_subscribed_settings,
+    run_or_exit,
+)
 from receiver.consume.run import find_subscription
 from receiver.records.outbox.rows import Outbox
 from receiver.repair.verify.examine import find_faults
@@ -32,37 +39,40 @@ if TYPE_CHECKING:
 
 def verify(ignored: Collection[str], *, platform: bool, as_json: bool) -> None:
     """Print the problems, and exit with 1 if there are any."""
-    settings = read_located() if platform else None
+    settings = read_subscribed_settings() if platform else None
     dsn = read_settings(load_dsn) if settings is None else settings.dsn
     warn_of_weak_tls(dsn)
-    if run(_verify(dsn, settings, ignored, as_json=as_json)):
-        raise SystemExit(FAILURE)
+    if run_or_exit(_verify(dsn, settings, ignored, as_json=as_json)):
+        raise SystemExit(EXIT_FAILURE)
 
 
 async def _verify(dsn: DSN, settings: ConsumeSettings | None, ignored: Collection[str], *, as_json: bool) -> int:
-    begun = time.monotonic()
-    found = 0
+    started_at = time.monotonic()
+    fault_count = 0
     async with TableReader(dsn) as reader:
         with progress("checking", await reader.estimate_rows()) as reader.progress:
-            async for scope, every in _everything(reader, settings):
-                faults = [fault for fault in every if fault.problem not in ignored]
-                found += len(faults)
+            async for scope, all_faults in _find_all_faults(reader, settings):
+                faults = [fault for fault in all_faults if fault.problem not in ignored]
+                fault_count += len(faults)
                 if faults:
-                    clear_line()
-                    write_lines(*(_line(scope, fault, as_json=as_json) for fault in faults))
-    problems = "no problems" if found == 0 else f"{found} problem{'s' * (found > 1)}"
-    say(f"{reader.events_read} events and {reader.views_read} views in {time.monotonic() - begun:.0f} s: {problems}")
-    return found
+                    clear_progress_bar()
+                    write_lines(*(_format_fault(scope, fault, as_json=as_json) for fault in faults))
+    problems = "no problems" if fault_count == 0 else f"{fault_count} problem{'s' * (fault_count > 1)}"
+    print_stderr(
+        f"{reader.events_read} events and {reader.views_read} views"
+        f" in {time.monotonic() - started_at:.0f} s: {problems}"
+    )
+    return fault_count
 
 
-async def _everything(
+async def _find_all_faults(
     reader: TableReader, settings: ConsumeSettings | None
 ) -> AsyncIterator[tuple[Scope, list[Fault]]]:
     for scope in await reader.scopes():
         # They come first, because they say that a stored event may be wrong, and not its view.
         refused = await reader.open_refusals(scope)
-        discarded = await discards_of_orbit([one.delivery_id for one in refused])
-        yield scope, [_refused(one) for one in refused if one.delivery_id not in discarded]
+        discarded = await find_orbit_discards([refusal.delivery_id for refusal in refused])
+        yield scope, [_refusal_fault(refusal) for refusal in refused if refusal.delivery_id not in discarded]
         async for faults in find_faults(reader, scope):
             yield scope, faults
     if settings is not None:
@@ -70,24 +80,28 @@ async def _everything(
         async with OrbitClient(settings.url, settings.credentials) as client:
             await find_subscription(client, settings)
             async with Lane(settings.dsn, name="receiver-verify", only_reads=True) as lane:
-                check = LossCheck(client, lane, scope._asdict(), settings.subscription_id)
-                async for faults in compare_inbox(client, settings.subscription_id, reader, scope, check):
+                loss_check = LossCheck(client, lane, scope._asdict(), settings.subscription_id)
+                async for faults in compare_inbox(client, settings.subscription_id, reader, scope, loss_check):
                     yield scope, faults
                 async for faults in compare_outbox(
-                    client, Outbox(lane, scope.queue_id), check.permanent_losses.removed_until
+                    client, Outbox(lane, scope.queue_id), loss_check.permanent_losses.removed_until
                 ):
                     yield scope, faults
-                if until := await check.permanent_losses.removed_until():
-                    clear_line()
-                    say(f"Orbit has removed the events up to {until}, so only the last of them were compared")
+                if removed_until := await loss_check.permanent_losses.removed_until():
+                    clear_progress_bar()
+                    print_stderr(
+                        f"Orbit has removed the events up to {removed_until}, so only the last of them were compared"
+                    )
 
 
-def _refused(one: QuarantinedIds) -> Fault:
-    detail = f"this event was refused ({one.reason}) and waits for a person; run: receiver quarantine show"
-    return Fault(Problem.EVENT_REFUSED, f"{detail} {one.delivery_id}", one.task_id, one.event_id, one.delivery_id)
+def _refusal_fault(refusal: QuarantinedIds) -> Fault:
+    detail = f"this event was refused ({refusal.reason}) and waits for a person; run: receiver quarantine show"
+    return Fault(
+        Problem.EVENT_REFUSED, f"{detail} {refusal.delivery_id}", refusal.task_id, refusal.event_id, refusal.delivery_id
+    )
 
 
-def _line(scope: Scope, fault: Fault, *, as_json: bool) -> str:
+def _format_fault(scope: Scope, fault: Fault, *, as_json: bool) -> str:
     names = ("problem", "task_id", "key", "event_id", "delivery_id")
-    said = {name: getattr(fault, name) for name in names} | {"detail": as_typed(fault.detail)} | scope._asdict()
-    return line({name: word(value) for name, value in said.items() if value}, as_json=as_json)
+    fields = {name: getattr(fault, name) for name in names} | {"detail": as_typed(fault.detail)} | scope._asdict()
+    return line({name: word(value) for name, value in fields.items() if value}, as_json=as_json)

@@ -21,13 +21,13 @@ from orbit.runtime.monitor import alive, health, monitoring
 from orbit.runtime.shutdown import HARD_S, shutdown_signals
 from orbit.sdk import HTTPError, InvalidResponse, OrbitClient, TransportError
 from receiver.commands.errors import explain_error
-from receiver.commands.reload import drain_on_request
-from receiver.commands.run import read_settings, run
+from receiver.commands.reload import drain_when_pipe_closes
+from receiver.commands.run import read_settings, run_or_exit
 from receiver.consume.run import UNAVAILABLE_STATUSES
 from receiver.django.installed import has_embedded_app
 from receiver.embedded.access import may_be_embedded
 from receiver.records.state import CALL_TIMEOUT_S
-from receiver.settings import check_options, load_dsn, load_settings
+from receiver.settings import check_optional_settings, load_dsn, load_settings
 from receiver.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
@@ -37,18 +37,18 @@ if TYPE_CHECKING:
     from orbit.runtime.monitor import Address, Page
     from receiver.settings import Settings
 
-_LONGEST_PAUSE_S: Final = 3.0
+_MAX_BACKOFF_S: Final = 3.0
 _PING: Final = Statement("SELECT 1")
 
 _log: Final = get_logger(__name__)
 
 
-def wait_for_services(http: Address | None, requests: int | None = None) -> None:
+def wait_for_services(http: Address | None, reload_pipe: int | None = None) -> None:
     """Return once the services answer. A signal ends the process with 0, and a wrong setting as at any start.
 
     `requests` is the pipe by which --reload stops its child.
     """
-    if not run(_wait(read_settings(_services_in), http, requests)):
+    if not run_or_exit(_wait_until_available(read_settings(_load_services), http, reload_pipe)):
         _log.info("stopped before any delivery was taken")
         raise SystemExit(0)
 
@@ -56,20 +56,20 @@ def wait_for_services(http: Address | None, requests: int | None = None) -> None
 @dataclass(slots=True)
 class _Services:
     dsn: DSN
-    separate: Settings | None
+    separate_orbit: Settings | None
     problems: dict[str, str | None] = field(default_factory=dict)
 
     async def until_available(self) -> None:
         """Raise DatabaseError or OrbitError if a service answers with a refusal. Safe to cancel."""
         for attempt in count():
-            self._note("database", await _outage_of_database(self.dsn))
-            if self.separate is not None:
-                self._note("orbit", await _outage_of_orbit(self.separate))
+            self._record_state("database", await _check_database(self.dsn))
+            if self.separate_orbit is not None:
+                self._record_state("orbit", await _check_orbit(self.separate_orbit))
             if not any(self.problems.values()):
                 return
-            await asyncio.sleep(reconnect_delay(attempt, random.random(), _LONGEST_PAUSE_S))  # noqa: S311 - only jitter
+            await asyncio.sleep(reconnect_delay(attempt, random.random(), _MAX_BACKOFF_S))  # noqa: S311 - only jitter
 
-    def _note(self, service: str, problem: str | None) -> None:
+    def _record_state(self, service: str, problem: str | None) -> None:
         if problem is not None and problem != self.problems.get(service):
             _log.warning("waiting to start", service=service, reason=problem)
         self.problems[service] = problem
@@ -80,15 +80,15 @@ class _Services:
         return health({"start": "waiting", **checks})
 
 
-def _services_in(variables: Mapping[str, str]) -> _Services:
-    check_options(variables)
-    separate = None if may_be_embedded(variables, asked_for=has_embedded_app()) else load_settings(variables)
-    return _Services(load_dsn(variables), separate)
+def _load_services(variables: Mapping[str, str]) -> _Services:
+    check_optional_settings(variables)
+    separate_orbit = None if may_be_embedded(variables, asked_for=has_embedded_app()) else load_settings(variables)
+    return _Services(load_dsn(variables), separate_orbit)
 
 
-async def _wait(services: _Services, http: Address | None, requests: int | None) -> bool:
+async def _wait_until_available(services: _Services, http: Address | None, reload_pipe: int | None) -> bool:
     with shutdown_signals() as shutdown:
-        drain_on_request(requests, shutdown, HARD_S)
+        drain_when_pipe_closes(reload_pipe, shutdown, HARD_S)
         async with (
             nullcontext() if http is None else monitoring(http, {"/livez": alive, "/readyz": services.readiness})
         ):
@@ -96,7 +96,7 @@ async def _wait(services: _Services, http: Address | None, requests: int | None)
         return not shutdown.drain.is_set()
 
 
-async def _outage_of_database(dsn: DSN) -> str | None:
+async def _check_database(dsn: DSN) -> str | None:
     try:
         async with Lane(dsn, name="receiver-wait") as lane:
             await lane.read(lambda transaction: transaction.fetch(_PING), budget_s=CALL_TIMEOUT_S)
@@ -107,7 +107,7 @@ async def _outage_of_database(dsn: DSN) -> str | None:
     return None
 
 
-async def _outage_of_orbit(settings: Settings) -> str | None:
+async def _check_orbit(settings: Settings) -> str | None:
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
             await none_if_unsupported(client.get_permissions())

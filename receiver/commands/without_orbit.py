@@ -20,7 +20,7 @@ from receiver.records.state import CALL_TIMEOUT_S
 from receiver.settings import DSN_VARIABLE, PRUNE_DSN_VARIABLE, load_dsn
 from receiver.setup.spelling import similar_setting
 
-_NO_SIGN: Final = (
+_NEUTRAL_SETTINGS: Final = (
     *(DSN_VARIABLE, PRUNE_DSN_VARIABLE, ALIAS_SETTING, MESSAGES_VARIABLE),
     *("ORBIT_MYSQL_WAIVE", "ORBIT_LOG_TRACEBACKS"),
     *("ORBIT_SANDBOX_CACHE", "ORBIT_SANDBOX_MYSQL_DSN", "ORBIT_SANDBOX_MYSQL_VERSION"),
@@ -33,7 +33,9 @@ def settings_have_orbit() -> bool:
     names = [name for name in os.environ if unless_blank(os.environ, name)]
     if is_django_app_ready():
         names += [name for name in dir(django_settings()) if name.isupper()]
-    if any(setting.removesuffix("_FILE") not in _NO_SIGN for setting in filter(None, map(similar_setting, names))):
+    if any(
+        setting.removesuffix("_FILE") not in _NEUTRAL_SETTINGS for setting in filter(None, map(similar_setting, names))
+    ):
         return True
     return is_django_app_ready() and _django_has_orbit()
 
@@ -57,13 +59,13 @@ def database_has_orbit() -> bool:
 
     This blocks. Raises DatabaseError, and the errors of wrong settings.
     """
-    return loop.run(_has_rows()) or has_embedded_tables(os.environ)
+    return loop.run(_has_receiver_rows()) or has_embedded_tables(os.environ)
 
 
-async def _has_rows() -> bool:
+async def _has_receiver_rows() -> bool:
     async with Lane(load_dsn(os.environ), name="receiver-doctor") as lane:
-        rows = RowReader(lane, {}, CALL_TIMEOUT_S)
+        reader = RowReader(lane, {}, CALL_TIMEOUT_S)
         for table in (receiver_state, receiver_inbox, receiver_outbox):
-            if await rows.fetch_if_migrated(select_any(table.name)):
+            if await reader.fetch_if_migrated(select_any(table.name)):
                 return True
     return False

@@ -30,15 +30,23 @@ from receiver.app.extension import EXTENSIONS, WorkOptions
 from receiver.app.gate import gate_of
 from receiver.app.start import declare_schedules, ensure_subscription
 from receiver.app.worker import running_worker
-from receiver.commands.application import full_name, use_app
-from receiver.commands.errors import log_end
-from receiver.commands.ignored import describe_ambiguous_retention, warn_of_ignored
-from receiver.commands.reload import drain_on_request, run_with_reload, take_requests
-from receiver.commands.run import FAILURE, USAGE, current_options, fail, read_settings, run, say
-from receiver.commands.serving import dashboard_of
+from receiver.commands.application import resolve_app_option, use_app
+from receiver.commands.errors import log_fatal_error
+from receiver.commands.ignored import describe_ambiguous_retention, warn_of_ignored_settings
+from receiver.commands.page_servers import make_dashboard_server
+from receiver.commands.reload import drain_when_pipe_closes, run_with_reload, take_reload_pipe
+from receiver.commands.run import (
+    EXIT_FAILURE,
+    EXIT_USAGE,
+    current_options,
+    fail,
+    print_stderr,
+    read_settings,
+    run_or_exit,
+)
 from receiver.commands.waiting import wait_for_services
 from receiver.consume.run import DRAIN_S, consume, retry_while_unavailable
-from receiver.django.config import APP_NAME, from_django, is_debug
+from receiver.django.config import PROJECT_APP_NAME, is_debug, set_up_django_and_read_variables
 from receiver.django.installed import is_django_app_ready
 from receiver.encryption.keys import encrypts_all
 from receiver.handler.call import HANDLER_VARIABLE
@@ -82,8 +90,8 @@ def work(
     if sum(map(bool, (name, celery_app, named_app()))) > 1:
         raise click.UsageError("name the app only once, as MODULE:APP or with --app")
     if reload:
-        raise SystemExit(run_with_reload(_stop_s(_drain_s(drain, waits_for_tasks=False))))
-    requests = take_requests()
+        raise SystemExit(run_with_reload(_stop_timeout_s(_drain_timeout_s(drain, waits_for_tasks=False))))
+    reload_pipe = take_reload_pipe()
     show_crashes()
     _load_app(name, celery_app or named_app())
     # Django's settings can have their variables.
@@ -93,13 +101,14 @@ def work(
     if is_debug():
         os.environ.setdefault(DETAILS_VARIABLE, "1")
     if wait:
-        wait_for_services(http, requests)
+        wait_for_services(http, reload_pipe)
     settings = read_settings(load_consume_settings)
     app = settings.handler
     assert isinstance(app, App)
     if not app.handlers:
         fail(
-            f"{os.environ[HANDLER_VARIABLE]} has no tasks; define them with @app.task, with Django in a tasks.py", USAGE
+            f"{os.environ[HANDLER_VARIABLE]} has no tasks; define them with @app.task, with Django in a tasks.py",
+            EXIT_USAGE,
         )
     try:
         app.queues = queues or app.queues
@@ -110,62 +119,68 @@ def work(
         registry_of(app).set_processes(processes, max_tasks_per_child, max_memory_per_child)
         worker_of(app).fork()  # now, before the receiver has threads and connections
     except InvalidConfiguration as error:
-        fail(str(error), USAGE)
+        fail(str(error), EXIT_USAGE)
     settings = dataclasses.replace(settings, slots=app.concurrency)
     if app.has_bodies:
         settings = dataclasses.replace(settings, max_concurrent_calls=app.concurrency)
     # A reload must not wait for a long task.
-    drain_s = _drain_s(drain, waits_for_tasks=requests is None and any(one.waits_for_tasks for one in companions))
+    drain_s = _drain_timeout_s(
+        drain, waits_for_tasks=reload_pipe is None and any(one.waits_for_tasks for one in companions)
+    )
     collect_less_often()
     warn_of_weak_tls(settings.dsn)
-    warn_of_ignored(app)
+    warn_of_ignored_settings(app)
     if reason := describe_ambiguous_retention(os.environ, settings.retention):
         _log.warning("retention may not be as meant", reason=reason)
-    banner = Banner(app, companions[0].hostname if companions else f"{socket.gethostname()}:{os.getpid()}")
-    serve_page = banner.naming(dashboard_of(page, has_buttons=page_buttons))
-    serving = _work(app, settings, drain_s, http, serve_page, requests=requests, companions=companions, banner=banner)
-    if not run(serving):
-        fail("stopped before the drain was complete", FAILURE)
+    banner = StartupBanner(app, companions[0].hostname if companions else f"{socket.gethostname()}:{os.getpid()}")
+    serve_page = banner.track_page_url(make_dashboard_server(page, has_buttons=page_buttons))
+    serving = _run_worker_and_receiver(
+        app, settings, drain_s, http, serve_page, reload_pipe=reload_pipe, companions=companions, banner=banner
+    )
+    if not run_or_exit(serving):
+        fail("stopped before the drain was complete", EXIT_FAILURE)
 
 
-def _load_app(name: str | None, option: str | None) -> None:
+def _load_app(name: str | None, app_option: str | None) -> None:
     """Import the app in MODULE:APP or --app, or else the default one, and add its settings to the environment."""
-    unnamed = not (name or option or os.environ.get(HANDLER_VARIABLE))
-    os.environ.update(read_settings(partial(from_django, stores=False, needed=unnamed)))
-    if option:
-        name = read_settings(lambda _: full_name(option))
-    name = name or os.environ.get(HANDLER_VARIABLE) or (APP_NAME if is_django_app_ready() else None)
+    is_unnamed = not (name or app_option or os.environ.get(HANDLER_VARIABLE))
+    os.environ.update(
+        read_settings(partial(set_up_django_and_read_variables, stores_results=False, required=is_unnamed))
+    )
+    if app_option:
+        name = read_settings(lambda _: resolve_app_option(app_option))
+    name = name or os.environ.get(HANDLER_VARIABLE) or (PROJECT_APP_NAME if is_django_app_ready() else None)
     if name is None:
         raise click.UsageError("name the App, such as shop:app; with Django, run: python manage.py receiver work")
     read_settings(lambda _: use_app(name))
 
 
-def _drain_s(given: timedelta | None, *, waits_for_tasks: bool) -> float:
-    if given is not None:
-        return given.total_seconds()
+def _drain_timeout_s(drain_option: timedelta | None, *, waits_for_tasks: bool) -> float:
+    if drain_option is not None:
+        return drain_option.total_seconds()
     return LONGEST_DRAIN.total_seconds() if waits_for_tasks else TASKS_DRAIN_S
 
 
-def _stop_s(drain_s: float) -> float:
+def _stop_timeout_s(drain_s: float) -> float:
     """Return how long the process may take to stop."""
     return max(DRAIN_S, drain_s + HARD_STOP_S)
 
 
-async def _work(
+async def _run_worker_and_receiver(
     app: App,
     settings: ConsumeSettings,
     drain_s: float,
     http: Address | None,
     page: ServePage | None,
     *,
-    requests: int | None,
+    reload_pipe: int | None,
     companions: Sequence[Companion],
-    banner: Banner,
+    banner: StartupBanner,
 ) -> bool:
     """Run the worker and the receiver, and return whether both have drained completely."""
-    began = False
+    has_started = False
 
-    async def find() -> None:
+    async def subscribe() -> None:
         nonlocal settings
         settings = await retry_while_unavailable(partial(ensure_subscription, app, settings))
 
@@ -177,74 +192,74 @@ async def _work(
     @asynccontextmanager
     async def while_ready(monitor: Monitor) -> AsyncIterator[None]:
         # Only now, so that a process with wrong settings neither changes a schedule nor takes a task.
-        nonlocal began
+        nonlocal has_started
         if not await shutdown.unless(prepare(monitor)):
             yield
             return
-        began = True
+        has_started = True
         gate_of(app).revoked = revoked = RevocationReader(monitor.lanes, settings.credentials.queue_id)
         await revoked.start()
         monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or revoked.problem)
         monitor.relay.use_worker(worker_of(app))
         gate_of(app).has_blocked = lambda: monitor.relay.has_blocked
-        monitor.restart_reason = stalled = lambda: app.health.stalled
+        monitor.restart_reason = stall_reason = lambda: app.health.stalled
         banner.show(settings)
         async with AsyncExitStack() as stack:
             for companion in companions:
                 await stack.enter_async_context(companion.serving(shutdown, settings, monitor.lanes))
             await stack.enter_async_context(running_worker(app, settings, shutdown, drain_s))
-            await stack.enter_async_context(systemd.watched(shutdown.drain, stalled=stalled))
+            await stack.enter_async_context(systemd.watched(shutdown.drain, stalled=stall_reason))
             yield
 
-    with shutdown_signals(_stop_s(drain_s), _late) as shutdown:
-        drain_on_request(requests, shutdown, _stop_s(drain_s))
+    with shutdown_signals(_stop_timeout_s(drain_s), _report_incomplete_drain) as shutdown:
+        drain_when_pipe_closes(reload_pipe, shutdown, _stop_timeout_s(drain_s))
         try:
-            if await shutdown.unless(find()):
+            if await shutdown.unless(subscribe()):
                 await consume(settings, shutdown, http=http, page=page, while_ready=while_ready, applies_retention=True)
         except Exception as error:
-            log_end(error, settings.subscription_id)
+            log_fatal_error(error, settings.subscription_id)
             raise
-        if began:
-            say(app.closing_line)
-        return not shutdown.hard.is_set() and (app.drained or not began)
+        if has_started:
+            print_stderr(app.closing_line)
+        return not shutdown.hard.is_set() and (app.drained or not has_started)
 
 
-def _late(signals: int) -> int:
+def _report_incomplete_drain(signals: int) -> int:
     """Log that the drain was cut short, and return the exit code.
 
     Orbit decides about the unfinished attempts when their leases end.
     """
     _log.warning("stopped before the drain was complete", signals=signals)
-    return FAILURE
+    return EXIT_FAILURE
 
 
-class Banner:
+class StartupBanner:
     """The log event `working` for programs, and at a terminal a few plain lines for people."""
 
     def __init__(self, app: App, name: str) -> None:
         self._app, self._name = app, name
         self._page_url: str | None = None
 
-    def naming(self, page: ServePage | None) -> ServePage | None:
+    def track_page_url(self, serve_page: ServePage | None) -> ServePage | None:
         """Return `page`, which now tells the banner its address. With port 0, that is only known once it listens."""
-        if page is None:
+        if serve_page is None:
             return None
 
         @asynccontextmanager
         async def serve(settings: ConsumeSettings, client: OrbitClient, monitor: Monitor) -> AsyncIterator[Address]:
-            async with page(settings, client, monitor) as bound:
-                self._page_url = f"http://{bound}/"
-                yield bound
+            async with serve_page(settings, client, monitor) as address:
+                self._page_url = f"http://{address}/"
+                yield address
 
         return serve
 
     def show(self, settings: ConsumeSettings) -> None:
         """Log the event. As in Celery, a terminal gets its lines whatever the log's level is."""
         app = self._app
-        tasks, processes = len(app.served_tasks()), registry_of(app).processes
+        task_count, processes = len(app.served_tasks()), registry_of(app).processes
         queues = ", ".join(sorted(app.queues or app.queue_names))
         database = str(settings.dsn)  # without the password
-        counts = {"tasks": tasks, "concurrency": app.concurrency, "processes": processes}
+        counts = {"tasks": task_count, "concurrency": app.concurrency, "processes": processes}
         encrypted = _count_encrypted(app)
         if not sys.stderr.isatty():
             _log.info(
@@ -261,22 +276,22 @@ class Banner:
         lines = {
             "worker": self._name,
             "queues": queues,
-            "tasks": f"{tasks}, of which {encrypted} encrypted",
+            "tasks": f"{task_count}, of which {encrypted} encrypted",
             "slots": f"{app.concurrency}, in {'child processes' if processes else 'threads'}",
             "database": f"{database}, with {'an embedded' if settings.embedded else 'a separate'} Orbit",
             "page": self._page_url,
         }
-        say("\n".join(f"    {label:<10}{escaped(text)}" for label, text in lines.items() if text))
+        print_stderr("\n".join(f"    {label:<10}{escaped(text)}" for label, text in lines.items() if text))
 
 
 def _count_encrypted(app: App) -> int:
     """Count the served tasks that are encrypted by their option or by the setting for all tasks."""
-    options: dict[str, object] = {task.name: task._encrypted for task in app.tasks}  # noqa: SLF001 - hidden from users only
+    option_by_task: dict[str, object] = {task.name: task._encrypted for task in app.tasks}  # noqa: SLF001 - hidden from users only
     for extension in EXTENSIONS:
-        options.update(extension.encryption_options(app))
+        option_by_task.update(extension.encryption_options(app))
     try:
         by_default = encrypts_all()
     except InvalidConfiguration:  # the start has warned of it
         by_default = False
-    served = [options.get(name) for name in app.served_tasks()]
-    return sum(option if isinstance(option, bool) else by_default for option in served)
+    served_options = [option_by_task.get(name) for name in app.served_tasks()]
+    return sum(option if isinstance(option, bool) else by_default for option in served_options)

@@ -29,7 +29,7 @@ class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no type
 
     def ready(self) -> None:
         """Install the hooks for handlers and tests, and the check that refuses `outbox.task` inside `atomic`."""
-        BEFORE_CALL_HOOKS.add(_lend)
+        BEFORE_CALL_HOOKS.add(_share_transaction)
         BEFORE_SUBMIT_CHECKS.add(_refuse_statements_in_atomic)
         checks.register(_check_spelling)
         pre_migrate.connect(create_test_tables, sender=self)
@@ -38,9 +38,9 @@ class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no type
 
 
 def _check_spelling(**_: object) -> list[Any]:
-    from receiver.django.checks import warnings  # a web process runs no checks
+    from receiver.django.checks import collect_warnings  # a web process runs no checks
 
-    return warnings()
+    return collect_warnings()
 
 
 def _create_tables_first(sender: AppConfig, using: str, plan: Sequence[tuple[Any, bool]] = (), **_: object) -> None:
@@ -56,12 +56,12 @@ def _create_tables_first(sender: AppConfig, using: str, plan: Sequence[tuple[Any
                 migration.apply(ProjectState(), editor)
 
 
-def _lend(call: CallScope, waiting: Sequence[CallScope]) -> Awaitable[None]:
-    return _lender()(call, waiting)
+def _share_transaction(call: CallScope, earlier_calls: Sequence[CallScope]) -> Awaitable[None]:
+    return _install_sharing()(call, earlier_calls)
 
 
 @cache
-def _lender() -> Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]:
+def _install_sharing() -> Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]:
     """Change Django's connections at the first call of a handler, so that a web process keeps them as they are."""
     from receiver.django.lending import install
 

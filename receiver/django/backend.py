@@ -31,13 +31,13 @@ from receiver.django.project import app
 from receiver.django.task_apis import calling_api, default_api
 from receiver.django.task_results import (
     DJANGO_TASK_HANDLER,
-    Ended,
-    Enqueued,
-    error_of,
-    finished,
-    ready,
-    started,
-    task_at,
+    AttemptOutcome,
+    TaskCall,
+    error_fields,
+    finished_result,
+    import_task,
+    ready_result,
+    running_result,
 )
 from receiver.handler.origin import NotDerivable
 from receiver.outbox import outages
@@ -50,19 +50,19 @@ if TYPE_CHECKING:
     from receiver.app.task import Task as AppTask
 
 # Django's tasks have no time limits, so these are the longest that Orbit allows.
-_DEFAULTS: Final = {"timeout_s": None, "attempt_timeout_s": None}
-_OPTIONS: Final = frozenset(
-    {*_DEFAULTS, "idempotent", "max_attempts", "queue_id", "concurrency_key", "labels"}
+_DEFAULT_OPTIONS: Final = {"timeout_s": None, "attempt_timeout_s": None}
+_ALLOWED_OPTIONS: Final = frozenset(
+    {*_DEFAULT_OPTIONS, "idempotent", "max_attempts", "queue_id", "concurrency_key", "labels"}
     | {"retry_delay_s", "retry_max_delay_s", "retry_on"}
 )
-_OWN_LABELS: Final = frozenset({"task", "queue_name"})
-_LABEL_LENGTH: Final = 128
-_TRACEBACK_HALF: Final = 10_000
+_RESERVED_LABELS: Final = frozenset({"task", "queue_name"})
+_MAX_LABEL_LENGTH: Final = 128
+_TRACEBACK_EDGE_LENGTH: Final = 10_000
 """How many characters are kept at each end of a long traceback, so that the traceback fits into a result."""
 
-_TASKS: Final[dict[str, AppTask[Enqueued, Ended, Any]]] = {}
+_DISPATCHERS: Final[dict[str, AppTask[TaskCall, AttemptOutcome, Any]]] = {}
 """The app's task for each queue name."""
-_DEFINING: Final = threading.Lock()
+_DISPATCHERS_LOCK: Final = threading.Lock()
 """Django makes its backends anew in each thread."""
 
 
@@ -90,28 +90,30 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
         where = f"TASKS[{alias!r}]['OPTIONS']"
         if not isinstance(self.options, Mapping):
             raise api.InvalidTaskBackend(f"{where} must be a dict")
-        if unknown := self.options.keys() - _OPTIONS:
-            raise api.InvalidTaskBackend(f"{where} cannot have {min(unknown)!r}, only {', '.join(sorted(_OPTIONS))}")
+        if unknown := self.options.keys() - _ALLOWED_OPTIONS:
+            raise api.InvalidTaskBackend(
+                f"{where} cannot have {min(unknown)!r}, only {', '.join(sorted(_ALLOWED_OPTIONS))}"
+            )
         if not isinstance(self.options.get("idempotent", False), bool):
             raise api.InvalidTaskBackend(f"{where}: idempotent must be True or False")
         labels = self.options.get("labels") or {}
-        if not isinstance(labels, Mapping) or len(labels.keys() | _OWN_LABELS) > LABELS_MAX:
-            most = LABELS_MAX - len(_OWN_LABELS)
+        if not isinstance(labels, Mapping) or len(labels.keys() | _RESERVED_LABELS) > LABELS_MAX:
+            max_labels = LABELS_MAX - len(_RESERVED_LABELS)
             raise api.InvalidTaskBackend(
-                f"{where}: labels must be a dict of at most {most}, beside task and queue_name"
+                f"{where}: labels must be a dict of at most {max_labels}, beside task and queue_name"
             )
         try:
             self.retry_on = parse_retry_on(self.options.get("retry_on"))
         except sdk.InvalidConfiguration as error:
             raise api.InvalidTaskBackend(f"{where}: {error}") from None
-        self._tasks = {name: _task_of(_queue_for(name)) for name in self.queues}
+        self._dispatchers = {name: _get_dispatcher(_to_app_queue(name)) for name in self.queues}
 
     def check(self, **_: object) -> list[checks.Error]:
         """Let `manage.py check` find what would make every `enqueue` fail."""
         if not apps.is_installed(RECEIVER_APP):
             return [checks.Error(f'TASKS[{self.alias!r}] needs "{RECEIVER_APP}" in INSTALLED_APPS', id="receiver.E001")]
         try:
-            build_row(DJANGO_TASK_HANDLER, None, "key", self._options("task", "queue"))
+            build_row(DJANGO_TASK_HANDLER, None, "key", self._submit_options("task", "queue"))
         except (sdk.InvalidRequest, TypeError) as error:
             return [checks.Error(f"TASKS[{self.alias!r}]['OPTIONS']: {error}", id="receiver.E002")]
         return []
@@ -122,13 +124,13 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
             super().validate_task(task)
         else:
             self._api.BaseTaskBackend.validate_task(self, task)
-        app.note_task(task.module_path, _queue_for(task.queue_name))  # Django has no list of its tasks
+        app.note_task(task.module_path, _to_app_queue(task.queue_name))  # Django has no list of its tasks
 
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
         """Write the task into the outbox. Raises InvalidTask, TypeError, and InvalidRequest beyond Orbit's limits."""
         self.validate_task(task)
         api = self._api
-        call = Enqueued(
+        call = TaskCall(
             task=task.module_path,
             args=api.normalize_json(args),
             kwargs=api.normalize_json(kwargs),
@@ -138,55 +140,58 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
             run_after=task.run_after,
             enqueued_at=timezone.now(),
         )
-        key = _key_for(call.task)
-        result = ready(api, str(key), call)
+        key = _make_key(call.task)
+        result = ready_result(api, str(key), call)
         if result.task.func is not task.func:
             raise api.InvalidTask(f"{call.task} is another task, which a worker would run instead of this one")
-        start = task.run_after
-        if start is not None and timezone.is_naive(start):
-            start = timezone.make_aware(start, timezone.get_default_timezone())
-        options = self._options(call.task, call.queue_name) | {"priority": _step(call.priority), "not_before": start}
+        not_before = task.run_after
+        if not_before is not None and timezone.is_naive(not_before):
+            not_before = timezone.make_aware(not_before, timezone.get_default_timezone())
+        options = self._submit_options(call.task, call.queue_name) | {
+            "priority": _to_orbit_priority(call.priority),
+            "not_before": not_before,
+        }
         if once.is_wholly_once(task.func):
             options = {"max_attempts": once.DEFAULT_MAX_ATTEMPTS, **options, "idempotent": True}
         try:
             # With empty QUEUES, Django allows any name, which no worker could know.
-            self._tasks.get(task.queue_name, _TASKS[DEFAULT_QUEUE]).submit(call, key=key, **options)
-        except outbox.NoTransaction as refused:
+            self._dispatchers.get(task.queue_name, _DISPATCHERS[DEFAULT_QUEUE]).submit(call, key=key, **options)
+        except outbox.NoTransaction as no_transaction:
             # Unlike `submit`, `enqueue` needs no transaction.
-            outages.retry_during_outage(partial(sending.commit, refused.row))
+            outages.retry_during_outage(partial(sending.commit, no_transaction.row))
         api.signals.task_enqueued.send(type(self), task_result=result)
         return result
 
     def get_result(self, result_id: str) -> TaskResult:
         """Read the receiver's tables. Raises TaskResultDoesNotExist, and InvalidTask if the task has left the code."""
-        return task_results.read(self._api, result_id)
+        return task_results.read_result(self._api, result_id)
 
-    def _options(self, path: str, queue_name: str) -> Any:
-        labels = {"task": path[-_LABEL_LENGTH:], "queue_name": queue_name[:_LABEL_LENGTH]}
-        given = {name: one for name, one in self.options.items() if name != "retry_on"}
-        return {**_DEFAULTS, **given, "labels": {**(self.options.get("labels") or {}), **labels}}
+    def _submit_options(self, path: str, queue_name: str) -> Any:
+        labels = {"task": path[-_MAX_LABEL_LENGTH:], "queue_name": queue_name[:_MAX_LABEL_LENGTH]}
+        configured = {name: value for name, value in self.options.items() if name != "retry_on"}
+        return {**_DEFAULT_OPTIONS, **configured, "labels": {**(self.options.get("labels") or {}), **labels}}
 
 
-def _queue_for(name: object) -> str:
+def _to_app_queue(name: object) -> str:
     """Return the app's queue for one of Django, which also allows names that `--queues` cannot have."""
     with suppress(sdk.InvalidConfiguration):
         return parse_queue_name(name)
     return DEFAULT_QUEUE
 
 
-def _task_of(queue_name: str) -> AppTask[Enqueued, Ended, Any]:
+def _get_dispatcher(queue_name: str) -> AppTask[TaskCall, AttemptOutcome, Any]:
     """Return the app's task that runs the Django tasks of a queue, and define it at the first call.
 
     It does not get the app's defaults: those of Django's tasks are the OPTIONS of their backend.
     """
-    with _DEFINING:
-        if queue_name not in _TASKS:
+    with _DISPATCHERS_LOCK:
+        if queue_name not in _DISPATCHERS:
             options: Any = {"queue_name": queue_name, "version": version_for_queue(queue_name)}
-            _TASKS[queue_name] = app._define(DJANGO_TASK_HANDLER, _run, options)  # noqa: SLF001 - hidden from users only
-        return _TASKS[queue_name]
+            _DISPATCHERS[queue_name] = app._define(DJANGO_TASK_HANDLER, _run_attempt, options)  # noqa: SLF001 - hidden from users only
+        return _DISPATCHERS[queue_name]
 
 
-def _key_for(path: str) -> str:
+def _make_key(path: str) -> str:
     """Return the key of a task. `enqueue` cannot be given one, so where none can be derived, it only warns."""
     try:
         return generate_key(path)
@@ -195,71 +200,71 @@ def _key_for(path: str) -> str:
         return new_id()
 
 
-def _step(priority: int) -> int:
+def _to_orbit_priority(priority: int) -> int:
     """Map Django's priority (-100 to 100) to Orbit's (0 to 9). Only 0 becomes 4, so even 1 and -1 have an effect."""
     return 4 + (priority // 25 if priority <= 0 else (priority + 19) // 20)
 
 
-def _run(call: Enqueued, context: sdk.TaskContext) -> Ended:
+def _run_attempt(call: TaskCall, context: sdk.TaskContext) -> AttemptOutcome:
     """Run one attempt of a Django task. An exception in a signal receiver is logged, and does not fail the task."""
     now = timezone.now()
-    ended = Ended(attempt=context.attempt_number, started_at=now, finished_at=now)
+    outcome = AttemptOutcome(attempt=context.attempt_number, started_at=now, finished_at=now)
     try:
         # The payload names no package, so a waiting task still runs after its code has changed to the other one.
-        _, api = task_at(call.task, default_api())
-        result = started(api, ready(api, context.key or context.task_id, call), ended.attempt, now)
+        _, api = import_task(call.task, default_api())
+        result = running_result(api, ready_result(api, context.key or context.task_id, call), outcome.attempt, now)
     except Exception as error:
         # Nothing has run, and during a deployment the next worker may have the task.
-        _note_error(ended, error)
-        raise sdk.WorkerFailure("TASK_NOT_LOADED", retryable=True, details=ended) from error
+        _record_error(outcome, error)
+        raise sdk.WorkerFailure("TASK_NOT_LOADED", retryable=True, details=outcome) from error
     backend = result.task.get_backend()
     if (attempt := ATTEMPT.get()) is not None:
         attempt.is_idempotent = backend.options.get("idempotent", False)
     api.signals.task_started.send_robust(type(backend), task_result=result)
     try:
-        first = [api.base.TaskContext(task_result=result)] if result.task.takes_context else []
+        context_args = [api.base.TaskContext(task_result=result)] if result.task.takes_context else []
         with outages.waiting_out_outages(outages.OutageWaiter(context.cancelled.wait)):
-            value = call_to_end(attempt, partial(result.task.call, *first, *result.args, **result.kwargs))
+            value = call_to_end(attempt, partial(result.task.call, *context_args, *result.args, **result.kwargs))
         if attempt is not None:
             attempt.transactions.reopen()  # for the receivers of `task_finished`
-        ended.return_value = api.normalize_json(value)
-        ended.finished_at = timezone.now()
-        _require_storable(ended)
+        outcome.return_value = api.normalize_json(value)
+        outcome.finished_at = timezone.now()
+        _require_storable(outcome)
     except (KeyboardInterrupt, Stopped):
         raise
     except BaseException as error:
-        _note_error(ended, error)
+        _record_error(outcome, error)
         # Sent in here, so that Django logs the traceback.
-        api.signals.task_finished.send_robust(type(backend), task_result=finished(api, result, ended))
+        api.signals.task_finished.send_robust(type(backend), task_result=finished_result(api, result, outcome))
         if isinstance(error, sdk.WorkerFailure):
-            raise sdk.WorkerFailure(error.code, error.retryable, ended, retry_after_s=error.retry_after_s) from error
-        again = backend.options.get("idempotent", False) or may_retry(error, getattr(backend, "retry_on", ()))
-        raise sdk.WorkerFailure(TASK_RAISED, again, ended) from error
-    api.signals.task_finished.send_robust(type(backend), task_result=finished(api, result, ended))
-    return ended
+            raise sdk.WorkerFailure(error.code, error.retryable, outcome, retry_after_s=error.retry_after_s) from error
+        retryable = backend.options.get("idempotent", False) or may_retry(error, getattr(backend, "retry_on", ()))
+        raise sdk.WorkerFailure(TASK_RAISED, retryable, outcome) from error
+    api.signals.task_finished.send_robust(type(backend), task_result=finished_result(api, result, outcome))
+    return outcome
 
 
-def _require_storable(ended: Ended) -> None:
+def _require_storable(outcome: AttemptOutcome) -> None:
     """Raise ValueError if the return value cannot be stored.
 
     The task then fails, as Django's users expect. Without this check, Orbit's runner would ask for a review.
     """
     limits = sdk.Limits()
     try:
-        text_of(ended, limits)
+        text_of(outcome, limits)
     except Unfit as error:
         raise ValueError(f"the return value cannot be stored as JSON: {error.part}") from None
     except TooLarge:
         raise ValueError(f"the return value makes the result larger than {limits.result_bytes} bytes") from None
 
 
-def _note_error(ended: Ended, error: BaseException) -> None:
+def _record_error(outcome: AttemptOutcome, error: BaseException) -> None:
     text = "".join(format_exception(error)).encode(errors="backslashreplace").decode()
-    if len(text) > 2 * _TRACEBACK_HALF:
-        text = f"{text[:_TRACEBACK_HALF]}\n[...]\n{text[-_TRACEBACK_HALF:]}"
-    ended.error = error_of(f"{type(error).__module__}.{type(error).__qualname__}", text)
-    ended.return_value, ended.finished_at = None, timezone.now()
-    ended.exception, ended.line = class_name(error), portable_line(error)
+    if len(text) > 2 * _TRACEBACK_EDGE_LENGTH:
+        text = f"{text[:_TRACEBACK_EDGE_LENGTH]}\n[...]\n{text[-_TRACEBACK_EDGE_LENGTH:]}"
+    outcome.error = error_fields(f"{type(error).__module__}.{type(error).__qualname__}", text)
+    outcome.return_value, outcome.finished_at = None, timezone.now()
+    outcome.exception, outcome.line = class_name(error), portable_line(error)
 
 
-_task_of(DEFAULT_QUEUE)
+_get_dispatcher(DEFAULT_QUEUE)

@@ -13,7 +13,7 @@ from receiver.app.misspelt import find_ignored
 from receiver.django.project import app
 
 
-def warnings() -> list[checks.Warning]:
+def collect_warnings() -> list[checks.Warning]:
     """Return the warnings. Only `manage.py check` imports the tasks, because `migrate` runs the checks too."""
     handler = None
     if sys.argv[1:2] == ["check"]:
@@ -23,5 +23,5 @@ def warnings() -> list[checks.Warning]:
         with suppress(Exception, SystemExit):
             discover(app)
             handler = app
-    found = find_ignored(os.environ, settings, handler)
-    return [checks.Warning(ignored.reason, hint=ignored.todo, id="receiver.W001") for ignored in found]
+    ignored_settings = find_ignored(os.environ, settings, handler)
+    return [checks.Warning(ignored.reason, hint=ignored.todo, id="receiver.W001") for ignored in ignored_settings]

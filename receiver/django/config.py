@@ -34,15 +34,25 @@ from receiver.settings import DSN_VARIABLE
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-APP_NAME: Final = "receiver.django:app"
+PROJECT_APP_NAME: Final = "receiver.django:app"
 """The name of the project's App."""
 
-_NO_VARIABLES: Final = frozenset({DEFAULTS_SETTING, KEYS_SETTING})
+_UNEXPORTED_SETTINGS: Final = frozenset({DEFAULTS_SETTING, KEYS_SETTING})
 """These stay Django's settings. One is a dict, and the keys must not reach every program that a task starts."""
-_TLS: Final = ("ssl_ca", "ssl_cert", "ssl_key", "ssl_mode", "ssl_disabled", "ssl_verify_cert", "ssl_verify_identity")
+_TLS_OPTIONS: Final = (
+    "ssl_ca",
+    "ssl_cert",
+    "ssl_key",
+    "ssl_mode",
+    "ssl_disabled",
+    "ssl_verify_cert",
+    "ssl_verify_identity",
+)
 
 
-def from_django(variables: Mapping[str, str], *, stores: bool, needed: bool = False) -> dict[str, str]:
+def set_up_django_and_read_variables(
+    variables: Mapping[str, str], *, stores_results: bool, required: bool = False
+) -> dict[str, str]:
     """Set Django up for a command if the project has installed this app. Return the result of `from_running_django`.
 
     If the command `stores` results and the handler seems to be forgotten, raise SettingsError, because the results
@@ -55,38 +65,40 @@ def from_django(variables: Mapping[str, str], *, stores: bool, needed: bool = Fa
             load_handler(variables.get(HANDLER_VARIABLE, ""))
         if (folder := str(Path.cwd())) not in sys.path:
             sys.path.insert(0, folder)
-        ours = named = False
+        is_installed = names_handler = False
         try:
-            named = bool(getattr(django_settings(), HANDLER_VARIABLE, None))
-            if ours := any(one.startswith(RECEIVER_APP) for one in django_settings().INSTALLED_APPS):
+            names_handler = bool(getattr(django_settings(), HANDLER_VARIABLE, None))
+            if is_installed := any(one.startswith(RECEIVER_APP) for one in django_settings().INSTALLED_APPS):
                 import_module("django").setup()
         except Exception as error:  # noqa: BLE001 - the project's modules can do anything
-            if ours or needed or Environment(variables).optional_secret(DSN_VARIABLE) is None:
+            if is_installed or required or Environment(variables).optional_secret(DSN_VARIABLE) is None:
                 problem = f"Django cannot be set up: {class_name(error)} at {line_of(error)}; run: manage.py check"
                 raise SettingsError(MODULE_VARIABLE, str(NotFound(problem, error))) from None
-        if ours:
+        if is_installed:
             # Whoever reads the advice may be in another shell, which lacks the variable.
             advice.program = f"{MODULE_VARIABLE}={variables[MODULE_VARIABLE]} receiver"
-        if stores and named and not ours and not variables.get(HANDLER_VARIABLE):
+        if stores_results and names_handler and not is_installed and not variables.get(HANDLER_VARIABLE):
             raise SettingsError(
                 HANDLER_VARIABLE, f'is a setting of Django, which needs "{RECEIVER_APP}" in INSTALLED_APPS'
             )
-    found = from_running_django(variables, needs_handler=stores)
+    django_variables = read_django_variables(variables, needs_handler=stores_results)
     if (
-        stores
+        stores_results
         and is_django_app_ready()
         and not (
-            variables.get(HANDLER_VARIABLE) or HANDLER_VARIABLE in found or hasattr(django_settings(), HANDLER_VARIABLE)
+            variables.get(HANDLER_VARIABLE)
+            or HANDLER_VARIABLE in django_variables
+            or hasattr(django_settings(), HANDLER_VARIABLE)
         )
     ):
         raise SettingsError(
             HANDLER_VARIABLE,
             "is not set, and no tasks.py has a task; name your handler in Django's settings, or set it to None there",
         )
-    return found
+    return django_variables
 
 
-def from_running_django(
+def read_django_variables(
     variables: Mapping[str, str], dsn: object = None, *, needs_handler: bool = False
 ) -> dict[str, str]:
     """Return values from Django's settings for the variables that are not set. Raises SettingsError and InvalidDSN.
@@ -98,31 +110,33 @@ def from_running_django(
     if not is_django_app_ready():
         return {}
     advice.program = advice.program or advice.IN_DJANGO
-    settings, database = django_settings(), _database()
-    found = {
-        name: _as_variable(name, value)
+    settings, database = django_settings(), _get_database_settings()
+    django_variables = {
+        name: _to_variable_text(name, value)
         for name in dir(settings)
         if name.startswith(("RECEIVER_", "ORBIT_"))
-        and name not in _NO_VARIABLES
+        and name not in _UNEXPORTED_SETTINGS
         and not unless_blank(variables, name)
         and (value := getattr(settings, name)) is not None
     }
-    if needs_handler and HANDLER_VARIABLE in found and not found[HANDLER_VARIABLE].strip():
+    if needs_handler and HANDLER_VARIABLE in django_variables and not django_variables[HANDLER_VARIABLE].strip():
         raise SettingsError(
             HANDLER_VARIABLE, "is empty; name your handler in Django's settings, or set it to None there"
         )
-    unnamed = needs_handler and not variables.get(HANDLER_VARIABLE) and not hasattr(settings, HANDLER_VARIABLE)
-    if unnamed:
+    lacks_handler = needs_handler and not variables.get(HANDLER_VARIABLE) and not hasattr(settings, HANDLER_VARIABLE)
+    if lacks_handler:
         from receiver.django.project import app
 
         if app.handlers:
-            found[HANDLER_VARIABLE] = APP_NAME
-    given = dsn if isinstance(dsn, str) else Environment({**variables, **found}).optional_secret(DSN_VARIABLE)
-    if given is None:
-        return found | register_database(database, None)
-    if DSN.parse(given, source=DSN_VARIABLE if dsn is None else "dsn").database != get_database_name(database):
+            django_variables[HANDLER_VARIABLE] = PROJECT_APP_NAME
+    explicit_dsn = (
+        dsn if isinstance(dsn, str) else Environment({**variables, **django_variables}).optional_secret(DSN_VARIABLE)
+    )
+    if explicit_dsn is None:
+        return django_variables | register_database(database, None)
+    if DSN.parse(explicit_dsn, source=DSN_VARIABLE if dsn is None else "dsn").database != get_database_name(database):
         raise SettingsError(DSN_VARIABLE, f"is not the database DATABASES[{database_alias()!r}] of Django; unset it")
-    return found | register_database(database, given)
+    return django_variables | register_database(database, explicit_dsn)
 
 
 def project_variables() -> dict[str, str]:
@@ -131,28 +145,28 @@ def project_variables() -> dict[str, str]:
     As for `manage.py receiver`, only Django's settings name the database.
     """
     variables = {name: value for name, value in os.environ.items() if not name.startswith(DSN_VARIABLE)}
-    return variables | from_running_django(variables)
+    return variables | read_django_variables(variables)
 
 
-def register_database(database: Mapping[str, Any], given: str | None) -> dict[str, str]:
+def register_database(database: Mapping[str, Any], explicit_dsn: str | None) -> dict[str, str]:
     """Return the variable with the DSN of the receiver's entry of DATABASES. Its connections ask Django's backend.
 
     If another DSN is `given`, that has its own account, and the result is empty. The same DSN is given in a process
     that has inherited the variable. Raises SettingsError. No I/O.
     """
     try:
-        text = build_dsn(database)
+        django_dsn = build_dsn(database)
     except SettingsError:
-        if given is None:
+        if explicit_dsn is None:
             raise
         return {}
-    if given not in {None, text}:
+    if explicit_dsn not in {None, django_dsn}:
         return {}
-    register_login_backend(text, _ask_backend)
-    return {DSN_VARIABLE: text} if given is None else {}
+    register_login_backend(django_dsn, _build_dsn_from_backend)
+    return {DSN_VARIABLE: django_dsn} if explicit_dsn is None else {}
 
 
-def _ask_backend() -> str:
+def _build_dsn_from_backend() -> str:
     """Return the DSN with which Django would connect now. This may block. Raises SettingsError."""
     try:
         # As in any new thread of Django. It opens no connection.
@@ -173,22 +187,24 @@ def build_dsn(database: Mapping[str, Any]) -> str:
     user, password, name = (
         quote(one, safe="")
         for one in (
-            _value(database, "USER", "user"),
-            _value(database, "PASSWORD", "password", "passwd"),
+            _connection_parameter(database, "USER", "user"),
+            _connection_parameter(database, "PASSWORD", "password", "passwd"),
             get_database_name(database),
         )
     )
-    socket = _value(database, None, "unix_socket")
-    host = str(Path(socket).absolute()) if socket else _value(database, "HOST", "host") or "localhost"
-    port = _value(database, "PORT", "port").strip() or "3306"
+    socket = _connection_parameter(database, None, "unix_socket")
+    host = str(Path(socket).absolute()) if socket else _connection_parameter(database, "HOST", "host") or "localhost"
+    port = _connection_parameter(database, "PORT", "port").strip() or "3306"
     if not port.isdecimal() and not host.startswith("/"):
         raise SettingsError("PORT in DATABASES", "must be a number, such as 3306")
     address = quote(host, safe="") if host.startswith("/") else f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    query = {"time_zone": time_zone_after(_value(database, None, "init_command"))}
-    query |= {one: _value(database, None, one) for one in _TLS if options.get(one)}
+    query = {"time_zone": time_zone_after(_connection_parameter(database, None, "init_command"))}
+    query |= {one: _connection_parameter(database, None, one) for one in _TLS_OPTIONS if options.get(one)}
     if ssl := options.get("ssl"):
         given = ssl if isinstance(ssl, dict) else {}
-        files = {f"ssl_{one}": _text("ssl in DATABASES", given[one]) for one in ("ca", "cert", "key") if given.get(one)}
+        files = {
+            f"ssl_{one}": _to_text("ssl in DATABASES", given[one]) for one in ("ca", "cert", "key") if given.get(one)
+        }
         query = files | query
         if not query.keys() & {"ssl_mode", "ssl_verify_cert", "ssl_verify_identity"}:
             query["ssl_mode"] = "VERIFY_CA" if "ssl_ca" in query else "REQUIRED"
@@ -197,29 +213,31 @@ def build_dsn(database: Mapping[str, Any]) -> str:
 
 def get_database_name(database: Mapping[str, Any]) -> str:
     """Return the name of the database to which an entry of DATABASES connects. Raises SettingsError. No I/O."""
-    return _value(database, "NAME", "database", "db")
+    return _connection_parameter(database, "NAME", "database", "db")
 
 
-def _value(database: Mapping[str, Any], setting: str | None, option: str, older: str | None = None) -> str:
+def _connection_parameter(
+    database: Mapping[str, Any], setting: str | None, option: str, legacy_option: str | None = None
+) -> str:
     """Return the value that Django's driver gets: OPTIONS[option] or its alias OPTIONS[older], or else `setting`."""
     options = database.get("OPTIONS", {})
-    value, old = options.get(option) or database.get(setting or ""), options.get(older)
+    value, legacy_value = options.get(option) or database.get(setting or ""), options.get(legacy_option)
     # If both names have a value, mysqlclient takes the older one, and PyMySQL the newer one.
-    if old and (not value or getattr(sys.modules.get("MySQLdb"), "__name__", None) == "MySQLdb"):
-        value = old
-    return _text(f"{setting or option} in DATABASES", value or "")
+    if legacy_value and (not value or getattr(sys.modules.get("MySQLdb"), "__name__", None) == "MySQLdb"):
+        value = legacy_value
+    return _to_text(f"{setting or option} in DATABASES", value or "")
 
 
-def _as_variable(name: str, value: object) -> str:
+def _to_variable_text(name: str, value: object) -> str:
     """Return the text that a variable needs to mean the same as this value of a setting."""
     if isinstance(value, timedelta):
         from orbit.terminal.durations import spelled_out  # it loads click, which a program may not need otherwise
 
         return spelled_out(value)
-    return _text(name, int(value) if isinstance(value, bool) else value)
+    return _to_text(name, int(value) if isinstance(value, bool) else value)
 
 
-def _text(name: str, value: object) -> str:
+def _to_text(name: str, value: object) -> str:
     """Return the text of a setting, which can also be bytes, a path, a number or a lazy string."""
     try:
         return (value if isinstance(value, bytes) else str(value).encode()).decode()
@@ -233,7 +251,7 @@ def get_test_dsn() -> str:
     Raises TypeError outside of a Django test. Raises RuntimeError inside `atomic`, as in a TestCase, whose uncommitted
     rows the handler's connection could not see.
     """
-    connection = _connection_of_tests()
+    connection = _get_test_connection()
     if connection.in_atomic_block:
         raise RuntimeError(
             "the handler has a connection of its own, which cannot see this test's rows: use TransactionTestCase"
@@ -244,13 +262,13 @@ def get_test_dsn() -> str:
 
 def query_test_database(query: str) -> list[tuple[Any, ...]]:
     """Run a query on the connection of Django's running test. Raises TypeError outside of a Django test."""
-    with _connection_of_tests().cursor() as cursor:
+    with _get_test_connection().cursor() as cursor:
         cursor.execute(query)
         return list(cursor.fetchall())
 
 
-def _connection_of_tests() -> Any:
-    if not is_django_app_ready() or not is_test_database(_database()):
+def _get_test_connection() -> Any:
+    if not is_django_app_ready() or not is_test_database(_get_database_settings()):
         raise TypeError(f"dsn is needed, except in a test of Django with {RECEIVER_APP} in INSTALLED_APPS")
     return import_module("django.db").connections[database_alias()]
 
@@ -269,7 +287,7 @@ def is_debug() -> bool:
     return is_django_app_ready() and bool(django_settings().DEBUG)
 
 
-def _database() -> Mapping[str, Any]:
+def _get_database_settings() -> Mapping[str, Any]:
     connections = import_module("django.db").connections
     if database_alias() not in connections.settings or connections[database_alias()].vendor != "mysql":
         raise SettingsError(

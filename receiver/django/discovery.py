@@ -28,16 +28,16 @@ def discover(project: App) -> None:
         extension.before_discovery(project)
     for config in apps.get_app_configs():
         if config.name != "receiver.django" and module_has_submodule(config.module, "tasks"):
-            _import_tasks(f"{config.name}.tasks", library="site-packages" in Path(config.path).parts)
+            _import_tasks(f"{config.name}.tasks", is_library="site-packages" in Path(config.path).parts)
     for extension in EXTENSIONS:
         extension.after_discovery(project)
 
 
-def _import_tasks(module: str, *, library: bool) -> None:
+def _import_tasks(module: str, *, is_library: bool) -> None:
     """Import a tasks.py. A library's failure is only logged: its module may need Celery, which the project may lack."""
     try:
         load_named(f"{module}:__name__")
     except NotFound as error:
-        if not library:
+        if not is_library:
             raise SettingsError(module, str(error)) from None
         _log.warning("tasks of a library not loaded", module=module, reason=error.problem)

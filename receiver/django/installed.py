@@ -69,8 +69,12 @@ def has_embedded_app() -> bool:
 
 def is_django_app_configured() -> bool:
     """Return whether Django's settings have this app, even if Django is not set up yet."""
-    loaded = "django.conf" in sys.modules and (django_settings().configured or os.environ.get("DJANGO_SETTINGS_MODULE"))
-    return bool(loaded) and any(one.startswith(RECEIVER_APP) for one in django_settings().INSTALLED_APPS)
+    has_settings = "django.conf" in sys.modules and (
+        django_settings().configured or os.environ.get("DJANGO_SETTINGS_MODULE")
+    )
+    return bool(has_settings) and any(
+        app_name.startswith(RECEIVER_APP) for app_name in django_settings().INSTALLED_APPS
+    )
 
 
 def django_settings() -> Any:

@@ -49,18 +49,18 @@ if TYPE_CHECKING:
     from receiver.handler.transaction import CallScope
     from receiver.inbox.calls import TransactionOutcome
 
-    _Hook: TypeAlias = tuple[set[str], Callable[[], object], bool]
+    _CommitHook: TypeAlias = tuple[set[str], Callable[[], object], bool]
 
-_INNER_ATOMIC: Final = "wrap the statement in an inner transaction.atomic(), and catch the error outside of it"
-_CAUGHT: Final = Advice(f"the handler went on after an error of Django: {_INNER_ATOMIC}")
-_NEEDS_ROLLBACK: Final = f"the handler went on after set_rollback() or an error of Django: {_INNER_ATOMIC}"
+_USE_INNER_ATOMIC: Final = "wrap the statement in an inner transaction.atomic(), and catch the error outside of it"
+_CAUGHT_ERROR_ADVICE: Final = Advice(f"the handler went on after an error of Django: {_USE_INNER_ATOMIC}")
+_NEEDS_ROLLBACK: Final = f"the handler went on after set_rollback() or an error of Django: {_USE_INNER_ATOMIC}"
 _ASYNC_ATOMIC: Final = Advice(
     "transaction.atomic does not work in async code: remove it, as a handler is atomic already, or use a plain def"
 )
 _ASYNC_HOOK: Final = "on_commit() does not await an async function: pass async_to_sync(function) or a plain function"
 _OTHER_DATABASE: Final = "Django's database is not the receiver's, so its rows cannot commit with the event"
-_backend: Final = cache(load_backend)
-_databases: Final[WeakKeyDictionary[Transaction, _Database]] = WeakKeyDictionary()
+_load_backend: Final = cache(load_backend)
+_databases: Final[WeakKeyDictionary[Transaction, _DatabaseInfo]] = WeakKeyDictionary()
 _MIDNIGHT: Final = datetime.min  # noqa: DTZ901 - only the time of day is used
 
 _log: Final = get_logger(__name__)
@@ -68,52 +68,56 @@ _log: Final = get_logger(__name__)
 
 def install() -> Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]:
     """Let Django find lent connections from now on. Return the function that lends a call's transaction."""
-    if not isinstance(connections._connections, _Connections):  # noqa: SLF001
-        connections._connections = _Connections(connections._connections)  # noqa: SLF001
-    return _lend
+    if not isinstance(connections._connections, _ConnectionStore):  # noqa: SLF001
+        connections._connections = _ConnectionStore(connections._connections)  # noqa: SLF001
+    return _share_transaction
 
 
-class _Connections:
+class _ConnectionStore:
     """Replaces Django's per-thread store of connections. Code of a call gets the lent connection in any thread."""
 
-    def __init__(self, own: object) -> None:
-        vars(self)["_own"] = own
+    def __init__(self, original_store: object) -> None:
+        vars(self)["_original_store"] = original_store
 
     def __getattr__(self, name: str) -> Any:
         call = CURRENT_CALL.get()
         if call is None or call.django_state is None or name != call.django_state.alias:
-            return getattr(self._own, name)
+            return getattr(self._original_store, name)
         if call.django_state.call is not call:
             call.dbapi.send("")  # the loan has passed to the next call, so this raises, and reports the late use
         return call.django_state.wrapper
 
     def __setattr__(self, name: str, value: object) -> None:
-        setattr(self._own, name, value)
+        setattr(self._original_store, name, value)
 
     def __delattr__(self, name: str) -> None:
-        delattr(self._own, name)
+        delattr(self._original_store, name)
 
 
-async def _lend(call: CallScope, waiting: Sequence[CallScope]) -> None:
-    loan = waiting[0].django_state if waiting and waiting[0].django_state.shared else _Loan(call)
-    call.django_state, call.thread, loan.call = loan, loan.call.thread, call
-    call.end_callbacks.append(loan.end_call)
+async def _share_transaction(call: CallScope, earlier_calls: Sequence[CallScope]) -> None:
+    block = (
+        earlier_calls[0].django_state
+        if earlier_calls and earlier_calls[0].django_state.is_shared
+        else _AtomicBlock(call)
+    )
+    call.django_state, call.thread, block.call = block, block.call.thread, call
+    call.end_callbacks.append(block.end_call)
     # The ORM's async methods share one thread. A call that waits there for a row would block the call that has locked
     # it. Leaving `async with ThreadSensitiveContext()` would wait for the thread, even after a timeout.
     SyncToAsync.thread_sensitive_context.set(context := ThreadSensitiveContext())
     SyncToAsync.context_to_thread_executor[context] = call.thread
     AsyncToSync.executors.current = None  # otherwise, asgiref would prefer the thread of an async test
-    if loan.shared and not waiting:
+    if block.is_shared and not earlier_calls:
         call.thread.keep_alive = True
-        await call.thread.run(lambda: loan.wrapper)
+        await call.thread.run(lambda: block.wrapper)
 
 
-def _is_djangos(method: object) -> bool:
+def _is_defined_by_django(method: object) -> bool:
     """Return whether a method is Django's own, and not that of a plugin."""
     return bool(getattr(method, "__globals__", {}).get("__name__", "").startswith("django."))
 
 
-class _Database:
+class _DatabaseInfo:
     """The entry of DATABASES that has the receiver's tables. Looking it up is slow, so a transaction does it once.
 
     `ours` is true if the entry leads to the database of the transaction.
@@ -122,13 +126,15 @@ class _Database:
     def __init__(self, application: Application) -> None:
         self.alias = database_alias()
         self.settings = connections.settings[self.alias]
-        self.wrapper_class = original = _backend(self.settings["ENGINE"]).DatabaseWrapper
-        self.ours = original.vendor == "mysql" and get_database_name(self.settings) == application.database
-        begin_and_end = Atomic.__enter__, Atomic.__exit__, original.commit, original.rollback
-        self.has_plugin = not all(map(_is_djangos, begin_and_end))
+        self.wrapper_class = original_class = _load_backend(self.settings["ENGINE"]).DatabaseWrapper
+        self.is_receiver_database = (
+            original_class.vendor == "mysql" and get_database_name(self.settings) == application.database
+        )
+        transaction_methods = Atomic.__enter__, Atomic.__exit__, original_class.commit, original_class.rollback
+        self.has_plugin = not all(map(_is_defined_by_django, transaction_methods))
 
 
-class _Loan:
+class _AtomicBlock:
     """The event's transaction, lent to Django as one `atomic` block.
 
     `call` is the call that uses the block now. `shared` is true if a plugin makes all calls of the transaction use the
@@ -141,22 +147,22 @@ class _Loan:
     def __init__(self, call: CallScope) -> None:
         self.call = call
         if (database := _databases.get(call.dbapi.transaction)) is None:
-            database = _databases[call.dbapi.transaction] = _Database(call.dbapi.application)
+            database = _databases[call.dbapi.transaction] = _DatabaseInfo(call.dbapi.application)
         self._database = database
         self.alias = database.alias
         self._wrapper: Any = None
-        self.shared = database.has_plugin and database.ours
-        self.leaving = False
-        self.hooks: list[tuple[CallScope, list[_Hook]]] = []
+        self.is_shared = database.has_plugin and database.is_receiver_database
+        self.is_leaving = False
+        self.hooks: list[tuple[CallScope, list[_CommitHook]]] = []
 
     @property
     def wrapper(self) -> Any:
         if self._wrapper is None:
-            if not self._database.ours:
+            if not self._database.is_receiver_database:
                 self.call.dbapi.refuse(_OTHER_DATABASE)
-            self._wrapper = _lent(self._database.wrapper_class)(self._database.settings, self)
-            self._block = Atomic(self.alias, savepoint=True, durable=False)
-            self._block.__enter__()
+            self._wrapper = _make_wrapper_class(self._database.wrapper_class)(self._database.settings, self)
+            self._atomic = Atomic(self.alias, savepoint=True, durable=False)
+            self._atomic.__enter__()
         return self._wrapper
 
     def end_call(self) -> None:
@@ -165,39 +171,39 @@ class _Loan:
             return
         if wrapper.needs_rollback:
             if (error := wrapper.rollback_exc) is not None and call.returned:
-                error.add_note(_CAUGHT)
+                error.add_note(_CAUGHT_ERROR_ADVICE)
             call.dbapi.fail(error or NotAllowed(_NEEDS_ROLLBACK))
         if hooks := wrapper.run_on_commit and wrapper.take_hooks():
             self.hooks.append((call, hooks))
-        if hooks or self.shared:
+        if hooks or self.is_shared:
             call.outcome_callbacks.append((self._leave, True))
 
-    def _leave(self, ending: TransactionOutcome) -> None:
+    def _leave(self, outcome: TransactionOutcome) -> None:
         """Leave the block, in its thread.
 
         After an unconfirmed COMMIT, it is left as if that had succeeded, but without `on_commit`. A cache then drops
         what the handler has changed, which is right in either case, and nothing announces a commit.
         """
-        if self.leaving:
+        if self.is_leaving:
             return
-        self.leaving = True
-        if ending.committed is None and self.shared:
-            _wait_for_old_session(self.alias, ending.wait_sql)
-        if not ending.committed:
+        self.is_leaving = True
+        if outcome.committed is None and self.is_shared:
+            _wait_for_old_session(self.alias, outcome.wait_sql)
+        if not outcome.committed:
             self.hooks = []
         CURRENT_CALL.set(self.call)  # until the block commits or rolls back
-        if ending.committed is False:
-            self._block.__exit__(RolledBack, RolledBack(), None)
+        if outcome.committed is False:
+            self._atomic.__exit__(RolledBack, RolledBack(), None)
         else:
             self._wrapper.needs_rollback = False  # only a late use can have set it
-            self._block.__exit__(None, None, None)
+            self._atomic.__exit__(None, None, None)
 
 
 class RolledBack(Exception):
     """The block is left with this exception if the event's transaction was rolled back."""
 
 
-def _wait_for_old_session(name: str, wait_sql: str) -> None:
+def _wait_for_old_session(alias: str, wait_sql: str) -> None:
     """Block until the session of an unconfirmed COMMIT can no longer commit. Give up on any error but a lock timeout.
 
     If a plugin invalidated its cache earlier, a web request could cache the old row again just before the COMMIT takes
@@ -205,7 +211,7 @@ def _wait_for_old_session(name: str, wait_sql: str) -> None:
     """
     while wait_sql:
         try:
-            with connections[name].cursor() as cursor:
+            with connections[alias].cursor() as cursor:
                 cursor.execute(wait_sql)
         except DatabaseError as error:
             if error.args[:1] == (LOCK_WAIT_TIMEOUT,):
@@ -229,55 +235,59 @@ def _run_hook(call: CallScope, function: Callable[[], object], *, robust: bool) 
 
 
 @cache
-def _lent(original: type) -> type:
+def _make_wrapper_class(original_class: type) -> type:
     """Return a subclass of the project's own DatabaseWrapper."""
-    servers: dict[Application, Any] = {}
+    server_data: dict[Application, Any] = {}
 
-    class Lent(original):  # type: ignore[misc]
+    class HandlerDatabaseWrapper(original_class):  # type: ignore[misc]
         rollback_exc: Exception | None
-        run_on_commit: list[_Hook]
+        run_on_commit: list[_CommitHook]
 
-        def __init__(self, database: dict[str, Any], loan: _Loan) -> None:
-            super().__init__(database, loan.alias)
-            self._loan, self._application = loan, loan.call.dbapi.application
-            self._inside: list[tuple[object, dict[Savepoint, int]]] = []
-            self.connection = _Connection(loan, self.Database)
+        def __init__(self, database: dict[str, Any], block: _AtomicBlock) -> None:
+            super().__init__(database, block.alias)
+            self._block, self._application = block, block.call.dbapi.application
+            self._hook_savepoints: list[tuple[object, dict[Savepoint, int]]] = []
+            self.connection = _DriverConnection(block, self.Database)
             self.autocommit = True  # so that the block is the outermost one
             self.inc_thread_sharing()
 
         @property
         def mysql_server_data(self) -> Any:
-            if self._application not in servers:  # Django asks once for each wrapper
-                servers[self._application] = super().mysql_server_data
-            return servers[self._application]
+            if self._application not in server_data:  # Django asks once for each wrapper
+                server_data[self._application] = super().mysql_server_data
+            return server_data[self._application]
 
         def ensure_connection(self) -> None:
             """Do nothing, so that an async handler can enter the block on the event loop."""
 
         def on_commit(self, func: Any, robust: bool = False) -> None:
-            call = self._loan.call
+            call = self._block.call
             if callable(func) and (iscoroutinefunction(inner := called(func)) or isinstance(inner, SyncToAsync)):
                 call.dbapi.refuse(_ASYNC_HOOK)
             super().on_commit(func, robust)
             if self.in_atomic_block:
                 call.thread.keep_alive = True
-                self._inside.append((self.run_on_commit[-1][0], {one: one.rollbacks for one in OPEN_SAVEPOINTS.get()}))
+                self._hook_savepoints.append(
+                    (self.run_on_commit[-1][0], {savepoint: savepoint.rollbacks for savepoint in OPEN_SAVEPOINTS.get()})
+                )
 
-        def take_hooks(self) -> list[_Hook]:
+        def take_hooks(self) -> list[_CommitHook]:
             """Remove and return the `on_commit` functions, except those whose savepoint was rolled back.
 
             Django does this for its own savepoints, but does not know those of `transaction.session`.
             """
-            undone = {id(ids) for ids, before in self._inside if any(one.rollbacks != n for one, n in before.items())}
-            hooks, self.run_on_commit, self._inside = self.run_on_commit, [], []
+            undone = {
+                id(ids) for ids, before in self._hook_savepoints if any(one.rollbacks != n for one, n in before.items())
+            }
+            hooks, self.run_on_commit, self._hook_savepoints = self.run_on_commit, [], []
             return [hook for hook in hooks if id(hook[0]) not in undone]
 
         def run_and_clear_commit_hooks(self) -> None:
             """Run each call's `on_commit` functions separately, so that an error does not skip another call's."""
-            for call, hooks in self._loan.hooks:
+            for call, hooks in self._block.hooks:
                 self.run_on_commit = [
-                    (ids, partial(_run_hook, call, function, robust=robust), False)
-                    for ids, function, robust in (hooks if call.succeeded else ())
+                    (savepoint_ids, partial(_run_hook, call, function, robust=robust), False)
+                    for savepoint_ids, function, robust in (hooks if call.succeeded else ())
                 ]
                 with suppress(BaseException):  # it is logged
                     call.context.copy().run(super().run_and_clear_commit_hooks)
@@ -299,25 +309,25 @@ def _lent(original: type) -> type:
         def savepoint_rollback(self, sid: str) -> None:
             # If the handler catches a database error inside an inner `atomic`, Django silently rolls that block back.
             if self.rollback_exc is not None and sys.exception() is None:
-                self.rollback_exc.add_note(_CAUGHT)
-                self._loan.call.dbapi.fail(self.rollback_exc)
+                self.rollback_exc.add_note(_CAUGHT_ERROR_ADVICE)
+                self._block.call.dbapi.fail(self.rollback_exc)
             self.rollback_exc = None
             super().savepoint_rollback(sid)
 
         def close(self) -> None:
             """Do nothing. Code for workers often calls `close_old_connections`, and the receiver has its own checks."""
 
-    return Lent
+    return HandlerDatabaseWrapper
 
 
-class _Connection:
+class _DriverConnection:
     """The part of mysqlclient's connection that Django uses for an `atomic` block."""
 
-    def __init__(self, loan: _Loan, driver: Any) -> None:
-        self._loan, self._driver = loan, driver
+    def __init__(self, block: _AtomicBlock, driver: Any) -> None:
+        self._block, self._driver = block, driver
 
     def cursor(self) -> _Cursor:
-        return _Cursor(self._loan.call.dbapi, self._driver)
+        return _Cursor(self._block.call.dbapi, self._driver)
 
     def autocommit(self, _on: bool) -> None:
         """Do nothing, because the lane has begun the transaction."""
@@ -327,8 +337,8 @@ class _Connection:
 
         Raises NotAllowed if the handler calls this, and not the exit of the `atomic` block.
         """
-        if not self._loan.leaving:
-            self._loan.call.dbapi.refuse(f"commit(), rollback() and close() are refused, because {WHY_NO_COMMIT}")
+        if not self._block.is_leaving:
+            self._block.call.dbapi.refuse(f"commit(), rollback() and close() are refused, because {WHY_NO_COMMIT}")
         CURRENT_CALL.set(None)
 
     rollback = close = commit

@@ -30,11 +30,11 @@ if TYPE_CHECKING:
 
 __all__ = ["submit"]
 
-_HANDLER: Final = "%(handler)s"
-_CHECKED_HANDLER: Final = f"IF(LOWER(DATABASE()) = LOWER(%(database)s), {_HANDLER}, NULL)"
+_HANDLER_PARAMETER: Final = "%(handler)s"
+_HANDLER_IF_SAME_DATABASE: Final = f"IF(LOWER(DATABASE()) = LOWER(%(database)s), {_HANDLER_PARAMETER}, NULL)"
 """See `tenants.is_wrong_database_error`. Some servers write the names of databases in lower case."""
 # Django's checks import urls.py before any migration, and that module may be the sender.
-_MIGRATE: Final = "`python manage.py migrate receiver --skip-checks`"
+_MIGRATE_COMMAND: Final = "`python manage.py migrate receiver --skip-checks`"
 
 
 class NoTransaction(TransactionManagementError):  # type: ignore[misc]  # - Django ships no types
@@ -68,12 +68,12 @@ def write(row: dict[str, Any] | None, before: Sequence[CompanionWrite] = ()) -> 
     connection = connections[database_alias()]
     _require_mysql(connection)
     if not in_transaction():
-        refused = NoTransaction(
+        error = NoTransaction(
             f"submit needs a transaction: call it in the same atomic(using={database_alias()!r}) that writes your rows,"
             " and not in on_commit"
         )
-        refused.row = row
-        raise refused
+        error.row = row
+        raise error
     insert(row, connection, before)
 
 
@@ -84,14 +84,17 @@ def insert(row: dict[str, Any] | None, connection: Any, before: Sequence[Compani
         return
     if keys := after.required_keys(row):
         with connection.cursor() as cursor:
-            cursor.execute(_for_outbox(query_for_keys(keys, row["queue_id"]), connection), ())
+            cursor.execute(_qualify_if_shared(query_for_keys(keys, row["queue_id"]), connection), ())
             after.check_keys_exist(keys, cursor.fetchall())
     database, sql = configured_database_name(connection), insert_for(row)
-    if _is_shared() is not None or not database:
+    if _is_outbox_shared() is not None or not database:
         execute([*before, (sql, row)], connection)
     else:
         try:
-            execute([*before, (sql.replace(_HANDLER, _CHECKED_HANDLER), row | {"database": database})], connection)
+            execute(
+                [*before, (sql.replace(_HANDLER_PARAMETER, _HANDLER_IF_SAME_DATABASE), row | {"database": database})],
+                connection,
+            )
         except IntegrityError as error:
             if not tenants.is_wrong_database_error(error):
                 raise
@@ -106,23 +109,23 @@ def execute(writes: Sequence[CompanionWrite], connection: Any) -> None:
     try:
         with connection.cursor() as cursor:
             for sql, values in writes:
-                cursor.execute(_for_outbox(sql, connection), values)
+                cursor.execute(_qualify_if_shared(sql, connection), values)
     except DatabaseError as error:
-        if advice := outbox_advice(error, migrate=_MIGRATE):
+        if advice := outbox_advice(error, migrate=_MIGRATE_COMMAND):
             error.args = (error.args[0], f"{advice} ({error.args[1]})")
         raise
 
 
-def _for_outbox(sql: str, connection: Any) -> str:
+def _qualify_if_shared(sql: str, connection: Any) -> str:
     """Return a statement that uses the right database, also after the application has changed to a tenant's."""
-    if not _is_shared():
+    if not _is_outbox_shared():
         return sql
     if not (database := configured_database_name(connection)):
         raise ImproperlyConfigured(f"{tenants.SHARED_OUTBOX_VARIABLE} needs a NAME in DATABASES[{database_alias()!r}]")
     return tenants.qualify_tables(sql, database.replace("%", "%%"))
 
 
-def _is_shared() -> bool | None:
+def _is_outbox_shared() -> bool | None:
     return tenants.is_shared(getattr(settings, tenants.SHARED_OUTBOX_VARIABLE, None))
 
 
@@ -143,5 +146,5 @@ def read_progress(query: str, handler: str, key: str) -> Sequence[Sequence[Any]]
     """Execute the query of `receiver.records.outbox.progress`."""
     connection = connections[database_alias()]
     with connection.cursor() as cursor:
-        cursor.execute(_for_outbox(query, connection), progress_parameters(receiver_name(), handler, key))
+        cursor.execute(_qualify_if_shared(query, connection), progress_parameters(receiver_name(), handler, key))
         return list(cursor.fetchall())

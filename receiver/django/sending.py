@@ -23,49 +23,51 @@ from receiver.records.outbox.inserts import CompanionWrite
 
 T = TypeVar("T")
 
-_BUSY_S: Final = 10
-_LOST: Final = (InterfaceError, OperationalError)
+_ORM_THREAD_TIMEOUT_S: Final = 10
+_CONNECTION_ERRORS: Final = (InterfaceError, OperationalError)
 
 
 class DjangoConnections(OwnConnections):
     """The pool with Django's settings and backend."""
 
     error = Error
-    retry_on = _LOST
+    retry_on = _CONNECTION_ERRORS
 
     def __init__(self) -> None:
         settings = connections.settings[database_alias()]
         self.database = tuple(settings[name] for name in ("HOST", "PORT", "USER", "NAME"))  # tests change the name
 
-    def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[CompanionWrite] = ()) -> None:
+    def send(
+        self, row: dict[str, Any] | None, error_class: type[Exception], before: Sequence[CompanionWrite] = ()
+    ) -> None:
         """Like `commit`, but a lost connection raises `failure`."""
-        with _unconfirmed_as(failure):
+        with _connection_errors_as(error_class):
             self._run(partial(self.commit, row, before))
 
     def _connect(self) -> Any:
         connection = connections.create_connection(database_alias())
         connection.settings_dict = connection.settings_dict | {"AUTOCOMMIT": True}
         connection.inc_thread_sharing()  # one thread after the other borrows it
-        if _is_plain(connection):
-            _set_deadlines(connection)
+        if _is_stock_backend(connection):
+            _connect_with_timeouts(connection)
         return connection
 
     def _insert(self, row: dict[str, Any] | None, connection: Any, before: Sequence[CompanionWrite]) -> None:
         outbox.insert(row, connection, before)
 
     def _run(self, function: Callable[[], T]) -> T:
-        if not _on_loop():
+        if not _is_in_event_loop():
             return function()
         with ThreadPoolExecutor(1) as thread:
             return thread.submit(function).result()
 
 
-def send(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[CompanionWrite] = ()) -> None:
+def send(row: dict[str, Any] | None, error_class: type[Exception], before: Sequence[CompanionWrite] = ()) -> None:
     """Raises Django's errors. Without a transaction, a lost connection raises `failure`; the task may be there."""
-    if _on_loop():
-        _beside_loop(row, failure, before)
+    if _is_in_event_loop():
+        _send_from_event_loop(row, error_class, before)
     else:
-        _write(row, failure, before)
+        _write_or_commit(row, error_class, before)
 
 
 def commit(row: dict[str, Any] | None, before: Sequence[CompanionWrite] = ()) -> None:
@@ -74,38 +76,44 @@ def commit(row: dict[str, Any] | None, before: Sequence[CompanionWrite] = ()) ->
     if connection.connection is not None and not before:  # several statements need a transaction of our own
         try:
             outbox.insert(row, connection)
-        except _LOST:
+        except _CONNECTION_ERRORS:
             # Nobody replaces the connection of a process without requests, such as `celery beat`. The next try has the
             # same key, so it also settles an INSERT that got no answer.
-            with suppress(*_LOST):
+            with suppress(*_CONNECTION_ERRORS):
                 connection.close()
         else:
             return
     DjangoConnections().commit(row, before)
 
 
-def _write(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[CompanionWrite]) -> None:
+def _write_or_commit(
+    row: dict[str, Any] | None, error_class: type[Exception], before: Sequence[CompanionWrite]
+) -> None:
     if outbox.in_transaction():
         outbox.write(row, before)
     else:
-        with _unconfirmed_as(failure):
+        with _connection_errors_as(error_class):
             commit(row, before)
 
 
-def _beside_loop(row: dict[str, Any] | None, failure: type[Exception], before: Sequence[CompanionWrite]) -> None:
+def _send_from_event_loop(
+    row: dict[str, Any] | None, error_class: type[Exception], before: Sequence[CompanionWrite]
+) -> None:
     """Only a thread that waits in `async_to_sync` can have a transaction."""
-    job = None
+    future = None
     with suppress(AttributeError, RuntimeError):  # there is no such thread, or it has returned
-        job = AsyncToSync.executors.current.submit(_write, row, failure, before)
-    if job is None:
-        DjangoConnections().send(row, failure, before)
+        future = AsyncToSync.executors.current.submit(_write_or_commit, row, error_class, before)
+    if future is None:
+        DjangoConnections().send(row, error_class, before)
         return
-    if not wait([job], _BUSY_S).done and job.cancel():  # that thread may be waiting for the loop that this blocks
-        raise failure("the thread of the ORM is busy, so the task was not sent; use sync_to_async(task.delay)")
-    job.result()
+    if (
+        not wait([future], _ORM_THREAD_TIMEOUT_S).done and future.cancel()
+    ):  # that thread may be waiting for the loop that this blocks
+        raise error_class("the thread of the ORM is busy, so the task was not sent; use sync_to_async(task.delay)")
+    future.result()
 
 
-def _on_loop() -> bool:
+def _is_in_event_loop() -> bool:
     """Return whether this thread runs an event loop. Django refuses SQL there."""
     try:
         asyncio.get_running_loop()
@@ -114,17 +122,21 @@ def _on_loop() -> bool:
     return True
 
 
-def _is_plain(connection: Any) -> bool:
+def _is_stock_backend(connection: Any) -> bool:
     """Whether Django itself calls the driver. A backend with a pool would pass our deadlines on to the application."""
     return bool(connection.get_new_connection.__module__ == "django.db.backends.mysql.base")
 
 
-def _set_deadlines(connection: Any) -> None:
+def _connect_with_timeouts(connection: Any) -> None:
     """Open the connection with our deadlines, or with the application's if those are shorter."""
     options = connection.settings_dict["OPTIONS"]
-    ours = {"connect_timeout": LOCK_TIMEOUT_S, "read_timeout": ANSWER_TIMEOUT_S, "write_timeout": ANSWER_TIMEOUT_S}
-    deadlines = {name: min(seconds, options.get(name) or seconds) for name, seconds in ours.items()}
-    connection.settings_dict["OPTIONS"] = options | deadlines
+    own_timeouts = {
+        "connect_timeout": LOCK_TIMEOUT_S,
+        "read_timeout": ANSWER_TIMEOUT_S,
+        "write_timeout": ANSWER_TIMEOUT_S,
+    }
+    timeouts = {name: min(seconds, options.get(name) or seconds) for name, seconds in own_timeouts.items()}
+    connection.settings_dict["OPTIONS"] = options | timeouts
     with connection.cursor() as cursor:
         cursor.execute(
             "SET SESSION innodb_lock_wait_timeout = %s, lock_wait_timeout = %s", [LOCK_TIMEOUT_S, LOCK_TIMEOUT_S]
@@ -132,8 +144,8 @@ def _set_deadlines(connection: Any) -> None:
 
 
 @contextmanager
-def _unconfirmed_as(failure: type[Exception]) -> Iterator[None]:
+def _connection_errors_as(error_class: type[Exception]) -> Iterator[None]:
     try:
         yield
-    except _LOST as error:
-        raise failure(f"the outbox has not confirmed the task: {error}") from error
+    except _CONNECTION_ERRORS as error:
+        raise error_class(f"the outbox has not confirmed the task: {error}") from error

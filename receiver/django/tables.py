@@ -22,9 +22,9 @@ def create_tables(version: int, _apps: Any, editor: Any) -> None:
     # The receiver refuses to start on another kind of database, but a project may test the rest of itself with SQLite.
     if connection.alias != database_alias() or connection.vendor != "mysql":
         return
-    present = connection.introspection.table_names()
+    existing_tables = connection.introspection.table_names()
     for sql in (*ddl(), *(step.statement.sql().decode() for step in STEPS if step.version <= version)):
-        if table_created_by(sql) not in present:
+        if table_created_by(sql) not in existing_tables:
             editor.execute(ddl_for(sql, connection.mysql_server_info), params=None)
 
 

@@ -14,13 +14,13 @@ from typing import Any, Final
 
 import django
 
-_DJANGO: Final = "django.tasks"
-_BACKPORT: Final = "django_tasks"
+_DJANGO_PACKAGE: Final = "django.tasks"
+_BACKPORT_PACKAGE: Final = "django_tasks"
 _OLDEST_BACKPORT: Final = (0, 12)
 """Earlier ones have other fields and statuses than Django."""
 
 
-class Api:
+class TasksApi:
     """What the backend needs of one package, under the same names for both."""
 
     def __init__(self, package: str) -> None:
@@ -30,41 +30,41 @@ class Api:
         self.signals: Any = import_module(f"{package}.signals")
         self.BaseTaskBackend: Any = import_module(f"{package}.backends.base").BaseTaskBackend
         self.normalize_json: Any = self.base.normalize_json
-        exceptions, suffix = import_module(f"{package}.exceptions"), "Error" if package == _BACKPORT else ""
+        exceptions, suffix = import_module(f"{package}.exceptions"), "Error" if package == _BACKPORT_PACKAGE else ""
         self.InvalidTask: type[Exception] = getattr(exceptions, f"InvalidTask{suffix}")
         self.InvalidTaskBackend: type[Exception] = getattr(exceptions, f"InvalidTaskBackend{suffix}")
         self.TaskResultDoesNotExist: type[Exception] = exceptions.TaskResultDoesNotExist
 
 
-def default_api() -> Api:
+def default_api() -> TasksApi:
     """Return Django's own package if it has one, else the backport. Raises ImportError, which names what is needed."""
-    return _load(_DJANGO if django.VERSION >= (6,) else _BACKPORT)
+    return _load_api(_DJANGO_PACKAGE if django.VERSION >= (6,) else _BACKPORT_PACKAGE)
 
 
-def calling_api() -> Api:
+def calling_api() -> TasksApi:
     """Return the package that is making a backend. Raises ImportError for a backport that is too old.
 
     Both call the same class with the same arguments, so only the stack tells them apart.
     """
     for frame, _ in walk_stack(sys._getframe()):  # noqa: SLF001 - documented, in spite of its name
-        if (module := frame.f_globals.get("__name__")) in (_DJANGO, _BACKPORT):
-            return _load(module)
+        if (module := frame.f_globals.get("__name__")) in (_DJANGO_PACKAGE, _BACKPORT_PACKAGE):
+            return _load_api(module)
     return default_api()
 
 
-def api_of(task: object) -> Api | None:
+def find_api(task: object) -> TasksApi | None:
     """Return the package of a Task, and None for any other object."""
-    for package in (_DJANGO, _BACKPORT):
+    for package in (_DJANGO_PACKAGE, _BACKPORT_PACKAGE):
         if isinstance(task, getattr(sys.modules.get(f"{package}.base"), "Task", ())):
-            return _load(package)
+            return _load_api(package)
     return None
 
 
 @cache
-def _load(package: str) -> Api:
-    if package == _BACKPORT:
+def _load_api(package: str) -> TasksApi:
+    if package == _BACKPORT_PACKAGE:
         _require_backport()
-    api = Api(package)
+    api = TasksApi(package)
     if django.VERSION < (6,):
         # Django registers the checks of backends at its import. The backport only does so in INSTALLED_APPS.
         import_module(f"{package}.checks")

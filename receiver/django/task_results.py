@@ -14,7 +14,7 @@ from django.utils.module_loading import import_string
 from receiver.app.encrypted import decrypt_payload
 from receiver.django.installed import DJANGO_TASK_HANDLER as DJANGO_TASK_HANDLER  # noqa: PLC0414 - exported
 from receiver.django.outbox import read_progress
-from receiver.django.task_apis import Api, api_of
+from receiver.django.task_apis import TasksApi, find_api
 from receiver.flows.outcome import strip_outcome
 from receiver.outbox.request import decode_request
 from receiver.records.outbox import progress
@@ -27,13 +27,13 @@ if TYPE_CHECKING:
 UNKNOWN_WORKER: Final = "unknown"
 """The placeholder in `worker_ids`. Django counts attempts by that list, but a result does not name its workers."""
 
-_ABORTED: Final = "receiver.django.tasks.Aborted"
-_UNKNOWN: Final = "receiver.django.tasks.OutcomeUnknown"
+_ABORTED_CLASS: Final = "receiver.django.tasks.Aborted"
+_OUTCOME_UNKNOWN_CLASS: Final = "receiver.django.tasks.OutcomeUnknown"
 
 _RESULT_QUERY: Final = progress.progress_query(with_request=True)
 
 
-class Enqueued(msgspec.Struct, kw_only=True):
+class TaskCall(msgspec.Struct, kw_only=True):
     """The payload: one call of the task at the path `task`."""
 
     task: str
@@ -46,7 +46,7 @@ class Enqueued(msgspec.Struct, kw_only=True):
     enqueued_at: datetime
 
 
-class Ended(msgspec.Struct, kw_only=True, omit_defaults=True):
+class AttemptOutcome(msgspec.Struct, kw_only=True, omit_defaults=True):
     """The result of an attempt. `error` has the fields of Django's TaskError.
 
     `exception` and `line` are the cause by which Orbit counts failed tasks.
@@ -61,24 +61,24 @@ class Ended(msgspec.Struct, kw_only=True, omit_defaults=True):
     line: str | None = None
 
 
-def task_at(path: str, api: Api) -> tuple[Task, Api]:
+def import_task(path: str, api: TasksApi) -> tuple[Task, TasksApi]:
     """Import the Task at `path`, and return it with its package.
 
     Any other object is refused, so that a payload cannot run an arbitrary function. Raises the InvalidTask of `api`,
     and whatever the import of the module raises.
     """
     try:
-        found = import_string(path)
+        task = import_string(path)
     except ImportError as error:
         raise api.InvalidTask(f"{path} cannot be imported") from error
-    if (own := api_of(found)) is None:
+    if (task_api := find_api(task)) is None:
         raise api.InvalidTask(f"{path} is not a Task; put @task directly above its function")
-    return found, own
+    return task, task_api
 
 
-def ready(api: Api, result_id: str, call: Enqueued) -> TaskResult:
+def ready_result(api: TasksApi, result_id: str, call: TaskCall) -> TaskResult:
     """Return the TaskResult, with the status READY, of a call that has not started. Raises what `task_at` raises."""
-    task = task_at(call.task, api)[0].using(
+    task = import_task(call.task, api)[0].using(
         priority=call.priority, queue_name=call.queue_name, run_after=call.run_after, backend=call.backend
     )
     return api.base.TaskResult(
@@ -97,59 +97,70 @@ def ready(api: Api, result_id: str, call: Enqueued) -> TaskResult:
     )
 
 
-def started(api: Api, result: TaskResult, attempt: int, at: datetime | None) -> TaskResult:
+def running_result(api: TasksApi, result: TaskResult, attempt: int, started_at: datetime | None) -> TaskResult:
     """Return a result as it is during an attempt."""
     workers = [UNKNOWN_WORKER] * attempt
     return replace(
-        result, status=api.base.TaskResultStatus.RUNNING, started_at=at, last_attempted_at=at, worker_ids=workers
+        result,
+        status=api.base.TaskResultStatus.RUNNING,
+        started_at=started_at,
+        last_attempted_at=started_at,
+        worker_ids=workers,
     )
 
 
-def finished(api: Api, result: TaskResult, ended: Ended) -> TaskResult:
+def finished_result(api: TasksApi, result: TaskResult, outcome: AttemptOutcome) -> TaskResult:
     """Return a result as it is after an attempt."""
     result = replace(
-        started(api, result, ended.attempt, ended.started_at),
-        status=api.base.TaskResultStatus.FAILED if ended.error else api.base.TaskResultStatus.SUCCESSFUL,
-        finished_at=ended.finished_at,
-        errors=[api.base.TaskError(**ended.error)] if ended.error else [],
+        running_result(api, result, outcome.attempt, outcome.started_at),
+        status=api.base.TaskResultStatus.FAILED if outcome.error else api.base.TaskResultStatus.SUCCESSFUL,
+        finished_at=outcome.finished_at,
+        errors=[api.base.TaskError(**outcome.error)] if outcome.error else [],
     )
-    object.__setattr__(result, "_return_value", ended.return_value)  # as Django's own backends do
+    object.__setattr__(result, "_return_value", outcome.return_value)  # as Django's own backends do
     return result
 
 
-def error_of(path: str, text: str) -> dict[str, str]:
+def error_fields(path: str, text: str) -> dict[str, str]:
     """Return the fields of a TaskError."""
     return {"exception_class_path": path, "traceback": text}
 
 
-def read(api: Api, result_id: str) -> TaskResult:
+def read_result(api: TasksApi, result_id: str) -> TaskResult:
     """Read a result with Django's connection. Raises TaskResultDoesNotExist, and what `task_at` and `decrypt` raise."""
     if (
-        found := progress.furthest_progress(read_progress(_RESULT_QUERY, DJANGO_TASK_HANDLER, key := str(result_id)))
+        task_progress := progress.furthest_progress(
+            read_progress(_RESULT_QUERY, DJANGO_TASK_HANDLER, key := str(result_id))
+        )
     ) is None:
         raise api.TaskResultDoesNotExist(result_id)
-    sent = decode_request(found.request or "", "")
-    call = msgspec.json.decode(decrypt_payload(sent.handler_version, bytes(sent.payload)), type=Enqueued)
-    result = ready(api, key, call)
-    if (event := found.event) is not None:
-        return finished(api, result, _ended(strip_outcome(event)))
-    if found.is_set_aside:
-        error = error_of(_ABORTED, f"{found.state} in the outbox" + (f": {found.reason}" if found.reason else ""))
+    request = decode_request(task_progress.request or "", "")
+    call = msgspec.json.decode(decrypt_payload(request.handler_version, bytes(request.payload)), type=TaskCall)
+    result = ready_result(api, key, call)
+    if (event := task_progress.event) is not None:
+        return finished_result(api, result, _decode_outcome(strip_outcome(event)))
+    if task_progress.is_set_aside:
+        error = error_fields(
+            _ABORTED_CLASS,
+            f"{task_progress.state} in the outbox" + (f": {task_progress.reason}" if task_progress.reason else ""),
+        )
         return replace(result, status=api.base.TaskResultStatus.FAILED, errors=[api.base.TaskError(**error)])
     return result
 
 
-def _ended(event: Event) -> Ended:
+def _decode_outcome(event: Event) -> AttemptOutcome:
     """Return how the task of a result event has ended."""
     try:
-        return msgspec.json.decode(event.result or "null", type=Ended)
+        return msgspec.json.decode(event.result or "null", type=AttemptOutcome)
     except msgspec.ValidationError:
         pass  # Orbit or a person has ended the task, and not its function
-    at = event.occurred_at if settings.USE_TZ else timezone.make_naive(event.occurred_at)
-    ended = Ended(attempt=event.attempt_count or 0, started_at=None, finished_at=at)
+    finished_at = event.occurred_at if settings.USE_TZ else timezone.make_naive(event.occurred_at)
+    outcome = AttemptOutcome(attempt=event.attempt_count or 0, started_at=None, finished_at=finished_at)
     if event.state == "SUCCEEDED":
-        ended.return_value = msgspec.json.decode(event.result or "null")
+        outcome.return_value = msgspec.json.decode(event.result or "null")
     else:
-        kind = _UNKNOWN if event.state == "NEEDS_REVIEW" else _ABORTED
-        ended.error = error_of(kind, f"{event.state} ({event.error_code or 'no code'}): Orbit's task {event.task_id}")
-    return ended
+        error_class = _OUTCOME_UNKNOWN_CLASS if event.state == "NEEDS_REVIEW" else _ABORTED_CLASS
+        outcome.error = error_fields(
+            error_class, f"{event.state} ({event.error_code or 'no code'}): Orbit's task {event.task_id}"
+        )
+    return outcome

@@ -21,7 +21,7 @@ def create_test_tables(using: str, **_: object) -> None:
 def empty_test_outbox(using: str, **_: object) -> None:
     """Empty our tables between tests, which may reuse keys. Django itself only empties the tables of models."""
     connection = connections[using]
-    if is_under_test(using) or _is_sqlite_of_tests(using):
+    if is_under_test(using) or _is_sqlite_test_database(using):
         with connection.cursor() as cursor:
             for table in set(DELETE_ALL).intersection(connection.introspection.table_names(cursor)):
                 cursor.execute(DELETE_ALL[table])
@@ -30,18 +30,22 @@ def empty_test_outbox(using: str, **_: object) -> None:
 def is_under_test(using: str) -> bool:
     """Whether this is the alias of the receiver's database, and Django's tests have replaced that."""
     connection = connections[using]
-    return _is_ours_in_tests(using) and connection.vendor == "mysql" and is_test_database(connection.settings_dict)
+    return (
+        _is_receiver_alias_in_tests(using)
+        and connection.vendor == "mysql"
+        and is_test_database(connection.settings_dict)
+    )
 
 
-def _is_sqlite_of_tests(using: str) -> bool:
+def _is_sqlite_test_database(using: str) -> bool:
     """`first_time` creates its own table in SQLite. Django's tests have that database in memory, unless it is named."""
     connection = connections[using]
-    if not _is_ours_in_tests(using) or connection.vendor != "sqlite":
+    if not _is_receiver_alias_in_tests(using) or connection.vendor != "sqlite":
         return False
     database = connection.settings_dict
     return bool(connection.is_in_memory_db() or database["NAME"] == database["TEST"]["NAME"])
 
 
-def _is_ours_in_tests(using: str) -> bool:
+def _is_receiver_alias_in_tests(using: str) -> bool:
     testing = hasattr(sys.modules.get("django.core.mail"), "outbox")  # only Django's test environment sets it
     return testing and using == database_alias()

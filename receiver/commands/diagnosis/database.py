@@ -13,8 +13,8 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError, OrbitClient, OrbitError, SubmitTask
-from receiver.commands.diagnosis.check import Check, State
-from receiver.commands.errors import expected, explain_error
+from receiver.commands.diagnosis.check import Check, CheckState
+from receiver.commands.errors import expected_errors, explain_error
 from receiver.observe.problems import NO_QUARANTINE
 from receiver.outbox import commits
 from receiver.records.access import RowReader, if_migrated
@@ -45,27 +45,27 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from receiver.settings import ConsumeSettings
 
-_ROLES: Final = Statement("SELECT DATABASE(), CURRENT_ROLE()")
-_UNPROVEN: Final = Check(
-    State.WARNING,
+_SELECT_DATABASE_AND_ROLES: Final = Statement("SELECT DATABASE(), CURRENT_ROLE()")
+_COMMIT_UNTESTED_WITHOUT_EVENT: Final = Check(
+    CheckState.WARNING,
     "COMMIT",
     detail="not tested, because no event is stored yet, or other sessions have locked all",
     advice="nothing for a new receiver; otherwise, look for sessions whose COMMIT hangs",
 )
-_HIDDEN_OUTBOX: Final = Check(
-    State.OK,
+_OUTBOX_UNREADABLE: Final = Check(
+    CheckState.OK,
     "outbox",
     detail="not relayed, because the account may not read receiver_outbox",
     advice="nothing, unless your application writes tasks there: then grant SELECT, INSERT and UPDATE on it",
 )
-_NO_SUBMIT: Final = Check(
-    State.OK,
+_NO_SUBMIT_PERMISSION: Final = Check(
+    CheckState.OK,
     "outbox",
     detail="not relayed, because the credential lacks the permission tasks:submit",
     advice="nothing, unless your application writes tasks there: then use a credential that also has tasks:submit",
 )
-_UNTRIED: Final = Check(
-    State.WARNING,
+_COMMIT_UNTESTED_WITHOUT_SETTINGS: Final = Check(
+    CheckState.WARNING,
     "COMMIT",
     detail="not tested, because the settings are wrong",
     advice="correct them, and run this command again",
@@ -75,47 +75,49 @@ _UNTRIED: Final = Check(
 async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: bool) -> AsyncIterator[Check]:
     """Yield the result of each check. `settings` is None if they are wrong."""
     if (reason := describe_weak_tls(dsn)) is not None:
-        yield Check(State.WARNING, "encryption", reason, "use TLS with ssl_ca")
+        yield Check(CheckState.WARNING, "encryption", reason, "use TLS with ssl_ca")
     # Without valid settings, any queue will do, because nothing is stored.
     scope = {"consumer_name": DEFAULT_NAME, "queue_id": "0" * 32} if settings is None else settings.scope
-    untested = _UNTRIED if settings is None else _UNPROVEN
+    commit_untested = _COMMIT_UNTESTED_WITHOUT_SETTINGS if settings is None else _COMMIT_UNTESTED_WITHOUT_EVENT
     async with Lane(dsn, name="receiver-doctor") as lane:
-        for name, check in Probe(lane, **scope, on_result=None).checks().items():
+        for name, run_check in Probe(lane, **scope, on_result=None).checks().items():
             try:
-                skipped = await check() is False
+                skipped = await run_check() is False
             except DatabaseRefused as error:
                 for problem in error.problems:
-                    yield Check(State.FAILED, name, str(problem), advice.for_problem(problem))
+                    yield Check(CheckState.FAILED, name, str(problem), advice.for_problem(problem))
             except DatabaseError as error:
-                yield Check(State.FAILED, name, str(error), await _about(error, lane))
+                yield Check(CheckState.FAILED, name, str(error), await _advice_for_error(error, lane))
                 if name == "server and tables":
                     return
             else:
-                yield untested if skipped else Check(State.OK, name)
-        unfenced = [(NO_FENCE_EFFECT, NO_FENCE_ADVICE)] if await is_paused(lane, scope) is None else []
+                yield commit_untested if skipped else Check(CheckState.OK, name)
+        fence_warnings = [(NO_FENCE_EFFECT, NO_FENCE_ADVICE)] if await is_paused(lane, scope) is None else []
         has_handler = settings is not None and settings.handler is not None
-        warnings = partial(_warnings, has_handler=has_handler, embedded=settings is not None and settings.embedded)
-        for detail, todo in await lane.read(warnings, budget_s=CALL_TIMEOUT_S) + unfenced:
-            yield Check(State.WARNING, "server and tables", detail, todo)
-        async for found in _outbox(lane, settings if subscribed else None):
-            yield found
+        find_warnings = partial(
+            _find_warnings, has_handler=has_handler, embedded=settings is not None and settings.embedded
+        )
+        for detail, remedy in await lane.read(find_warnings, budget_s=CALL_TIMEOUT_S) + fence_warnings:
+            yield Check(CheckState.WARNING, "server and tables", detail, remedy)
+        async for result in _check_outbox(lane, settings if subscribed else None):
+            yield result
         if settings is not None and subscribed:
-            yield await _binding(lane, settings)
+            yield await _check_binding(lane, settings)
         if has_handler:
-            async for found in _handler(lane):
-                yield found
+            async for result in _check_handler_safety(lane):
+                yield result
 
 
-async def _features(lane: Lane) -> AsyncIterator[Check]:
+async def _check_feature_tables(lane: Lane) -> AsyncIterator[Check]:
     """Name the features whose tables cannot be read. That is no warning, because the application may use none."""
     for table, feature in FEATURES.items():
         if await if_migrated(RowReader(lane, {}, CALL_TIMEOUT_S).fetch(select_nothing(table.name))) is None:
             detail = f"not available, because {table.name} is missing, or the account may not read it"
-            todo = "if you need this, run `receiver migrate`, and grant SELECT, INSERT and UPDATE on the table"
-            yield Check(State.OK, feature, detail, todo)
+            remedy = "if you need this, run `receiver migrate`, and grant SELECT, INSERT and UPDATE on the table"
+            yield Check(CheckState.OK, feature, detail, remedy)
 
 
-async def _outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIterator[Check]:
+async def _check_outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIterator[Check]:
     """Say how the outbox is relayed, or why not. That is no warning, because the application may not use the outbox."""
     try:
         await lane.read(lambda tx: tx.fetch(select_nothing(receiver_outbox.name)), budget_s=CALL_TIMEOUT_S)
@@ -123,18 +125,20 @@ async def _outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIterator
         # With privileges on single tables, MySQL does not even tell whether the table exists.
         if error.errno != TABLE_DENIED:
             return
-        yield _HIDDEN_OUTBOX
+        yield _OUTBOX_UNREADABLE
     else:
         if settings is not None:
             reason = await commits.find_obstacle(lane, settings.allowance)
-            yield Check(State.OK, "relay", f"polls, because {reason}" if reason else "waits for the server's commits")
-        async for found in _features(lane):
-            yield found
-    if settings is not None and await _may_not_submit(settings):
-        yield _NO_SUBMIT
+            yield Check(
+                CheckState.OK, "relay", f"polls, because {reason}" if reason else "waits for the server's commits"
+            )
+        async for check in _check_feature_tables(lane):
+            yield check
+    if settings is not None and await _lacks_submit_permission(settings):
+        yield _NO_SUBMIT_PERMISSION
 
 
-async def _may_not_submit(settings: ConsumeSettings) -> bool:
+async def _lacks_submit_permission(settings: ConsumeSettings) -> bool:
     """Ask Orbit whether tasks:submit is missing, because a credentials file says nothing about ORBIT_TOKEN.
 
     Orbit checks the permission before it reads the request, and then refuses a task without a handler. So nothing is
@@ -152,31 +156,31 @@ async def _may_not_submit(settings: ConsumeSettings) -> bool:
     return False
 
 
-async def _binding(lane: Lane, settings: ConsumeSettings) -> Check:
+async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Check:
     name = "binding"
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
             database = await check_binding(client, lane, settings)
     except BindingRefused as error:
-        return Check(State.FAILED, name, error.reason, error.todo)
-    except expected() as error:
-        return Check(State.FAILED, name, explain_error(error))
+        return Check(CheckState.FAILED, name, error.reason, error.todo)
+    except expected_errors() as error:
+        return Check(CheckState.FAILED, name, explain_error(error))
     if database.unusable is not None:
-        return Check(State.WARNING, name, f"{NO_BINDING_EFFECT}, because {database.unusable}", MIGRATE_ADVICE)
-    return Check(State.OK, name)
+        return Check(CheckState.WARNING, name, f"{NO_BINDING_EFFECT}, because {database.unusable}", MIGRATE_ADVICE)
+    return Check(CheckState.OK, name)
 
 
-async def _handler(lane: Lane) -> AsyncIterator[Check]:
+async def _check_handler_safety(lane: Lane) -> AsyncIterator[Check]:
     if tables := await lane.read(tables_without_rollback, budget_s=CALL_TIMEOUT_S):
-        yield Check(State.WARNING, "your function", f"MySQL cannot roll back changes of {tables}", USE_INNODB)
+        yield Check(CheckState.WARNING, "your function", f"MySQL cannot roll back changes of {tables}", USE_INNODB)
     try:
-        if zones := await lane.read(find_time_zone_mismatch, budget_s=CALL_TIMEOUT_S):
-            yield Check(State.WARNING, "your function", *zones)
+        if mismatch := await lane.read(find_time_zone_mismatch, budget_s=CALL_TIMEOUT_S):
+            yield Check(CheckState.WARNING, "your function", *mismatch)
     except DatabaseRefused as error:
-        yield Check(State.FAILED, "your function", str(error))
+        yield Check(CheckState.FAILED, "your function", str(error))
 
 
-async def _about(error: DatabaseError, lane: Lane) -> str | UnsetType:
+async def _advice_for_error(error: DatabaseError, lane: Lane) -> str | UnsetType:
     if error.kind is Kind.UNCONFIRMED:
         return "find out why the server confirms no COMMIT: a full disk, or replicas that do not answer"
     if error.errno in {TABLE_DENIED, COLUMN_DENIED}:
@@ -188,21 +192,21 @@ async def _about(error: DatabaseError, lane: Lane) -> str | UnsetType:
     return UNSET if error.errno in {2002, 2003} else "check ORBIT_RECEIVER_DSN, and the log of the server"
 
 
-async def _warnings(transaction: Transaction, *, has_handler: bool, embedded: bool) -> list[tuple[str, str]]:
+async def _find_warnings(transaction: Transaction, *, has_handler: bool, embedded: bool) -> list[tuple[str, str]]:
     """Return the database's problems that do not prevent a start, each with advice."""
     _, tables = await check_database(transaction)
-    found = [(one, "nothing, if it was added on purpose; it has no effect") for one in tables.harmless]
+    warnings = [(one, "nothing, if it was added on purpose; it has no effect") for one in tables.harmless]
     if missing := await check_quarantine(transaction):
-        found.append((f"{NO_QUARANTINE.title}: {missing}", NO_QUARANTINE.todo))
+        warnings.append((f"{NO_QUARANTINE.title}: {missing}", NO_QUARANTINE.todo))
     if embedded:  # the application's own account also runs its migrations
-        return found
-    ((database, roles),) = await transaction.fetch(_ROLES)
-    using = "" if roles == "NONE" else f" FOR CURRENT_USER() USING {roles}".replace("%", "%%")
-    grants = await transaction.fetch(Statement(f"SHOW GRANTS{using}"))
-    more = advice.excess_privileges([row[0] for row in grants], database)
+        return warnings
+    ((database, roles),) = await transaction.fetch(_SELECT_DATABASE_AND_ROLES)
+    using_roles = "" if roles == "NONE" else f" FOR CURRENT_USER() USING {roles}".replace("%", "%%")
+    grants = await transaction.fetch(Statement(f"SHOW GRANTS{using_roles}"))
+    excess = advice.excess_privileges([row[0] for row in grants], database)
     if has_handler:  # the user's code has the same account, and may delete rows
-        more = [one for one in more if one != "DELETE"]
-    if more:
-        todo = "revoke that unless your own code needs it, so that no mistake can damage the receiver's tables"
-        found.append((f"the account may also {', '.join(more)}", todo))
-    return found
+        excess = [one for one in excess if one != "DELETE"]
+    if excess:
+        remedy = "revoke that unless your own code needs it, so that no mistake can damage the receiver's tables"
+        warnings.append((f"the account may also {', '.join(excess)}", remedy))
+    return warnings

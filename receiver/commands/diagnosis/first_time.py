@@ -9,7 +9,7 @@ from orbit.mysql.checks.server import Requirements, check_settings
 from orbit.mysql.errors import COLUMN_DENIED, NO_SUCH_TABLE, TABLE_DENIED, DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.runtime.settings import unless_blank
-from receiver.commands.diagnosis.check import Check, State, check_ignored_settings
+from receiver.commands.diagnosis.check import Check, CheckState, check_ignored_settings
 from receiver.commands.errors import explain_error
 from receiver.config.retention import MESSAGES_VARIABLE
 from receiver.django.installed import is_django_app_ready
@@ -29,13 +29,13 @@ if TYPE_CHECKING:
 
 
 _NO_ORBIT: Final = Check(
-    State.OK,
+    CheckState.OK,
     "Orbit",
     detail="not used, so only what `first_time` needs is checked",
     advice="nothing, unless you want to run tasks or receive their results: then set ORBIT_URL, or embed an Orbit",
 )
-_NO_WORKER: Final = Check(
-    State.WARNING,
+_RETENTION_WITHOUT_WORKER: Final = Check(
+    CheckState.WARNING,
     "settings",
     detail=f"{MESSAGES_VARIABLE} has no effect without `receiver work`",
     advice="remove it, and run this daily: receiver prune --messages --older-than 35d",
@@ -48,36 +48,38 @@ async def diagnose_first_time(variables: Mapping[str, str]) -> AsyncIterator[Che
     for check in check_ignored_settings(None):
         yield check
     if unless_blank(variables, MESSAGES_VARIABLE):
-        yield _NO_WORKER
+        yield _RETENTION_WITHOUT_WORKER
     async with Lane(load_dsn(variables), name="receiver-doctor") as lane:
         # These only warn, because `first_time` refuses no server.
         problems = await lane.read(partial(check_settings, requirements=Requirements()), budget_s=CALL_TIMEOUT_S)
         for problem in problems:
-            yield Check(State.WARNING, "server", str(problem), advice.for_problem(problem))
+            yield Check(CheckState.WARNING, "server", str(problem), advice.for_problem(problem))
         if not problems:
-            yield Check(State.OK, "server")
-        yield await _messages_table(lane)
+            yield Check(CheckState.OK, "server")
+        yield await _check_messages_table(lane)
         if tables := await lane.read(tables_without_rollback, budget_s=CALL_TIMEOUT_S):
-            yield Check(State.WARNING, "your function", f"MySQL cannot roll back changes of {tables}", USE_INNODB)
+            yield Check(CheckState.WARNING, "your function", f"MySQL cannot roll back changes of {tables}", USE_INNODB)
 
 
-async def _messages_table(lane: Lane) -> Check:
+async def _check_messages_table(lane: Lane) -> Check:
     name, table = "first_time", receiver_messages.name
     try:
         await lane.read(lambda tx: tx.execute(insert_nothing(receiver_messages)), budget_s=CALL_TIMEOUT_S)
         differences = await lane.read(lambda tx: breaking_differences(tx, receiver_messages), budget_s=CALL_TIMEOUT_S)
     except DatabaseError as error:
         if error.errno == NO_SUCH_TABLE:
-            todo = (
+            remedy = (
                 "run Django's `migrate`"
                 if is_django_app_ready()
                 else "run `receiver init`, or after an upgrade `receiver migrate`"
             )
-            return Check(State.FAILED, name, f"the database lacks {table}", todo)
+            return Check(CheckState.FAILED, name, f"the database lacks {table}", remedy)
         if error.errno in {TABLE_DENIED, COLUMN_DENIED}:
-            todo = await advice_to_grant(lane, "SELECT, INSERT")
-            return Check(State.FAILED, name, f"the account lacks SELECT or INSERT on {table}", todo)
-        return Check(State.FAILED, name, explain_error(error))
+            remedy = await advice_to_grant(lane, "SELECT, INSERT")
+            return Check(CheckState.FAILED, name, f"the account lacks SELECT or INSERT on {table}", remedy)
+        return Check(CheckState.FAILED, name, explain_error(error))
     if differences:
-        return Check(State.FAILED, name, differences, "change the table back; docs/reference/tables.md describes it")
-    return Check(State.OK, name)
+        return Check(
+            CheckState.FAILED, name, differences, "change the table back; docs/reference/tables.md describes it"
+        )
+    return Check(CheckState.OK, name)

@@ -10,33 +10,33 @@ from django.core import checks
 
 from receiver.django.installed import EMBEDDED_APP, RECEIVER_APP
 
-NAME: Final = "receiver.django.dashboard"
+DASHBOARD_APP: Final = "receiver.django.dashboard"
 
 
 class DashboardConfig(AppConfig):  # type: ignore[misc]  # - Django ships no types
     """Shows the project's tasks in the admin."""
 
-    name = NAME
+    name = DASHBOARD_APP
     label = "receiver_dashboard"
     verbose_name = "Result Inbox"
 
     def ready(self) -> None:
         """Register the check."""
-        checks.register(_check)
+        checks.register(_check_requirements)
 
 
-def missing() -> list[str]:
+def find_missing_requirements() -> list[str]:
     """Return a sentence for each app or extra that the pages lack. This imports none of them."""
-    found = [
-        f'"{NAME}" also needs "{name}" in INSTALLED_APPS.'
+    messages = [
+        f'"{DASHBOARD_APP}" also needs "{name}" in INSTALLED_APPS.'
         for name in ("django.contrib.admin", RECEIVER_APP)
         if not apps.is_installed(name)
     ]
     extra, modules = ("embedded", ["jinja2", "starlette"]) if apps.is_installed(EMBEDDED_APP) else ("web", ["jinja2"])
     if not all(map(find_spec, modules)):
-        found.append(f"\"{NAME}\" needs an extra; run: pip install 'result-inbox[{extra}]'")
-    return found
+        messages.append(f"\"{DASHBOARD_APP}\" needs an extra; run: pip install 'result-inbox[{extra}]'")
+    return messages
 
 
-def _check(**_: object) -> list[Any]:
-    return [checks.Error(sentence, id="receiver_dashboard.E001") for sentence in missing()]
+def _check_requirements(**_: object) -> list[Any]:
+    return [checks.Error(message, id="receiver_dashboard.E001") for message in find_missing_requirements()]

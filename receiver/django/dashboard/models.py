@@ -7,7 +7,7 @@ from typing import Any
 from django.db import models
 
 
-class _NoRows(models.Manager):  # type: ignore[misc]  # - Django ships no types
+class _EmptyManager(models.Manager):  # type: ignore[misc]  # - Django ships no types
     """Answers without a query, because `dumpdata` and other tools read every model, also an unmanaged one."""
 
     def get_queryset(self) -> Any:
@@ -18,7 +18,7 @@ class Tasks(models.Model):  # type: ignore[misc]
     """Stands for the pages. It needs no migration, because `migrate` creates the permissions of every app."""
 
     id = models.BigAutoField(primary_key=True)
-    objects = _NoRows()
+    objects = _EmptyManager()
 
     class Meta:
         """The admin understands these two code names: who may change may also view."""

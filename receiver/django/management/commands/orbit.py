@@ -1,13 +1,13 @@
 """`manage.py orbit`: the command `orbit`, for the Orbit of Django's settings."""
 
 from orbit import launch
-from receiver.django.management.handing_over import HandingOver
+from receiver.django.management.delegation import DelegatingCommand
 
 
-class Command(HandingOver):
+class Command(DelegatingCommand):
     """Runs the command `orbit`."""
 
     help = "Show, cancel and repeat this project's tasks."
     name = "orbit"
-    in_a_program = "orbit.sdk.OrbitClient"
+    library_alternative = "orbit.sdk.OrbitClient"
     launch = staticmethod(launch.orbit)

@@ -22,40 +22,40 @@ from receiver.settings import count_node_connections, load_max_connections
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-SERVICES: Final = frozenset({"consume", "work"})
+LONG_RUNNING_COMMANDS: Final = frozenset({"consume", "work"})
 """The commands that run until they are stopped. The node of any other only answers, so a look changes nothing."""
-_OF_CONNECTIONS: Final = ("orbit.sdk.events.consumer", "orbit.sdk.runner.link")
+_CONNECTION_LOGGERS: Final = ("orbit.sdk.events.consumer", "orbit.sdk.runner.link")
 """These loggers say that they are connected to Orbit. With an embedded one, that is no news."""
 
 
-def orbit_variables() -> Mapping[str, str]:
+def get_orbit_variables() -> Mapping[str, str]:
     """Return the environment, for an embedded Orbit with the address and the token of this command's node.
 
     The first call blocks, and needs a thread without an event loop. Raises EmbeddedFailed, DatabaseError, and the
     errors of wrong settings.
     """
-    return _variables(click.get_current_context(silent=True))
+    return _variables_for_command(click.get_current_context(silent=True))
 
 
-async def find_orbit_variables() -> Mapping[str, str]:
+async def get_orbit_variables_async() -> Mapping[str, str]:
     """Like `orbit_variables`, inside an event loop. If this is cancelled, the node still ends with the command."""
-    return await asyncio.to_thread(_variables, click.get_current_context(silent=True))
+    return await asyncio.to_thread(_variables_for_command, click.get_current_context(silent=True))
 
 
-def _variables(context: click.Context | None) -> Mapping[str, str]:
-    started = None if context is None else _start(context)
+def _variables_for_command(context: click.Context | None) -> Mapping[str, str]:
+    started = None if context is None else _start_embedded_node(context)
     return os.environ if started is None else variables_for_node(*started, os.environ)
 
 
 @cache
-def _start(context: click.Context) -> tuple[EmbeddedNode, str] | None:
+def _start_embedded_node(context: click.Context) -> tuple[EmbeddedNode, str] | None:
     if not is_embedded(os.environ, asked_for=has_embedded_app()):
         return None
     advice.embedded = True
-    is_service = context.command.name in SERVICES
-    level = configured_level() if is_service else "WARNING"
-    log_info_as_debug(*_OF_CONNECTIONS)
-    node = EmbeddedNode(os.environ, background=is_service, log_level=level, connections=_connections_of_node())
+    is_long_running = context.command.name in LONG_RUNNING_COMMANDS
+    level = configured_level() if is_long_running else "WARNING"
+    log_info_as_debug(*_CONNECTION_LOGGERS)
+    node = EmbeddedNode(os.environ, background=is_long_running, log_level=level, connections=_node_connection_limit())
     context.find_root().call_on_close(node.stop)
     try:
         return node, node.start(give_up=received)
@@ -63,7 +63,7 @@ def _start(context: click.Context) -> tuple[EmbeddedNode, str] | None:
         raise SystemExit(0) from None  # a service was stopped before it had begun
 
 
-def _connections_of_node() -> int:
+def _node_connection_limit() -> int:
     try:
         return count_node_connections(load_max_connections(os.environ))
     except SettingsError:

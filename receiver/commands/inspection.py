@@ -18,8 +18,8 @@ from orbit.sdk import OrbitClient, OrbitError
 from orbit.sdk.task_ids import NamedTask, as_orbit_id, has_orbit_form, history_of
 from orbit.terminal.lines import printable, word
 from receiver.commands.errors import explain_error
-from receiver.commands.orbit import find_orbit_variables
-from receiver.commands.run import USAGE, fail, say
+from receiver.commands.orbit_access import get_orbit_variables_async
+from receiver.commands.run import EXIT_USAGE, fail, print_stderr
 from receiver.embedded.child import EmbeddedFailed
 from receiver.handler.call import HANDLER_VARIABLE
 from receiver.quarantine.rows import Quarantine
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from receiver.records.queries import StoredEvent
     from receiver.settings import Settings
 
-EVENT_FIRST: Final = (
+LEADING_EVENT_FIELDS: Final = (
     "accepted_at",
     "outcome",
     "event_type",
@@ -50,7 +50,7 @@ EVENT_FIRST: Final = (
     "handler",
 )
 
-ID_IN_TEXT: Final = "event_id_in_text"
+ID_IN_TEXT_FIELD: Final = "event_id_in_text"
 """The field for the event id in the stored text. It is only shown if it differs from the row's id, because somebody has
 changed or copied the row."""
 
@@ -64,79 +64,96 @@ async def open_tables(settings: Settings) -> AsyncIterator[tuple[Queries, Quaran
         yield Queries(lane, **settings.scope, budget_s=CALL_TIMEOUT_S), Quarantine(lane, **settings.scope)
 
 
-async def ask_orbit(ask: Callable[[OrbitClient, str], Awaitable[T]], otherwise: str) -> T | None:
+async def try_orbit_request(request: Callable[[OrbitClient, str], Awaitable[T]], failure_message: str) -> T | None:
     """Call `ask` with a client and the subscription, for a command that also works without Orbit and its settings.
 
     If the call fails, print `otherwise` with the reason, and return None.
     """
     try:
-        variables = {name: value for name, value in (await find_orbit_variables()).items() if name != HANDLER_VARIABLE}
+        variables = {
+            name: value for name, value in (await get_orbit_variables_async()).items() if name != HANDLER_VARIABLE
+        }
         settings = await with_subscription(load_consume_settings(variables))
         async with OrbitClient(settings.url, settings.credentials) as client:
-            return await ask(client, settings.subscription_id)
+            return await request(client, settings.subscription_id)
     except (OrbitError, EmbeddedFailed, *SETTINGS_ERRORS) as error:
-        say(f"{otherwise}: {explain_error(error)}")
+        print_stderr(f"{failure_message}: {explain_error(error)}")
         return None
 
 
-async def discards_of_orbit(delivery_ids: Collection[str]) -> set[str]:
+async def find_orbit_discards(delivery_ids: Collection[str]) -> set[str]:
     """Return those of the deliveries that were discarded in Orbit.
 
     The quarantine may not know this yet, because it takes a running receiver to copy Orbit's discards into it.
     """
-    unknown = "it is not known whether events were discarded in Orbit"
-    found = await ask_orbit(partial(discarded_in_orbit, among=delivery_ids), unknown) if delivery_ids else None
-    return found or set()
+    failure_message = "it is not known whether events were discarded in Orbit"
+    discarded = (
+        await try_orbit_request(partial(discarded_in_orbit, among=delivery_ids), failure_message)
+        if delivery_ids
+        else None
+    )
+    return discarded or set()
 
 
-async def with_discards(entries: list[QuarantineEntry]) -> list[QuarantineEntry]:
+async def apply_orbit_discards(entries: list[QuarantineEntry]) -> list[QuarantineEntry]:
     """Return the entries, with the state DISCARDED for each open one whose delivery was discarded in Orbit."""
-    discarded = await discards_of_orbit([one.delivery_id for one in entries if one.state is QuarantineState.OPEN])
-    return [one._replace(state=QuarantineState.DISCARDED) if one.delivery_id in discarded else one for one in entries]
+    discarded = await find_orbit_discards(
+        [entry.delivery_id for entry in entries if entry.state is QuarantineState.OPEN]
+    )
+    return [
+        entry._replace(state=QuarantineState.DISCARDED) if entry.delivery_id in discarded else entry
+        for entry in entries
+    ]
 
 
-async def history_named(typed: str) -> CeleryHistory | None:
+async def fetch_celery_history(id_text: str) -> CeleryHistory | None:
     """Return the tasks with this id of Celery, or None if Orbit has none or cannot be asked. Only it has an index."""
-    return await ask_orbit(lambda client, _: history_of(client, typed), "Orbit cannot be asked for Celery's ids")
+    return await try_orbit_request(
+        lambda client, _: history_of(client, id_text), "Orbit cannot be asked for Celery's ids"
+    )
 
 
-def task_in(typed: str, history: CeleryHistory | None) -> NamedTask:
+def resolve_task(id_text: str, history: CeleryHistory | None) -> NamedTask:
     """Return the newest task of the history, or else take the text as Orbit's id. Exit if it is neither."""
     if history is not None:
         return NamedTask(history.tasks[-1].task_id, history)
-    if (task_id := as_orbit_id(typed)) is None:
-        fail(f"no task with Celery's id {printable(typed)} was found", USAGE)
+    if (task_id := as_orbit_id(id_text)) is None:
+        fail(f"no task with Celery's id {printable(id_text)} was found", EXIT_USAGE)
     return NamedTask(task_id)
 
 
-async def task_to_repair(typed: str) -> str:
+async def resolve_task_id(id_text: str) -> str:
     """Return Orbit's id. One in Orbit's own form is taken as it is, because a repair may have to work without Orbit."""
-    return typed.lower() if has_orbit_form(typed) else task_in(typed, await history_named(typed)).task_id
+    return (
+        id_text.lower()
+        if has_orbit_form(id_text)
+        else resolve_task(id_text, await fetch_celery_history(id_text)).task_id
+    )
 
 
-def members_of(stored: StoredEvent) -> Members:
+def event_fields(stored: StoredEvent) -> Members:
     """Return the fields to print for a stored event. `event_id` comes from the row, not from the text."""
     event_id = word(stored.event_id)
-    row = {
+    row_fields = {
         "event_id": event_id,
         "accepted_at": word(format_time(stored.accepted_at)),
         "outcome": word("applied" if stored.applied else "stale"),
     }
-    if damaged := damage("event", stored.event, is_object=True):
-        return row | damaged
+    if damage := damage_field("event", stored.event, is_object=True):
+        return row_fields | damage
     event = msgspec.json.decode(stored.event, type=dict[str, msgspec.Raw])
-    in_text = event.get("event_id", msgspec.Raw(b"null"))
+    id_in_text = event.get("event_id", msgspec.Raw(b"null"))
     if cause := continuation_in(bytes(event.get("result", b"")).decode()):
-        row["cause"] = word(cause)
-    return event | ({} if bytes(in_text) == bytes(event_id) else {ID_IN_TEXT: in_text}) | row
+        row_fields["cause"] = word(cause)
+    return event | ({} if bytes(id_in_text) == bytes(event_id) else {ID_IN_TEXT_FIELD: id_in_text}) | row_fields
 
 
-def document(name: str, text: str) -> Members:
+def json_field(name: str, text: str) -> Members:
     """Return stored JSON as the field `name`, or the field `damage` if the JSON cannot be read."""
-    return damage(name, text) or {name: msgspec.Raw(text.encode())}
+    return damage_field(name, text) or {name: msgspec.Raw(text.encode())}
 
 
-def damage(name: str, text: str, *, is_object: bool = False) -> Members:
+def damage_field(name: str, text: str, *, is_object: bool = False) -> Members:
     """Return the field `damage`, with the reason, if a stored text cannot be read. Otherwise, return no field."""
     data = text.encode()
     try:

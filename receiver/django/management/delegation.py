@@ -15,22 +15,22 @@ _DSN_VARIABLES: Final = ("ORBIT_RECEIVER_DSN", "ORBIT_RECEIVER_DSN_FILE")
 """They are not imported from `receiver.settings`, which would make --help wait for the SDK and SQLAlchemy."""
 
 
-class HandingOver(BaseCommand):  # type: ignore[misc]  # - Django ships no types
+class DelegatingCommand(BaseCommand):  # type: ignore[misc]  # - Django ships no types
     """Runs the program in this process with the given arguments, and never returns to manage.py."""
 
     name: ClassVar[str]
-    in_a_program: ClassVar[str]
+    library_alternative: ClassVar[str]
     """What to use instead of `call_command`."""
     launch: Callable[[], NoReturn]
 
     def run_from_argv(self, argv: list[str]) -> NoReturn:
         """Run the command, without the options that manage.py has already used."""
-        used = ArgumentParser(add_help=False, allow_abbrev=False)
-        used.add_argument("--settings")
-        used.add_argument("--pythonpath")
-        options, rest = used.parse_known_args(argv[2:])
-        given = [f"--{name}={value}" for name, value in vars(options).items() if value]
-        advice.program = shlex.join([*_program(argv[0]), "receiver", *given])
+        parser = ArgumentParser(add_help=False, allow_abbrev=False)
+        parser.add_argument("--settings")
+        parser.add_argument("--pythonpath")
+        options, rest = parser.parse_known_args(argv[2:])
+        django_options = [f"--{name}={value}" for name, value in vars(options).items() if value]
+        advice.program = shlex.join([*_launch_command(argv[0]), "receiver", *django_options])
         sys.argv = [f"{argv[0]} {self.name}", *rest]
         if "--reload" not in rest:  # its child runs this again, with settings that may read the variable
             for name in _DSN_VARIABLES:
@@ -43,10 +43,10 @@ class HandingOver(BaseCommand):  # type: ignore[misc]  # - Django ships no types
 
     def create_parser(self, *_: object, **__: object) -> NoReturn:
         """Refuse `call_command`, because the command takes over the signals and ends the process."""
-        raise CommandError(f"run `manage.py {self.name} --help`; inside a program, use {self.in_a_program}")
+        raise CommandError(f"run `manage.py {self.name} --help`; inside a program, use {self.library_alternative}")
 
 
-def _program(path: str) -> list[str]:
+def _launch_command(path: str) -> list[str]:
     """Return the words that start this program again, from its `sys.argv[0]`."""
     python = sys.orig_argv[0]  # as it was typed, because `python` can be missing, or be another environment's
     if path.endswith("__main__.py") and (spec := sys.modules["__main__"].__spec__) is not None and spec.parent:

@@ -8,49 +8,53 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.page.access import read_access
 from orbit.runtime.extras import MissingExtra, needing
-from receiver.commands.run import USAGE, fail, read_settings
+from receiver.commands.run import EXIT_USAGE, fail, read_settings
 
 if TYPE_CHECKING:
     from orbit.page.access import Access
     from orbit.runtime.monitor import Address
     from receiver.consume.run import ServePage
 
-_TOKEN: Final = "RECEIVER_PAGE_TOKEN"  # noqa: S105 - the name of a variable
+_TOKEN_VARIABLE: Final = "RECEIVER_PAGE_TOKEN"  # noqa: S105 - the name of a variable
 
 
-def page_of(address: Address | None) -> ServePage | None:
+def make_page_server(address: Address | None) -> ServePage | None:
     """Return the function that serves the page of `receiver consume`, or None without an address.
 
     Ends the process with 2 if the page may not be served at this address, or the extra `web` is not installed.
     """
     if address is None:
         return None
-    access = _access_to(address)
+    access = _read_access_rules(address)
     try:
         with needing("web"):
             from receiver.observe.page.views import serve_pages
     except MissingExtra as error:
-        fail(f"--page {error}", USAGE)
+        fail(f"--page {error}", EXIT_USAGE)
     return partial(serve_pages, access)
 
 
-def dashboard_of(address: Address | None, *, has_buttons: bool) -> ServePage | None:
+def make_dashboard_server(address: Address | None, *, has_buttons: bool) -> ServePage | None:
     """Do the same for `receiver work`. Buttons need a token also on loopback, which any local program can reach.
 
     Without an address, they are no mistake, because all workers may share the variable and only one have a page.
     """
     if address is None:
         return None
-    access = replace(_access_to(address), has_buttons=has_buttons)
+    access = replace(_read_access_rules(address), has_buttons=has_buttons)
     if has_buttons and access.token is None:
-        fail(f"--page-buttons lets visitors change tasks, so it needs a password in {_TOKEN} or {_TOKEN}_FILE", USAGE)
+        fail(
+            f"--page-buttons lets visitors change tasks, so it needs a password in {_TOKEN_VARIABLE}"
+            f" or {_TOKEN_VARIABLE}_FILE",
+            EXIT_USAGE,
+        )
     try:
         with needing("web"):
             from receiver.dashboard.worker import serve_pages
     except MissingExtra as error:
-        fail(f"--page {error}", USAGE)
+        fail(f"--page {error}", EXIT_USAGE)
     return partial(serve_pages, access)
 
 
-def _access_to(address: Address) -> Access:
-    return read_settings(lambda variables: read_access(address, variables, _TOKEN))
+def _read_access_rules(address: Address) -> Access:
+    return read_settings(lambda variables: read_access(address, variables, _TOKEN_VARIABLE))
