@@ -1,21 +1,24 @@
-"""The receiver: event -> store -> acknowledge. Task results from Orbit in your own MySQL, each exactly once.
+"""The receiver writes the results of Orbit's tasks into your own MySQL database, each exactly once.
+
+Orbit is the task queue. It delivers each result as an event, at least once. The receiver stores the event in its inbox
+table, calls your handler in the same transaction, and acknowledges the delivery after the commit.
 
 cli/                the command `receiver`: options and help texts
-service, testing    the receiver as a library, and the tests of handlers
+service, testing    the receiver as a library, and helpers for testing your handlers
 commands/           what each command does
 dashboard/          the pages with the user's tasks and their buttons, for Django's admin and for --page
 consume/            takes deliveries from Orbit, and acknowledges or releases them
-observe/            metrics, problems, the state of each task, and the page of the machinery
+observe/            metrics, problems, the state of each task, and the diagnostic pages
 repair/             reprocess, verify and prune
-restore/            notices that the database went back, and replays what it has lost
-quarantine/         the events that were refused, for a person to look at
+restore/            detects that the database was restored from a backup, and replays the events that it has lost
+quarantine/         the dead-letter table: events that were refused, kept for an operator
 celery/             the transport and the result backend for Celery, whose tasks an App then runs
 dedup/              `first_time`, which records a message or a step in the application's own transaction
 receipts/           `once`, with which a task's own transaction commits once
-explanations        what to tell a person about an error of the database or of Orbit
+explanations        error messages for operators, which name the setting to check
 django/             the Django app: the ORM in a handler, `manage.py receiver`, and migrations
 app/                App, which defines each task once, and its worker beside a receiver
-flows/              what commits with a result: the end of a Celery task, and the tasks that have waited for it
+flows/              what commits with a result: the outcome of a Celery task, and the tasks that have waited for it
 outbox/             the tasks that an application commits, and the relay that submits them
 embedded/           an Orbit in the same database, whose node is a child process
 setup/              the tables, the subscription, and the checks before the first event
@@ -26,9 +29,9 @@ inbox/              the one transaction over the inbox and the views, and the qu
 config/             the parts of the settings that senders also need
 records/            the tables: their definitions, statements and rows
 
-Each imports only what stands below it.
-It uses `orbit.sdk` and `orbit.mysql`. Only `dashboard/embedded.py` imports the platform, so that a web application
-can call an embedded Orbit in its own process. In `orbit`, only the launcher loads the receiver.
+These are layers: each imports only those that are listed below it.
+The receiver uses `orbit.sdk` and `orbit.mysql`. Only `dashboard/embedded.py` imports Orbit's server, so that a web
+application can call an embedded Orbit in its own process. In `orbit`, only the launcher loads the receiver.
 """
 
 from typing import TYPE_CHECKING
@@ -38,7 +41,8 @@ from receiver.app.extension import register as _register
 from receiver.celery.extension import CeleryExtension as _CeleryExtension
 from receiver.django.task_extension import DjangoTasksExtension as _DjangoTasksExtension
 
-# Only this module stands above both the App and the frameworks, and every use of an App imports it.
+# The extensions are registered here, because only this module may import both the App and the frameworks' packages,
+# and every use of an App imports it.
 _register(_DjangoTasksExtension())
 _register(_CeleryExtension())
 

@@ -1,4 +1,7 @@
-"""Explain an error of the database or of Orbit to a person, with the setting to check. No I/O."""
+"""Turn an error of the database or of Orbit into a message for an operator, with the setting to check.
+
+The commands and the dashboard print these messages. Nothing here does I/O.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +25,10 @@ _SETTINGS_TO_CHECK: Final[dict[str, str]] = {
 
 
 def explain_error(error: Exception, variable: str = DSN_VARIABLE) -> str:
-    """Return an error's message for a person: whether the database or Orbit has failed, and which setting to check.
+    """Return a message that says whether the database or Orbit has failed, and which setting to check.
 
-    `variable` names the environment variable with the DSN that was used.
+    `variable` names the environment variable with the DSN that was used. If the DSN really came from Django's or
+    Celery's settings, the message names that setting instead.
     """
     if isinstance(error, DatabaseError):
         if variable == DSN_VARIABLE and is_django_app_ready():  # a Django project usually does not set the variable
@@ -43,7 +47,7 @@ def explain_error(error: Exception, variable: str = DSN_VARIABLE) -> str:
 
 
 def _explain_orbit_error(error: Exception) -> str:
-    """Return the message. For an error of a separate Orbit, add which setting to check."""
+    """Return the error's message. If it comes from a separate Orbit server, add which setting to check."""
     if isinstance(error, HTTPError | SessionRefused) and error.code is not None:
         if isinstance(error, HTTPError) and error.permission is not None:
             return f"{error}; create one that has it with `orbit-admin credentials create`"

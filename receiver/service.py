@@ -1,4 +1,8 @@
-"""A receiver inside an asyncio program. It leaves signals, the logging configuration and systemd to that program."""
+"""`Receiver`, which runs a receiver as a library inside an asyncio program.
+
+It does the work of `receiver consume` in a background task. Unlike that command, it leaves signal handling, the logging
+configuration and systemd to the program.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +72,7 @@ class Receiver:
         self._task: asyncio.Task[None] | None = None
         self._monitor: Monitor | None = None
         self._is_outcome_unreported = False
-        """Whether the caller has yet to learn how the task ended."""
+        """True until `wait` has told the caller how the background task ended."""
 
     @property
     def running(self) -> bool:
@@ -125,11 +129,13 @@ class Receiver:
             raise error
 
     async def _run(self, started: asyncio.Future[Monitor]) -> None:
+        """Consume until the shutdown. `started` gets the receiver's monitor once its start-up checks have passed."""
+
         def report_ready(monitor: Monitor) -> nullcontext[None]:
             started.set_result(monitor)
             return nullcontext()
 
-        # An allowance belongs to one event loop, and this start may be in another one than the last.
+        # An Allowance (the connection limit) belongs to one event loop, and a restart may happen in another loop.
         settings = replace(self._settings, allowance=Allowance(self._settings.allowance.most))
         try:
             settings = await resolve_subscription(settings)

@@ -1,7 +1,11 @@
-"""Read and check all settings of the receiver, before any connection is opened.
+"""Read and validate the receiver's settings, before any connection is opened.
 
-docs/reference/receiver.md lists the variables. The functions raise SettingsError, InvalidDSN or InvalidConfiguration.
-The messages name the variable, but not its value.
+The settings are environment variables, which docs/reference/receiver.md lists. Each loader takes them as the mapping
+`variables`, so that a caller can add values from Django or Celery first. Orbit is either separate (a server at
+ORBIT_URL) or embedded (its tables are in the receiver's database, and its server, the "node", is a child process).
+
+The functions raise SettingsError, InvalidDSN or InvalidConfiguration. The messages name the variable, but not its
+value.
 """
 
 from __future__ import annotations
@@ -53,31 +57,36 @@ SEPARATE_ORBIT_VARIABLES: Final = (
 """The variables that only a separate Orbit needs."""
 CONNECTIONS_VARIABLE: Final = "RECEIVER_MAX_CONNECTIONS"
 EMBEDDED_VARIABLE: Final = "_RECEIVER_EMBEDDED"
-"""No setting of a user: `receiver.embedded.access` adds it to the variables that lead to this process's own node."""
+"""An internal marker, not a user's setting. `receiver.embedded.access` adds it when Orbit is embedded."""
 
 DEFAULT_NAME: Final = names.DEFAULT_NAME
 UNNAMED_HANDLER: Final = "the start of your Receiver"
+"""Stands in messages for the name of a handler that was passed to `Receiver` and cannot be imported by any name."""
 
 MAX_TRANSACTIONS: Final = 4
 """How many transactions run at once, if there are enough connections."""
 DEFAULT_EMBEDDED_CONNECTIONS: Final = 9 + NODE_CONNECTIONS
-"""The default limit with an embedded node. With fewer than nine of its own, the relay could not wait for commits."""
+"""The default connection limit with an embedded Orbit: nine for the receiver, and the rest for the node.
+
+With fewer than nine, the outbox's relay would have no connection to spare for waiting for commits.
+"""
 MIN_CONNECTIONS: Final = 2
-"""A receiver needs one to write and one to read, and so does a node."""
+"""A receiver needs one connection to write and one to read, and so does an embedded node."""
 _VALID_CONNECTION_LIMITS: Final = range(MIN_CONNECTIONS, 1001)
 
 SETTINGS_ERRORS: Final = (SettingsError, InvalidDSN, InvalidConfiguration)
-"""The exceptions for wrong settings. The command has not done anything yet."""
+"""The exceptions that mean a wrong setting. When one is raised, the command has not changed anything yet."""
 
 _log: Final = get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """The settings of `demo`, and the common ones of `consume`. The repr does not contain the password or the token."""
+    """What every command needs to reach the database and Orbit. The repr contains no password and no token."""
 
     dsn: DSN
     consumer_name: str
+    """RECEIVER_NAME, under which the results are stored."""
     url: str
     credentials: Credentials
     embedded: bool = False
@@ -91,34 +100,39 @@ class Settings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConsumeSettings(Settings):
-    """The settings of `consume`."""
+    """The settings of a receiver that stores results, as `receiver consume` and `receiver work` do."""
 
     subscription_id: str
     """Empty if it is not configured, until `subscribe.with_subscription` has asked Orbit."""
     handler: OnResult | None = None
+    """The user's function, Router or App that is called in the transaction that stores a result."""
     handler_name: str = ""
-    """`package.module:name` of the handler, or UNNAMED. It is empty without a handler."""
+    """`package.module:name` of the handler, or UNNAMED_HANDLER. It is empty without a handler."""
     auto_replay: bool | None = None
+    """RECEIVER_AUTO_REPLAY, or None if it is not set. `replays_automatically` applies the default."""
     chosen_retention: Retention | Literal["off"] | None = None
+    """What the user has set, or None. `retention` applies the default."""
     chosen_message_retention: timedelta | Literal["off"] | None = None
+    """What the user has set, or None. `message_retention` applies the default."""
     max_concurrent_calls: int | None = None
-    """The concurrency of an app with `exactly_once` bodies, which must hold for these too."""
+    """The app's concurrency, if it has `exactly_once` tasks. Those run as calls of the handler, so it limits these."""
     slots: int = 0
     """How many tasks this process runs at once. Each may open a connection."""
     mistakes: Mistakes = field(default_factory=Mistakes, compare=False, repr=False)
+    """Collects misuse that is detected in the handler, such as a write outside of the event's transaction."""
     allowance: Allowance = field(default_factory=Allowance, compare=False, repr=False)
-    """The limit on connections that a running receiver's events, page and replays share."""
+    """The connection limit that a running receiver shares between storing events, its web page and replays."""
     max_connections: int | None = None
     """The limit that the user has chosen. It includes the connections of an embedded node."""
 
     @property
     def node_connections(self) -> int:
-        """The most connections of this process's node."""
+        """The connection limit of this process's embedded node, or 0 without one."""
         return count_node_connections(self.max_connections) if self.embedded else 0
 
     @property
     def transactions(self) -> int:
-        """How many transactions run at once: `TRANSACTIONS`, but at most half of the allowed connections.
+        """How many transactions run at once: MAX_TRANSACTIONS, but at most half of the allowed connections.
 
         Each also needs a connection for reading. With fewer, readers and writers would keep closing each other's.
         """
@@ -126,8 +140,8 @@ class ConsumeSettings(Settings):
 
     @property
     def store_arguments(self) -> dict[str, Any]:
-        """The arguments of every Store. Each gets the handler, because any of them may commit an event."""
-        # Unlike the receiver's name, its subscription outlasts a rename and the loss of the database.
+        """The keyword arguments for an inbox `Store`. Every Store gets the handler, because any may commit an event."""
+        # The subscription identifies the receiver here. Unlike its name, it survives a rename and a lost database.
         handler = None if self.handler is None else Handler(self.handler, self.mistakes, self.subscription_id)
         return {**self.scope, "on_result": handler}
 
@@ -162,10 +176,10 @@ def load_prune_dsn(variables: Mapping[str, str]) -> DSN | None:
 
 
 def check_orbit_is_named(variables: Mapping[str, str]) -> None:
-    """Raise SettingsError with the missing step if a command has found neither an embedded nor a separate Orbit."""
+    """Raise SettingsError, with the next step to take, if there is neither an embedded nor a separate Orbit."""
     environment = Environment(variables)
     if not any(map(environment.optional, SEPARATE_ORBIT_VARIABLES)):
-        load_dsn(variables)
+        load_dsn(variables)  # a missing or wrong DSN is reported first
         raise SettingsError(
             URL_VARIABLE,
             "is not set, and the database has no embedded Orbit; to create one, run: receiver init --embedded",
@@ -173,7 +187,7 @@ def check_orbit_is_named(variables: Mapping[str, str]) -> None:
 
 
 def load_settings(variables: Mapping[str, str]) -> Settings:
-    """Read the settings of `demo`."""
+    """Read the settings that lead to the database and to Orbit."""
     check_orbit_is_named(variables)
     return Settings(
         url=_load_url(variables),
@@ -185,9 +199,9 @@ def load_settings(variables: Mapping[str, str]) -> Settings:
 
 
 def load_consume_settings(variables: Mapping[str, str]) -> ConsumeSettings:
-    """Read the settings of `consume`."""
+    """Read all settings of a receiver that stores results. This imports the handler."""
     settings = load_settings(variables)
-    wants_details(variables)
+    wants_details(variables)  # only validates the variable that switches tracebacks on
     return ConsumeSettings(
         dsn=settings.dsn,
         consumer_name=settings.consumer_name,
@@ -229,7 +243,7 @@ def settings_from_arguments(
     for argument, value in {"dsn": dsn, "url": url, "subscription_id": subscription_id, "name": name}.items():
         _check_type(argument, value, str)
     _check_type("credentials", credentials, Credentials)
-    wants_details()
+    wants_details()  # only validates the variable that switches tracebacks on
     try:
         if url is not None:
             Endpoint.parse(url, source="url")
@@ -277,10 +291,12 @@ def _check_type(argument: str, value: object, expected_type: type) -> None:
 
 
 def find_wrong_settings(variables: Mapping[str, str]) -> dict[str, str]:
-    """Return the messages of all settings of `consume` that are wrong, each with what to do about it."""
+    """Return the error message of each wrong setting, mapped to advice. `receiver doctor` lists them all at once."""
     advice_by_loader = {
         load_dsn: "set it to mysql://user:password@host:port/database",
-        _load_url: "set it to the address of Orbit, such as https://orbit.example.com; or run: receiver init --embedded",
+        _load_url: (
+            "set it to the address of Orbit, such as https://orbit.example.com; or run: receiver init --embedded"
+        ),
         Credentials.from_environment: "set it to what the operator of Orbit gave you; see docs/credentials.md",
         _load_subscription_id: "run: receiver init --subscribe",
     }
@@ -305,7 +321,7 @@ def find_wrong_settings(variables: Mapping[str, str]) -> dict[str, str]:
 
 
 def check_optional_settings(variables: Mapping[str, str]) -> None:
-    """Check the settings of `consume` that name neither a service nor the handler."""
+    """Validate all settings except the handler and those that lead to the database and to Orbit."""
     for loader in (
         _load_consumer_name,
         _load_subscription_id,
@@ -356,7 +372,7 @@ def _load_handler(variables: Mapping[str, str]) -> OnResult | None:
 
 
 def _find_handler_name(handler: OnResult | None, variables: Mapping[str, str]) -> str:
-    """Return the handler's `module:name`, UNNAMED if no name resolves to it, or an empty string without a handler.
+    """Return the handler's `module:name`, UNNAMED_HANDLER if no name resolves to it, or "" without a handler.
 
     `__qualname__` alone is not enough, because functions with the same decorator can all have the name of its wrapper.
     """
@@ -386,6 +402,7 @@ def _load_message_retention(variables: Mapping[str, str]) -> timedelta | Literal
 
 
 def _load_flag(variables: Mapping[str, str], name: str) -> bool | None:
+    """Read a variable that must be 0 or 1. Return None if it is not set."""
     value = Environment(variables).optional(name)
     if value not in {None, "0", "1"}:
         raise SettingsError(name, "must be 0 or 1")
@@ -409,7 +426,7 @@ def load_max_connections(variables: Mapping[str, str]) -> int | None:
 
 
 def count_node_connections(limit: int | None) -> int:
-    """Return how many of a worker's connections its embedded node gets. No I/O.
+    """Return how many connections an embedded node gets of the worker's `limit`, which is None by default. No I/O.
 
     The receiver gets the larger half, because the application's code runs in its transactions.
     """
@@ -417,6 +434,7 @@ def count_node_connections(limit: int | None) -> int:
 
 
 def _make_allowance(limit: int | None, *, embedded: bool) -> Allowance:
+    """Return the receiver's own connection limit, which is what an embedded node leaves of `limit`."""
     if not embedded:
         return Allowance(limit)
     return Allowance(max(MIN_CONNECTIONS, (limit or DEFAULT_EMBEDDED_CONNECTIONS) - count_node_connections(limit)))

@@ -1,18 +1,18 @@
-"""The command `receiver`: the options and help texts of its commands. Their work is in `receiver.commands`.
+"""The command `receiver`: the options and help texts of its commands. `receiver.commands` implements them.
 
 Help, completion and wrong options must be quick, so this package imports no database driver and nothing of the SDK.
 
-lazy                 loads the work of a command when its arguments are right
+lazy                 imports a command's implementation only after its arguments were accepted
 options              the options that several commands have
 running              init, migrate, make-key, demo, consume and work
 reading              doctor, status, tasks, show, tail and verify
 repairing            bind, dismiss, prune, rebuild-view, replay and reprocess
-outbox, quarantine   the commands below these two
+outbox, quarantine   the subcommands of these two groups
 
 Data goes to stdout, logs and errors to stderr.
 
-Exit codes: 0 for success (consume: after a drain); 1 for a failure; 2 for a wrong command or setting, before anything
-was changed; 130 if interrupted.
+Exit codes: 0 for success (consume: after a graceful shutdown); 1 for a failure; 2 for a wrong command or setting,
+before anything was changed; 130 if interrupted.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""A command whose work is only imported when its arguments are known to be right."""
+"""A click command that imports its implementation only after its arguments have been accepted.
+
+The implementations in `receiver.commands` load database drivers and the SDK. Without this class, `--help`, shell
+completion and a mistyped option would all have to wait for those imports.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +16,10 @@ _ARGUMENTS_KEY: Final = f"{__name__}.arguments"
 
 
 class LazyCommand(click.Command):
-    """Calls the function `work`, which is given as `module:attribute`, with the options other than --log-level.
+    """A command whose implementation is named by the string `work`, as `module:function`.
 
-    The decorated function only has the help text.
+    That function gets all options except --log-level as keyword arguments. The function under the click decorator is
+    never called; it only supplies the help text.
     """
 
     def __init__(self, *, work: str, **attributes: Any) -> None:
@@ -27,7 +32,7 @@ class LazyCommand(click.Command):
         return super().parse_args(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Import the work, prepare the process, and run it. Raises MissingExtra."""
+        """Import the implementation, prepare the process, and call it. Raises MissingExtra."""
         work = load(self.work, "receiver")
         from receiver.commands.run import prepare_process
 
@@ -39,5 +44,9 @@ class LazyCommand(click.Command):
             return fresh_context.invoke(work, **fresh_context.params)
 
     def _parse_again(self, ctx: click.Context) -> click.Context:
-        """Django's settings can have added the variable of an option since the first time, such as RECEIVER_HTTP."""
+        """Parse the same arguments into a new context.
+
+        Loading Django's settings can add the environment variable of an option, such as RECEIVER_HTTP, after the first
+        parse.
+        """
         return self.make_context(ctx.info_name, ctx.meta[_ARGUMENTS_KEY], ctx.parent)

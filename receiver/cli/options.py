@@ -1,4 +1,4 @@
-"""The options that several commands of `receiver` have."""
+"""The click options that several commands of `receiver` share."""
 
 from __future__ import annotations
 
@@ -26,9 +26,10 @@ http_option: Final = partial(click.option, "--http", type=AddressOption(), envva
 
 
 def keep_last_value(context: click.Context, option: click.Parameter, values: tuple[Any, ...]) -> Any:
-    """The callback for a selecting option that takes one value. Give it `multiple=True`.
+    """Return the last value of a repeated option, and warn if the values differ. `single_option` uses this callback.
 
-    Earlier releases took the last value. A script must neither fail now nor change more than before, so this warns.
+    Such an option selects what a command changes. Earlier releases silently took the last value. An existing script
+    must neither start to fail nor change more than before, so repeating it is only a warning.
     """
     warned = context.meta.setdefault(f"{__name__}.warned", set())  # a LazyCommand parses its arguments twice
     if len(set(values)) > 1 and option.name not in warned:
@@ -38,6 +39,7 @@ def keep_last_value(context: click.Context, option: click.Parameter, values: tup
 
 
 single_option: Final = partial(click.option, multiple=True, callback=keep_last_value)
+"""Like `click.option`, for an option that takes one value and warns if it is given several."""
 
 
 def serving_options(command: F) -> F:

@@ -1,4 +1,7 @@
-"""The options and help texts of `receiver outbox`."""
+"""The options and help texts of `receiver outbox`. `receiver.commands.outbox` implements the commands.
+
+The functions here have no bodies, because `LazyCommand` calls the function that `work` names instead.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The options and help texts of `receiver quarantine`."""
+"""The options and help texts of `receiver quarantine`, which manages the dead-letter table of refused events.
+
+The functions here have no bodies, because `LazyCommand` calls the function that `work` names instead.
+"""
 
 from __future__ import annotations
 

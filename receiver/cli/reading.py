@@ -1,4 +1,7 @@
-"""The options and help texts of the commands that change nothing."""
+"""The options and help texts of the read-only commands: doctor, status, tasks, show, tail and verify.
+
+The commands here have no bodies, because `LazyCommand` calls the function that `work` names instead.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from receiver.cli.options import http_option, log_level_option
 from receiver.repair.verify.rules import Problem
 
 TAIL_MAX: Final = 200
-"""`receiver tail` reads its earlier events in one page of this size."""
+"""The limit of `receiver tail --lines`. That command reads the earlier events in one page of this size."""
 
 _STATES: Final = ("scheduled", "waiting", "running", "succeeded", "failed", "needs_review", "cancelled")
 _show_result_option: Final = click.option("--show-result", is_flag=True, help="Also print the result.")

@@ -1,4 +1,7 @@
-"""The options and help texts of the commands that repair or remove what is stored."""
+"""The options and help texts of the commands that repair or remove what is stored.
+
+The functions here have no bodies, because `LazyCommand` calls the function that `work` names instead.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The options and help texts of the commands that set a receiver up and run it."""
+"""The options and help texts of the commands that set a receiver up and run it.
+
+Most commands here have no bodies, because `LazyCommand` calls the function that `work` names instead.
+"""
 
 from __future__ import annotations
 
@@ -38,6 +41,7 @@ _ADVICE_FOR_CELERY_OPTIONS: Final = {
     "-O --optimization --prefetch-multiplier --disable-prefetch": "leave it out, because no task is prefetched",
     "-S --statedb --without-gossip --without-mingle --without-heartbeat --heartbeat-interval": _NOT_NEEDED,
 }
+"""Options of `celery worker` that `receiver work` lacks, separated by spaces, and what to use instead."""
 
 
 @click.command(
@@ -115,7 +119,10 @@ def consume() -> None:
 
 
 def _apply_celery_loglevel(ctx: click.Context, _option: click.Parameter, level: str | None) -> None:
-    """Celery's line about a success has the return value, so only Celery's own option asks for it."""
+    """Handle Celery's option --loglevel: make it the default of --log-level, and set the level of Celery's tracer.
+
+    The tracer logs each success with its return value. That is user data, so only Celery's own option turns it on.
+    """
     if level is not None:
         import logging
 
@@ -135,7 +142,7 @@ celery_loglevel_option: Final = click.option(
 
 
 class WorkCommand(LazyCommand):
-    """Says what to use instead of an option that only `celery worker` has."""
+    """The class of `receiver work`. For an option that only `celery worker` has, it says what to use instead."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the arguments. Raises UsageError."""

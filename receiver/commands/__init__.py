@@ -1,4 +1,17 @@
-"""The work of the commands, one file each: they read settings, call the modules below, and print.
+"""The implementations of the `receiver` commands. Each reads its settings, calls the lower layers, and prints.
 
-Their options and help texts are in `receiver.cli`, which loads a file by its name.
+Their options and help texts are in `receiver.cli`, which imports a module of this package by name when its command
+runs. Most modules are named after their command. These are shared:
+
+run             reads the settings, runs a coroutine, and turns errors into messages and exit codes
+errors          which errors are expected, and safe to print
+application     imports the app that --app names
+orbit_access    starts an embedded Orbit for the duration of a command
+inspection      reads and formats stored events for `show`, `tail` and `quarantine`
+ignored         warns of settings that have no effect
+page_servers    the option --page
+reload          the option --reload
+waiting         the option --wait
+without_orbit   detects a project that uses no Orbit
+diagnosis/      the checks of `receiver doctor`
 """

@@ -1,4 +1,8 @@
-"""Import the app that a command names, and add its settings to the environment."""
+"""Import the App or Celery app that a command names, and export its settings as environment variables.
+
+This serves `receiver work MODULE:APP` and the option --app (-A). The rest of a command reads its settings only from the
+environment, so the app's name and its database are put there first.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ from receiver.handler.function import is_handler_named
 
 
 def resolve_app_option(option: str) -> str:
-    """Return `module:name` for the value of --app. Raises SettingsError."""
+    """Return `module:name` for the value of --app, which may also have Celery's shorter forms. Raises SettingsError."""
     if option.count(":") == 1:
         return option
     try:
@@ -30,7 +34,10 @@ def resolve_app_option(option: str) -> str:
 
 
 def use_app(name: str) -> None:
-    """Make `module:name` the handler, and take the database from its settings. Raises SettingsError and InvalidDSN."""
+    """Import the app `module:name`, and export it as RECEIVER_HANDLER, with the database of its settings.
+
+    Raises SettingsError and InvalidDSN.
+    """
     app = _import_app(name, os.environ.get(HANDLER_VARIABLE))
     os.environ[HANDLER_VARIABLE] = name
     os.environ.update(read_django_variables(os.environ))  # the app's module may have named Django's settings
@@ -44,10 +51,11 @@ def use_app(name: str) -> None:
             raise SettingsError("Celery's settings", str(not_imported(error))) from None
         os.environ.update(celery_variables := dsn_variable_from_celery(os.environ))
     if advice.program is None and (celery_variables or named_app()):
-        advice.name_app(name)
+        advice.name_app(name)  # commands that a message suggests must name the app too
 
 
 def _import_app(name: str, handler_name: str | None) -> App:
+    """Import the app, and check that `handler_name`, the value of RECEIVER_HANDLER, does not name something else."""
     try:
         app = as_handler(load_in_project(name))
     except NotFound as error:

@@ -1,4 +1,8 @@
-"""`receiver bind`: give a subscription another name or database, or go on without a handler."""
+"""`receiver bind`: tie a subscription to the current receiver name, database and handler.
+
+Orbit remembers this binding, and a receiver whose settings do not match it refuses to start. An operator runs this
+command to confirm a deliberate change: a new name, another database, or the removal of the handler.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ if TYPE_CHECKING:
 
 @with_settings(load_consume_settings)
 async def bind(settings: ConsumeSettings) -> None:
-    """Bind the subscription, and say what has changed."""
+    """Bind the subscription, print the new binding, and warn of what the change means for the user's handler."""
     configure_logging("WARNING")
     async with connect_orbit_and_database(settings, "receiver-bind") as (client, lane):
         subscription = await find_subscription(client, settings)

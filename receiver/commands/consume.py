@@ -1,4 +1,8 @@
-"""`receiver consume`: store the results of a subscription until a signal arrives."""
+"""`receiver consume`: store the results of a subscription until SIGTERM or SIGINT arrives.
+
+This module is the process around the loop in `receiver.consume.run`: settings, signals, systemd and the exit code. The
+first signal starts a drain, in which running transactions may finish. A second one stops the process at once.
+"""
 
 from __future__ import annotations
 
@@ -60,9 +64,9 @@ def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page:
 
 
 def _report_incomplete_drain(signals: int) -> int:
-    """Log that the process ends before its drain is complete, and return the exit code.
+    """Log that the process ends before its drain is complete. Return the exit code for this number of signals.
 
-    Deliveries that are not acknowledged come again.
+    No result is lost, because Orbit sends unacknowledged deliveries again.
     """
     _log.warning("stopped before the drain was complete", signals=signals)
     return 0 if signals == 1 else EXIT_FAILURE

@@ -1,4 +1,7 @@
-"""`receiver demo`: cancel a task, and show how its result is stored."""
+"""`receiver demo`: cancel a task, and show how its result is stored.
+
+The demo itself is in `receiver.consume.demo`. This module reads its settings, handles signals and prints its output.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ def demo_command() -> None:
 
 
 def run_demo(settings: Settings) -> None:
-    """Run the demo. Print its two lines after everything in them was checked."""
+    """Run the demo, and print its two lines of output once it has verified everything that they say."""
     warn_of_weak_tls(settings.dsn)
 
     async def run_and_print(shutdown: Shutdown) -> None:
@@ -41,5 +44,6 @@ def run_demo(settings: Settings) -> None:
 
 
 def _report_interruption(_signals: int = 1) -> int:
+    """Say what an interrupted demo leaves behind, and return the exit code."""
     print_stderr("error: interrupted; the demo's task, subscription and rows still exist")
     return EXIT_INTERRUPTED

@@ -1,4 +1,8 @@
-"""`receiver dismiss`: a person has dealt with what cannot be repaired by a command."""
+"""`receiver dismiss`: clear the reports of past problems that no command can repair.
+
+`receiver status` keeps reporting such a problem, because the user's rows may be wrong. An operator runs this command
+after dealing with it.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,11 @@ if TYPE_CHECKING:
 
 @with_settings(load_consume_settings)
 async def dismiss(settings: ConsumeSettings) -> None:
-    """Dismiss and name the lost results and chords, the mistakes, the changed tasks, and an abandoned schedule."""
+    """Dismiss the reports, and print each.
+
+    They are about results that are lost for good, misuse by the handler, tasks whose arguments changed in a replay,
+    Celery chords whose callbacks will never run, and a Celery beat schedule that no worker runs any more.
+    """
     configure_logging("WARNING")
     async with connect_orbit_and_database(settings, "receiver-dismiss") as (client, lane):
         lost_results = await PermanentLosses(client, lane, settings.scope, settings.subscription_id).dismiss()

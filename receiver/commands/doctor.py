@@ -1,6 +1,8 @@
-"""`receiver doctor`: everything that `consume` checks at its start, with what to do about each problem.
+"""`receiver doctor`: run the checks that `receiver consume` runs at its start, and give advice for each problem.
 
-In a project without any sign of an Orbit, it checks what `first_time` needs instead.
+The order is settings, subscription and database. If those allow a start, the retention and the problems of `receiver
+status` follow. In a project that shows no sign of using Orbit, the command only checks what `first_time` (message
+deduplication) needs.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ def doctor(*, as_json: bool) -> None:
 
 
 def _project_uses_orbit(*, as_json: bool) -> bool:
-    """Ends the process if only the database could tell, and it cannot be asked."""
+    """Return whether the project uses an Orbit. Exit if only the database could tell, and it cannot be queried."""
     try:
         return settings_have_orbit() or database_has_orbit()
     except SETTINGS_ERRORS as error:
@@ -64,7 +66,7 @@ def _project_uses_orbit(*, as_json: bool) -> bool:
 
 
 def _prepare_orbit_variables(*, as_json: bool) -> Mapping[str, str]:
-    """Return the variables that lead to Orbit. Ends the process if an embedded one cannot be started."""
+    """Return the environment with Orbit's address and token. Exit if an embedded Orbit cannot be started."""
     export_django_handler()
     try:
         return get_orbit_variables()
@@ -79,7 +81,7 @@ def _prepare_orbit_variables(*, as_json: bool) -> Mapping[str, str]:
 
 
 async def _print_checks(checks: AsyncIterator[Check], *, as_json: bool) -> bool:
-    """Return whether one has failed."""
+    """Print each check as soon as it is done, and return whether any has failed."""
     failed = False
     async for check in checks:
         _print_check(check, as_json=as_json)
@@ -129,6 +131,7 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
 
 
 async def _check_subscription(settings: ConsumeSettings) -> tuple[ConsumeSettings, Check]:
+    """Check the subscription in Orbit. Also return the settings, which then have its id."""
     try:
         settings = await with_subscription(settings)
         async with OrbitClient(settings.url, settings.credentials) as client:
@@ -139,6 +142,7 @@ async def _check_subscription(settings: ConsumeSettings) -> tuple[ConsumeSetting
 
 
 async def _check_retention(settings: ConsumeSettings, variables: Mapping[str, str]) -> list[Check]:
+    """Check that `receiver work` can delete old tasks, if it is configured to do so."""
     if settings.retention is None:
         return []
     try:

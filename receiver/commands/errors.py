@@ -1,4 +1,8 @@
-"""The errors that end a receiver or a command, and what to tell a person about them."""
+"""Tell expected errors from bugs, when one ends a command or a running receiver.
+
+The message of an expected error was written by this project, so it is safe to print. Of any other exception only the
+class is shown, because its text could contain secrets or the user's data.
+"""
 
 from __future__ import annotations
 
@@ -40,13 +44,16 @@ _EXPECTED_ERRORS_IF_IMPORTED: Final = (
     "receiver.consume.run:SubscriptionRefused",
     "receiver.restore.replay:ReplayRefused",
 )
-"""Most commands do not need these large modules, and one that is not imported raises nothing."""
+"""These are named by text, because most commands do not need their large modules.
+
+A module that was never imported cannot have raised its error.
+"""
 
 _log: Final = get_logger(__name__)
 
 
 def expected_errors() -> tuple[type[Exception], ...]:
-    """Return the errors whose messages come from this project. They are safe to print: without rows and secrets."""
+    """Return the classes of the expected errors, for use in an `except` clause or in `isinstance`."""
     return *_EXPECTED_ERRORS, *(
         load(one) for one in _EXPECTED_ERRORS_IF_IMPORTED if one.partition(":")[0] in sys.modules
     )

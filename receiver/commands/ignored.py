@@ -1,4 +1,8 @@
-"""The settings and task options that a command's process ignores, or reads otherwise than their author may mean."""
+"""Warn of settings that probably do not do what their author meant.
+
+These are settings and task options that have no effect, such as misspelt ones, and a RECEIVER_RETENTION that can be
+read in two ways. A receiver logs the warnings at its start, and `receiver doctor` prints them.
+"""
 
 from __future__ import annotations
 
@@ -22,18 +26,21 @@ _log: Final = get_logger(__name__)
 
 
 def find_ignored_settings(handler: object) -> list[IgnoredSetting]:
-    """Return the ignored ones for this process, whose handler can be None."""
+    """Return what has no effect in the environment, in Django's settings, and in `handler`, which may be None."""
     return find_ignored(os.environ, django_settings() if is_django_app_ready() else None, handler)
 
 
 def warn_of_ignored_settings(handler: object) -> None:
-    """Log a warning for each."""
+    """Log a warning for each setting or task option that has no effect."""
     for ignored in find_ignored_settings(handler):
         _log.warning("setting has no effect", reason=ignored.reason, todo=ignored.todo)
 
 
 def describe_ambiguous_retention(variables: Mapping[str, str], retention: Retention | None) -> str | None:
-    """Return what an ambiguous RECEIVER_RETENTION means and how to say so, or None. `retention` is in effect."""
+    """Return a warning if RECEIVER_RETENTION is ambiguous, or None. `retention` is how it was understood.
+
+    The warning says when tasks will be removed, and how to write the setting clearly.
+    """
     if retention is None:
         return None
     finished, failed = map(spelled_out, retention)

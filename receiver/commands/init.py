@@ -1,4 +1,8 @@
-"""`receiver init`: create the tables, and the subscription or an embedded Orbit."""
+"""`receiver init`: create the receiver's tables.
+
+With --subscribe, it also creates the subscription in a separate Orbit. With --embedded, it installs Orbit's own tables
+in the same database. --separate only switches such an embedded Orbit off again.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +68,7 @@ async def _create_or_migrate(dsn: DSN) -> None:
 
 
 async def _create_tables(dsn: DSN, *, exist_ok: bool = False) -> None:
-    """Create the tables and print the result. With `again`, tables that exist are no error."""
+    """Create the tables and print the result. With `exist_ok`, existing tables are no error."""
     warn_of_weak_tls(dsn)
     try:
         foreign_keys = await init(dsn)
@@ -77,6 +81,7 @@ async def _create_tables(dsn: DSN, *, exist_ok: bool = False) -> None:
 
 
 def _subscribe(settings: Settings) -> None:
+    """Create or find the subscription, print its id, and tell the user what to do next."""
     subscription = run_or_exit(subscribe(settings))
     write_lines(f"subscription_id={subscription.subscription_id}")
     if not subscription.enabled:

@@ -1,4 +1,10 @@
-"""Read the receiver's tables for a person, add what Orbit knows, and print the rows."""
+"""Shared helpers of the commands that inspect stored events: `show`, `tail`, `quarantine` and others.
+
+They open the receiver's tables, resolve the task id that a user has typed, and format an event for printing. These
+commands must also work while Orbit is unavailable, so what only Orbit knows is added if possible (`try_orbit_request`).
+
+Output is a mapping of field names to JSON values (`Members`), and `word` turns a text into such a value.
+"""
 
 from __future__ import annotations
 
@@ -49,6 +55,7 @@ LEADING_EVENT_FIELDS: Final = (
     "key",
     "handler",
 )
+"""The fields of an event that are printed first, in this order."""
 
 ID_IN_TEXT_FIELD: Final = "event_id_in_text"
 """The field for the event id in the stored text. It is only shown if it differs from the row's id, because somebody has
@@ -59,15 +66,15 @@ T = TypeVar("T")
 
 @asynccontextmanager
 async def open_tables(settings: Settings) -> AsyncIterator[tuple[Queries, Quarantine]]:
-    """Open the tables of the configured receiver."""
+    """Connect to the database. Yield the queries of the inbox, and the quarantine (the dead-letter table)."""
     async with Lane(settings.dsn, name="receiver-queries") as lane:
         yield Queries(lane, **settings.scope, budget_s=CALL_TIMEOUT_S), Quarantine(lane, **settings.scope)
 
 
 async def try_orbit_request(request: Callable[[OrbitClient, str], Awaitable[T]], failure_message: str) -> T | None:
-    """Call `ask` with a client and the subscription, for a command that also works without Orbit and its settings.
+    """Call `request` with a client and the subscription's id, and return its result.
 
-    If the call fails, print `otherwise` with the reason, and return None.
+    If Orbit is not configured or the call fails, print `failure_message` with the reason, and return None.
     """
     try:
         variables = {
@@ -107,7 +114,10 @@ async def apply_orbit_discards(entries: list[QuarantineEntry]) -> list[Quarantin
 
 
 async def fetch_celery_history(id_text: str) -> CeleryHistory | None:
-    """Return the tasks with this id of Celery, or None if Orbit has none or cannot be asked. Only it has an index."""
+    """Return the tasks with this Celery id, or None if Orbit has none or cannot be asked.
+
+    The receiver's own tables have no index of Celery's ids.
+    """
     return await try_orbit_request(
         lambda client, _: history_of(client, id_text), "Orbit cannot be asked for Celery's ids"
     )
@@ -123,7 +133,10 @@ def resolve_task(id_text: str, history: CeleryHistory | None) -> NamedTask:
 
 
 async def resolve_task_id(id_text: str) -> str:
-    """Return Orbit's id. One in Orbit's own form is taken as it is, because a repair may have to work without Orbit."""
+    """Return Orbit's id for a task that the user has named by Orbit's or Celery's id.
+
+    An id in Orbit's own format is not looked up, because a repair may have to work without Orbit.
+    """
     return (
         id_text.lower()
         if has_orbit_form(id_text)

@@ -1,4 +1,4 @@
-"""`receiver migrate`: bring the tables of an older receiver to the version of this one."""
+"""`receiver migrate`: upgrade the receiver's tables, and those of an embedded Orbit, to the installed release."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from receiver.settings import load_dsn, warn_of_weak_tls
 
 
 def migrate(*, check: bool) -> None:
-    """Run the missing steps. With `check`, only name them."""
+    """Run the missing migration steps. With `check`, only list them, and exit with 1 if there are any."""
     dsn = read_settings(load_dsn)
     warn_of_weak_tls(dsn)
     steps = run_or_exit(run_steps(dsn, check=check))

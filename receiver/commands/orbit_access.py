@@ -1,4 +1,9 @@
-"""The way of a command to Orbit. An embedded one is started for the command, and stopped at its end."""
+"""Give a command the address and the token of Orbit, and start an embedded Orbit for it if necessary.
+
+With a separate Orbit, the environment already has both. An embedded Orbit keeps its tables in the receiver's database
+and has no permanent server. So each command that needs it starts its own server process (a "node") at the first use,
+and stops it when the command ends.
+"""
 
 from __future__ import annotations
 
@@ -23,22 +28,26 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 LONG_RUNNING_COMMANDS: Final = frozenset({"consume", "work"})
-"""The commands that run until they are stopped. The node of any other only answers, so a look changes nothing."""
+"""The commands that run until they are stopped.
+
+Only their nodes do background work, such as expiring leases and firing schedules. The node of any other command only
+answers requests, so that inspecting tasks does not change them.
+"""
 _CONNECTION_LOGGERS: Final = ("orbit.sdk.events.consumer", "orbit.sdk.runner.link")
-"""These loggers say that they are connected to Orbit. With an embedded one, that is no news."""
+"""These loggers report each connection to Orbit at the level INFO. With an embedded Orbit, that is only noise."""
 
 
 def get_orbit_variables() -> Mapping[str, str]:
-    """Return the environment, for an embedded Orbit with the address and the token of this command's node.
+    """Return the environment variables. With an embedded Orbit, they include the address and token of its node.
 
-    The first call blocks, and needs a thread without an event loop. Raises EmbeddedFailed, DatabaseError, and the
-    errors of wrong settings.
+    The first call starts the node, so it blocks, and needs a thread without an event loop. Raises EmbeddedFailed,
+    DatabaseError, and the errors of wrong settings.
     """
     return _variables_for_command(click.get_current_context(silent=True))
 
 
 async def get_orbit_variables_async() -> Mapping[str, str]:
-    """Like `orbit_variables`, inside an event loop. If this is cancelled, the node still ends with the command."""
+    """Call `get_orbit_variables` from an event loop. If this is cancelled, the node still ends with the command."""
     return await asyncio.to_thread(_variables_for_command, click.get_current_context(silent=True))
 
 
@@ -49,6 +58,7 @@ def _variables_for_command(context: click.Context | None) -> Mapping[str, str]:
 
 @cache
 def _start_embedded_node(context: click.Context) -> tuple[EmbeddedNode, str] | None:
+    """Start the node, once for each command. Return it with the id of its queue, or None if Orbit is separate."""
     if not is_embedded(os.environ, asked_for=has_embedded_app()):
         return None
     advice.embedded = True
@@ -60,7 +70,7 @@ def _start_embedded_node(context: click.Context) -> tuple[EmbeddedNode, str] | N
     try:
         return node, node.start(give_up=received)
     except GivenUp:
-        raise SystemExit(0) from None  # a service was stopped before it had begun
+        raise SystemExit(0) from None  # a signal has stopped the command while the node was starting
 
 
 def _node_connection_limit() -> int:

@@ -1,4 +1,10 @@
-"""`receiver outbox`: look at the tasks that are not submitted, and retry or discard them."""
+"""`receiver outbox`: list the tasks that have not been submitted to Orbit yet, and retry or discard them.
+
+The application commits tasks as rows of the outbox table, and a running receiver submits them. Each row has an
+idempotency key. A row is "open" while it is waiting to be submitted or was refused. It is "blocked" while its task
+waits for other tasks, as the callback of a Celery chord or a task with `after` does. A `Flow` describes such a wait,
+and its `join` is the row that tracks it.
+"""
 
 from __future__ import annotations
 
@@ -40,11 +46,12 @@ _CANNOT_START_CHORD: Final = (
 
 @with_settings(load_settings)
 async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -> None:
-    """Print the open and the blocked rows, or all."""
+    """Print the open and the blocked rows, or with `everything` all rows."""
     printer = Printer(as_json, ("key", "state", "reason"))
     async with _open_outbox(settings) as (lane, outbox):
         flows = FlowReader(lane, settings.credentials.queue_id)
-        seen_blocked: set[tuple[str, str]] = set()  # each check moves such a row to a later page
+        # Whenever a worker checks a blocked row, that row moves to a later page, where it would be listed again.
+        seen_blocked: set[tuple[str, str]] = set()
         with printer.table(nothing="no tasks wait in the outbox"):
             async for page in outbox.pages(*(RowState if everything else (*_OPEN_STATES, RowState.BLOCKED))):
                 unseen = [row for row in page if (row.key, row.queue_id) not in seen_blocked]
@@ -55,7 +62,7 @@ async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -
 
 @with_settings(load_settings)
 async def retry(settings: Settings, keys: Sequence[str], *, everything: bool, to_this_queue: bool) -> None:
-    """Let refused rows wait again, and start the blocked tasks among `keys`."""
+    """Have refused rows submitted again, and start the blocked tasks among `keys` without further waiting."""
     _require_keys_or_all(keys, everything=everything)
     async with _open_outbox(settings) as (lane, outbox):
         blocked = await _find_blocked_flows(settings, lane, outbox, keys)
@@ -83,7 +90,7 @@ async def discard(settings: Settings, keys: Sequence[str], *, everything: bool) 
 
 @with_settings(load_settings)
 async def resubmit(settings: Settings) -> None:
-    """Let submitted rows without a result wait again."""
+    """Have all submitted rows that have no stored result submitted again."""
     async with _open_outbox(settings) as (_, outbox):
         write_lines(f"resubmitted={await outbox.resubmit()}")
 
@@ -132,7 +139,11 @@ async def _change_open_rows(
     *,
     handled_keys: Sequence[str | None],
 ) -> None:
-    """Change the open rows with these keys, or without keys all refused ones. Those in `decided` were blocked."""
+    """Apply `change` to the open rows with these keys, or to all refused rows if there are no keys.
+
+    `handled_keys` are the blocked rows that the caller has already dealt with; they count as changed. The total is
+    printed as `count_label`. Exits with 1 if a key matches no row.
+    """
     queue_id = settings.credentials.queue_id
     outbox = Outbox(lane, queue_id)
     named_rows = [

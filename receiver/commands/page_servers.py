@@ -1,4 +1,9 @@
-"""The web pages that a running receiver serves with --page."""
+"""Handle the option --page, with which a running receiver serves web pages.
+
+`receiver consume` serves diagnostic pages, and `receiver work` serves the dashboard with the tasks. The functions here
+check the access rules and the optional web dependencies at the start. They return a `ServePage`, which the receiver
+calls later to start the server.
+"""
 
 from __future__ import annotations
 
@@ -35,9 +40,10 @@ def make_page_server(address: Address | None) -> ServePage | None:
 
 
 def make_dashboard_server(address: Address | None, *, has_buttons: bool) -> ServePage | None:
-    """Do the same for `receiver work`. Buttons need a token also on loopback, which any local program can reach.
+    """Return the function that serves the dashboard of `receiver work`, or None without an address.
 
-    Without an address, they are no mistake, because all workers may share the variable and only one have a page.
+    Buttons change tasks, so they need a password even on a loopback address, which any local program can reach.
+    `has_buttons` without an address is no error, because all workers may share that variable while only one has a page.
     """
     if address is None:
         return None

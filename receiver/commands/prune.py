@@ -1,4 +1,12 @@
-"""`receiver prune`: remove what is too old, but never what Orbit can still deliver."""
+"""`receiver prune`: delete old data from the receiver's tables, but never what Orbit can still deliver.
+
+The inbox recognises a duplicate by its stored event, so that must stay while Orbit could send it again. This module
+runs the steps in the right order and reports on them; `receiver.repair.prune` decides which rows can go.
+
+Two accounts can be involved. `settings.dsn` is the receiver's usual one, which may lack DELETE. `dsn` is the one that
+deletes: ORBIT_RECEIVER_PRUNE_DSN if that is set, and otherwise the same. `variable` names its source, for messages. A
+`Lane` is a MySQL connection that runs one transaction at a time.
+"""
 
 from __future__ import annotations
 
@@ -95,7 +103,7 @@ async def _remove_messages(dsn: DSN, older_than: timedelta, *, dry_run: bool) ->
 
 
 def _require_orbit() -> None:
-    """End the process if there is no Orbit. Its user may only have forgotten --messages."""
+    """Exit if no Orbit is configured. The message mentions --messages, which the user may just have forgotten."""
     try:
         check_orbit_is_named(get_orbit_variables_or_exit())
     except SETTINGS_ERRORS as error:
@@ -103,7 +111,7 @@ def _require_orbit() -> None:
 
 
 def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> None:
-    """Prune the outbox and then the inbox."""
+    """Prune all tables that belong to tasks, and print the numbers."""
     _require_orbit()
     settings = read_settings(load_settings)
     dsn = read_settings(load_prune_dsn)
@@ -114,10 +122,12 @@ def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> 
         )
     dsn, variable = (settings.dsn, DSN_VARIABLE) if dsn is None else (dsn, PRUNE_DSN_VARIABLE)
     warn_of_weak_tls(dsn, variable)
-    if not dry_run:  # first, because a join keeps the rows of its members, and a receipt those of its history
+    # These come first, because a join protects the rows of its members from pruning, and a receipt those of its task's
+    # history.
+    if not dry_run:
         run_or_exit(_prune_receipts(dsn, settings, older_than), variable)
         run_or_exit(_prune_flows(dsn, settings, older_than), variable)
-    # Before the inbox, because a row of the outbox stays unless its task has a view.
+    # Before the inbox, because a row of the outbox stays unless its task has a view (its row of latest state).
     outbox_count = run_or_exit(_prune_outbox(dsn, settings, older_than, dry_run=dry_run), variable)
     pruned = run_or_exit(
         _prune_inbox(settings, dsn, variable, older_than, dry_run=dry_run, whole_tasks=whole_tasks), variable
@@ -135,8 +145,9 @@ def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> 
 async def _prune_inbox(
     settings: Settings, dsn: DSN, variable: str, older_than: timedelta, *, dry_run: bool, whole_tasks: bool
 ) -> PruneCounts:
+    """Remove the results from old events, or with `whole_tasks` all events and views of old tasks."""
     async with OrbitClient(settings.url, settings.credentials) as client:
-        horizon = await read_horizon(client)
+        horizon = await read_horizon(client)  # which events Orbit can still deliver
         if whole_tasks and not dry_run:
             await _record_losses(client, settings)
     async with TableReader(dsn) as reader:
@@ -192,7 +203,10 @@ async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, 
 async def _cleanup_session(
     dsn: DSN, settings: Settings, older_than: timedelta, *, if_mysql_denies: str, if_orbit_denies: str
 ) -> AsyncIterator[tuple[OrbitClient, Lane, Commit, datetime]]:
-    """Yield the arguments of a `Cleanup`, and the cutoff. A missing privilege only ends the block, with its advice."""
+    """Yield a client, a connection for reading, a function that commits a deletion, and the cutoff time.
+
+    If MySQL or Orbit denies a permission, the block ends and the matching advice is printed, but the command goes on.
+    """
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
         Lane(settings.dsn, name="receiver-prune") as lane,
@@ -212,6 +226,7 @@ async def _cleanup_session(
 
 
 async def _prune_receipts(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
+    """Delete old receipts, which are the rows by which `once` remembers that a step of a task has committed."""
     advice = {
         "if_mysql_denies": f"old rows of receiver_receipts stay; {_ACCOUNT_ADVICE} SELECT and DELETE",
         "if_orbit_denies": "old rows of receiver_receipts stay; asking whether Orbit still needs them takes tasks:read",
@@ -227,6 +242,7 @@ async def _prune_receipts(dsn: DSN, settings: Settings, older_than: timedelta) -
 
 
 async def _prune_flows(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
+    """Delete expired Celery results and old joins, which are the rows that track a task's wait for other tasks."""
     advice = {
         "if_mysql_denies": (
             f"old joins and expired results stay; {_ACCOUNT_ADVICE} SELECT, UPDATE and DELETE on the tables"
@@ -239,13 +255,15 @@ async def _prune_flows(dsn: DSN, settings: Settings, older_than: timedelta) -> N
         await LeftoverCleanup(client, lane, commit).start_aging_bodies()
         if await joins.exist():
             await joins.remove_finished(Cutoffs(finished=cutoff, failed=cutoff))
-            # This command deletes the outbox's row of a failed member while Orbit can still retry that.
+            # A missing row in the outbox does not prove that a chord is broken: this command deletes the row of a
+            # failed member while Orbit can still retry it. So a chord must also be older than all that Orbit has.
             oldest = (await read_horizon(client)).oldest
             await joins.remove_broken_chords(min(cutoff, oldest.replace(tzinfo=None)) if oldest else cutoff)
         await joins.remove_rows_without_chords(cutoff)
 
 
 async def _prune_leftovers(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
+    """Delete old remote control messages, revocations, and the stored bodies of large messages."""
     advice = {
         "if_mysql_denies": (
             f"old rows of receiver_revocations or receiver_bodies stay; {_ACCOUNT_ADVICE} SELECT and DELETE on both"

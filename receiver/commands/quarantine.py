@@ -1,4 +1,12 @@
-"""`receiver quarantine`: look at refused events, and have them stored, delivered again or discarded."""
+"""`receiver quarantine`: list refused events, and have them stored, delivered again or discarded.
+
+The quarantine is the receiver's dead-letter table. It keeps each event that could not be stored, under the id of its
+delivery. A row is OPEN until the event is STORED after all, or DISCARDED by an operator. Meanwhile Orbit keeps sending
+the unacknowledged delivery until its attempts are used up and it is EXPIRED. So most commands here change both the
+table and the delivery in Orbit.
+
+Output is a mapping of field names to JSON values (`Members`), and `word` turns a text into such a value.
+"""
 
 from __future__ import annotations
 
@@ -86,7 +94,7 @@ async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -
 
 @with_settings(load_settings)
 async def show(settings: Settings, delivery_id: str, *, show_event: bool, as_json: bool) -> None:
-    """Print one row, with the members that differ from the stored event."""
+    """Print one row, with the names of the JSON members in which its event differs from the stored one."""
     async with open_tables(settings) as (queries, quarantine):
         if (row := await quarantine.read(delivery_id)) is None:
             fail(_unknown_delivery_message(delivery_id), EXIT_FAILURE)
@@ -102,9 +110,8 @@ async def show(settings: Settings, delivery_id: str, *, show_event: bool, as_jso
                 )
                 if classify_body(stored.event, stored.sha256) is BodyState.CHANGED:
                     fields["detail"] = word(as_typed(_ROW_CHANGED))
-    trailing_fields = {
-        name: fields.pop(name) for name in ("key", "handler") if name in fields
-    }  # scripts count the other fields
+    # These come last, because scripts rely on the positions of the other fields.
+    trailing_fields = {name: fields.pop(name) for name in ("key", "handler") if name in fields}
     Printer(as_json).members(fields | (json_field("event", text) if show_event else {}) | trailing_fields)
 
 
@@ -119,7 +126,7 @@ async def retry(
 
 @with_settings(load_consume_settings)
 async def resubmit(settings: ConsumeSettings, delivery_ids: Sequence[str], *, everything: bool, as_json: bool) -> None:
-    """Store the chosen events with an ordinary task in the place of their bodies."""
+    """Store the chosen events of `exactly_once` tasks, and submit an ordinary task instead of running each function."""
     _require_ids_or_option(delivery_ids, everything, "--all")
     if not isinstance(app := settings.handler, App):
         fail("RECEIVER_HANDLER must name the App or the Celery app, as for `receiver work`", EXIT_USAGE)
@@ -136,7 +143,7 @@ async def resubmit(settings: ConsumeSettings, delivery_ids: Sequence[str], *, ev
 async def _store_events(
     settings: ConsumeSettings, delivery_ids: Sequence[str], *, include_discarded: bool, as_json: bool
 ) -> None:
-    """Store these events of the quarantine, or all that are open if none is named."""
+    """Store these events of the quarantine, or all open ones if none is named. Exit with 1 unless all are stored."""
     configure_logging("ERROR")
     printer = Printer(as_json, one_by_one=True)
     stored_ids = set()
@@ -175,7 +182,7 @@ async def _store_events(
 
 @with_settings(load_consume_settings)
 async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int) -> None:
-    """Have Orbit send the failed deliveries that are not discarded."""
+    """Have Orbit send the failed deliveries again, except the discarded ones."""
     async with open_tables(settings) as (_, quarantine), OrbitClient(settings.url, settings.credentials) as client:
         discarded = await quarantine.discarded_event_ids()
 
@@ -190,7 +197,7 @@ async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int)
 
 @with_settings(load_settings)
 async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | None, *, strict: bool) -> None:
-    """Discard the chosen events, first here and then in Orbit."""
+    """Discard the chosen events, first in the quarantine and then in Orbit."""
     _require_ids_or_option(delivery_ids, cause is not None, "--cause")
     async with Lane(settings.dsn, name="receiver-quarantine") as lane:
         await check_essentials(lane)
@@ -265,6 +272,7 @@ async def grant(settings: ConsumeSettings, delivery_ids: Sequence[str], attempts
 
 
 async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription | None:
+    """Check that the subscription is bound to this receiver, and return it. Return None if Orbit is unavailable."""
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
             await check_binding(client, lane, settings)

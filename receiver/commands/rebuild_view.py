@@ -1,4 +1,8 @@
-"""`receiver rebuild-view`: repair views from the inbox. `verify.rebuild` says why it can run at any time."""
+"""`receiver rebuild-view`: repair views from the events in the inbox.
+
+A view is the row with the latest state of one task. A scope is one pair of receiver name and queue.
+`receiver.repair.verify.rebuild` does the work, and explains why that is safe while receivers are running.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ if TYPE_CHECKING:
 
 @with_settings(load_dsn)
 async def rebuild_view(dsn: DSN, task_id: str | None, *, dry_run: bool, include_refused: bool) -> None:
-    """Rebuild the views of all scopes, and say what remains."""
+    """Rebuild the views of all scopes. Exit with 1 if problems remain or tasks had to be skipped."""
     warn_of_weak_tls(dsn)
     if task_id is not None:
         task_id = await resolve_task_id(task_id)

@@ -1,8 +1,10 @@
-"""`receiver work --reload`: run the command in a child process, and restart it when a Python file changes.
+"""`receiver work --reload`: run the worker in a child process, and restart it when a Python file changes.
 
-Django's own reloader would end the child without a drain. The parent does not ask for the drain with a signal either:
-a terminal sends Ctrl-C to both processes, so the child would get two, and stop at once. It closes a pipe instead,
-which also happens if the parent is killed.
+Django's own reloader would end the child without a drain, in which running tasks may finish. The parent does not ask
+for the drain with a signal either: a terminal sends Ctrl-C to both processes, so the child would get two, and stop at
+once. The parent closes a pipe instead, which also happens if it is killed.
+
+`run_with_reload` runs in the parent. `take_reload_pipe` and `drain_when_pipe_closes` run in the child.
 """
 
 from __future__ import annotations
@@ -31,7 +33,10 @@ _log: Final = get_logger(__name__)
 
 
 class _WorkerProcess:
-    """This command without --reload. It stays in the parent's process group, so that a debugger has the terminal."""
+    """The child, which runs the same command line without --reload.
+
+    It stays in the parent's process group, so that a debugger in it can use the terminal.
+    """
 
     def __init__(self) -> None:
         read_fd, self._write_fd = os.pipe()
@@ -47,7 +52,7 @@ class _WorkerProcess:
         os.close(self._write_fd)
         try:
             return self._process.wait(timeout_s + HARD_S)
-        except subprocess.TimeoutExpired:  # it keeps its time itself, unless it hangs in an import
+        except subprocess.TimeoutExpired:  # the child enforces its own timeout, unless it hangs in an import
             self._process.kill()
             return self._process.wait()
 
@@ -58,7 +63,10 @@ class _WorkerProcess:
 
 
 class _Supervisor:
-    """The running child, and the signals so far. For watchfiles, it is the event that ends the watching."""
+    """Handles the parent's signals: the first one ends the watching, and a second one halts the child.
+
+    watchfiles takes this object as its `stop_event`, and calls `is_set`.
+    """
 
     def __init__(self) -> None:
         self.child: _WorkerProcess | None = None
@@ -77,7 +85,10 @@ class _Supervisor:
 
 
 def run_with_reload(stop_timeout_s: float) -> int:
-    """Run children until a signal arrives, and return the exit code. Each may take `stop_s` seconds to stop."""
+    """Restart the child after each change until a signal arrives, and return the exit code.
+
+    Each child may take `stop_timeout_s` seconds to stop.
+    """
     try:
         with needing("reload"):
             from watchfiles import PythonFilter, watch
@@ -99,7 +110,10 @@ def run_with_reload(stop_timeout_s: float) -> int:
 
 
 def take_reload_pipe() -> int | None:
-    """In a child, return its end of the pipe, and hide it from the processes that tasks start. Otherwise None."""
+    """Return the child's end of the pipe, or None if this is no child of --reload.
+
+    The pipe is hidden from the processes that tasks start.
+    """
     if (text := os.environ.pop(_PIPE_VARIABLE, None)) is None:
         return None
     os.set_inheritable(int(text), False)

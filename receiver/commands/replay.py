@@ -1,4 +1,11 @@
-"""`receiver replay`: store the results that Orbit has and the inbox lacks."""
+"""`receiver replay`: fetch results from Orbit that the inbox lacks, as after a restore, and store them.
+
+`receiver.restore.replay` does the fetching and storing. This module selects the results, runs the checks that a
+receiver runs at its start, warns of a handler that may be the wrong one, and reports the numbers.
+
+A selection has one of three sources: ACKNOWLEDGED (deliveries that the receiver has confirmed), SUBSCRIBED (all events
+of the subscription) and EARLIER (results from before the subscription existed).
+"""
 
 from __future__ import annotations
 
@@ -87,6 +94,7 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
 
 
 async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], *, dry_run: bool) -> ReplayCounts:
+    """Check the database, replay each selection, and return the counts."""
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
         Lane(settings.dsn, name="receiver-replay-check", allowance=settings.allowance) as lane,
@@ -131,7 +139,8 @@ async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], 
         and not (task_id and replayer.counts.listed)
     ):
         print_stderr(
-            f"Orbit's retention has removed tasks that finished up to {format_time(removed_until)}; they cannot be replayed"
+            f"Orbit's retention has removed tasks that finished up to {format_time(removed_until)};"
+            " they cannot be replayed"
         )
     return replayer.counts
 
@@ -139,6 +148,7 @@ async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], 
 async def _check_database(
     client: OrbitClient, lane: Lane, settings: ConsumeSettings, subscription: Subscription, *, dry_run: bool
 ) -> None:
+    """Run the checks of a receiver's start, and bind the subscription to this receiver unless this is a dry run."""
     probe = Probe(lane, **settings.store_arguments)
     for check in probe.checks().values():
         await check()
@@ -158,15 +168,14 @@ async def _check_database(
 async def _warn_of_dangers(
     lane: Lane, settings: ConsumeSettings, subscription: Subscription, source: ReplaySource
 ) -> None:
-    """Warn if the replay may double the user's rows or leave them out, and record that for `status`."""
+    """Warn if the replay may duplicate the user's rows or leave them out, and record that for `receiver status`."""
     if settings.handler is None:
         await mistakes.record_configured_handler(lane, settings, ())
         return
     last_handler = await mistakes.read_configured_handler(lane, settings)
     if last_handler and last_handler != UNNAMED_HANDLER and not is_handler_named(settings.handler, last_handler):
         _warn_and_confirm(
-            f"the receiver last ran with {last_handler}, which never gets what is replayed with"
-            f" {settings.handler_name}"
+            f"the receiver last ran with {last_handler}, which never gets what is replayed with {settings.handler_name}"
         )
     earlier_names = (await read_names(lane, settings.scope, subscription)).others
     # A replay of lost events doubles nothing, because the restore has taken the other receiver's rows back too.

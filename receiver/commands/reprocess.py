@@ -1,4 +1,8 @@
-"""`receiver reprocess`: run a function over the stored events."""
+"""`receiver reprocess`: call a function for each stored event, for example to fill a new table.
+
+A run has a name, under which its position is stored, so repeating the command continues an interrupted run.
+`receiver.repair.reprocess` does the work. This module loads the function, shows progress and reports the numbers.
+"""
 
 from __future__ import annotations
 
@@ -69,6 +73,7 @@ def reprocess(name: str, function: str) -> None:
 async def _reprocess(
     settings: Settings, name: str, function: OnResult, mistakes: Mistakes, *, show_traceback: bool
 ) -> Position:
+    """Run the function over the events. Return the final position, which also has the counts."""
     try:
         async with Lane(settings.dsn, LaneTimes(statement_s=BUDGET_S), name="receiver-reprocess") as lane:
             await check_essentials(lane)
@@ -96,6 +101,7 @@ async def _reprocess(
 
 
 async def _run_to_completion(job: ReprocessRun, index: SubjectIndex, row_count: int) -> Position:
+    """Read the inbox into the temporary index, and then process the events step by step, with progress bars."""
     position = await job.begin()
     if position.finished:
         print_stderr("this run had already finished; to start again, give --run another name")

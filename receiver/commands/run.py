@@ -1,4 +1,9 @@
-"""What all commands of the receiver do: read the settings, run, print, show progress, and report errors."""
+"""The runtime that all commands of `receiver` share.
+
+It prepares the process, reads the settings, runs a command's coroutine, and turns errors into a message on stderr and
+an exit code. Commands read their settings only from the environment, so those of Django and Celery are exported into it
+first.
+"""
 
 from __future__ import annotations
 
@@ -38,9 +43,9 @@ EXIT_USAGE: Final = 2
 EXIT_INTERRUPTED: Final = 130
 
 _STORING_COMMANDS: Final = frozenset({"consume", "replay", "bind", "quarantine.retry", "quarantine.resubmit"})
-"""The commands that store results: whole modules, or single functions."""
+"""The commands that store results, and so need the user's handler. Each is named as `module` or `module.function`."""
 _COMMAND_GROUPS: Final = frozenset({"outbox", "quarantine", "show"})
-"""Their commands have no --log-level, and log warnings."""
+"""The subcommands of these groups have no --log-level, and log at the level WARNING."""
 
 T = TypeVar("T")
 
@@ -48,7 +53,10 @@ _log: Final = get_logger(__name__)
 
 
 def prepare_process(command: str, function: str, log_level: str | None) -> None:
-    """Add the app's settings to the environment, and configure the log. `command` is the name of a module here."""
+    """Export the app's settings into the environment, and configure logging. `LazyCommand` calls this first.
+
+    `command` and `function` name the command's implementation: a module of this package, and a function in it.
+    """
     if command not in LONG_RUNNING_COMMANDS:
         reserve_stdout()
     if command != "work":  # with --reload, its child must read Django's settings anew
@@ -70,21 +78,24 @@ def _export_app_settings(*, stores_results: bool) -> None:
 
 
 def export_django_handler() -> None:
-    """Add what `prepare` only adds for a command that stores results. Ends the process if the handler is forgotten."""
+    """Export the handler of a Django project, as `prepare_process` does for a command that stores results.
+
+    Exits if the project seems to have forgotten its handler.
+    """
     if not named_app():
         os.environ.update(read_settings(partial(set_up_django_and_read_variables, stores_results=True)))
 
 
 def current_options() -> Mapping[str, Any]:
-    """Return the command's options, with the values that their variables have now. Raises UsageError."""
+    """Parse the command's options again, so that they reflect the current environment. Raises UsageError."""
     options: Mapping[str, Any] = click.get_current_context().obj()
     return options
 
 
 def read_settings(loader: Callable[[Mapping[str, str]], T]) -> T:
-    """Read the settings from the environment. Ends the process with 2 if one is wrong.
+    """Call `loader` with the environment variables, and return its result. Exits with 2 if a setting is wrong.
 
-    For settings that name Orbit, this starts an embedded one.
+    If the loader needs Orbit's address and Orbit is embedded, this starts it first.
     """
     variables = get_orbit_variables_or_exit() if loader in {load_settings, load_consume_settings} else os.environ
     with exit_on_error(), importing_application():
@@ -92,15 +103,15 @@ def read_settings(loader: Callable[[Mapping[str, str]], T]) -> T:
 
 
 def get_orbit_variables_or_exit() -> Mapping[str, str]:
-    """Return `orbit_variables`, or end the process with a message."""
+    """Return the environment with Orbit's address and token. Exit with a message if an embedded Orbit cannot start."""
     with exit_on_error():
         return get_orbit_variables()
 
 
 def orbit_command_variables(*, starts_node: bool) -> Mapping[str, str]:
-    """Add the app's settings to the environment of a command of `orbit`, and return its variables.
+    """Return the environment for the other program, `orbit`, with the app's settings added. `orbit.launch` calls this.
 
-    With `starts_node`, these lead to an embedded Orbit, if the database has one.
+    With `starts_node`, an embedded Orbit is started if the database has one, and the variables lead to it.
     """
     if starts_node:
         reserve_stdout()
@@ -132,9 +143,9 @@ def read_subscribed_settings() -> ConsumeSettings:
 
 
 def run_or_exit(coroutine: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE) -> T:
-    """Run the work of a command and return its result. If it fails, end the process with a message.
+    """Run a command's coroutine in a new event loop and return its result. If it fails, exit with a message.
 
-    `variable` names the environment variable with the DSN that the work uses, for the message.
+    `variable` names the environment variable with the DSN that the coroutine uses, for the message.
     """
     try:
         separate_loops()
@@ -158,20 +169,23 @@ def run_or_exit(coroutine: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE)
 def with_settings(
     loader: Callable[[Mapping[str, str]], object],
 ) -> Callable[[Callable[..., Coroutine[Any, Any, None]]], Callable[..., None]]:
-    """Make a command of an async function, which gets the settings before its options."""
+    """Return a decorator that turns an async function into a synchronous command.
+
+    The command reads the settings with `loader`, and runs the function with them as its first argument.
+    """
     settings = read_subscribed_settings if loader is load_consume_settings else partial(read_settings, loader)
     return lambda work: wraps(work)(lambda **options: run_or_exit(work(settings(), **options)))
 
 
 @asynccontextmanager
 async def connect_orbit_and_database(settings: Settings, name: str) -> AsyncIterator[tuple[OrbitClient, Lane]]:
-    """Open a client for Orbit, and a lane with this name to the receiver's database."""
+    """Yield a client for Orbit, and a `Lane` (a connection) with this name to the receiver's database."""
     async with OrbitClient(settings.url, settings.credentials) as client, Lane(settings.dsn, name=name) as lane:
         yield client, lane
 
 
 def print_stderr(text: str) -> None:
-    """Print a message for the user on stderr."""
+    """Print a message on stderr. Commands that it suggests are rewritten for this project, as with `manage.py`."""
     click.echo(as_typed(text), err=True)
 
 

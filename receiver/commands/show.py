@@ -1,4 +1,11 @@
-"""`receiver show`: what the receiver has stored about a task or an event."""
+"""`receiver show`: print what the receiver has stored about one task or one event.
+
+A task's latest state is its view, a row that is derived from the events in the inbox. A task without a view can still
+be known elsewhere: in the outbox (not submitted yet, or blocked until other tasks finish), in the quarantine (its
+result was refused), or in Orbit. `show task` searches all of these.
+
+Output is a mapping of field names to JSON values (`Members`), and `word` turns a text into such a value.
+"""
 
 from __future__ import annotations
 
@@ -134,7 +141,10 @@ async def show_event(settings: Settings, event_id: str, *, show_result: bool, as
 async def _identify_task(
     settings: Settings, queries: Queries, quarantine: Quarantine, id_text: str, *, as_json: bool
 ) -> NamedTask:
-    """Only ask Orbit for an id that the receiver's tables do not know. Exit if it names a blocked task."""
+    """Return the task that the user means by this id of Orbit or of Celery.
+
+    Orbit is only asked about an id that the receiver's tables do not know. Exits if the id names a blocked task.
+    """
     task_id = as_orbit_id(id_text)
     if task_id is not None and (await queries.view(task_id) or await quarantine.search(task_id, None)):
         return NamedTask(task_id)
@@ -144,6 +154,7 @@ async def _identify_task(
 
 
 async def _exit_if_blocked(settings: Settings, id_text: str, *, as_json: bool) -> None:
+    """If the id names a task that waits for others, such as a chord's callback, print its progress and exit with 1."""
     async with Lane(settings.dsn, name="receiver-queries") as lane:
         queue_id = settings.credentials.queue_id
         if (flow := await FlowReader(lane, queue_id).find(id_text)) is None:
@@ -220,5 +231,6 @@ async def _report_failed_results(quarantine: Quarantine, task_id: str | None, ke
 
 
 def _exit_not_found(settings: Settings, subject: str, *, is_known: bool = False) -> NoReturn:
+    """Exit with 1, because no result is stored. `is_known` says that something else about `subject` was printed."""
     phrase = "has stored no result of" if is_known else "has nothing about"
     fail(f"{settings.consumer_name} {phrase} {subject} of queue {settings.credentials.queue_id}", EXIT_FAILURE)

@@ -1,4 +1,12 @@
-"""`receiver status`: whether everything works, on one screen."""
+"""`receiver status`: report on one screen whether the receiver is healthy.
+
+The report is a dict of fields, which is printed as JSON or as text. Most fields and all problems come from the survey
+(`receiver.observe.survey`), which queries the database and Orbit. This module adds the task counts, and with --http
+what a running receiver says about itself.
+
+The order of the fields is public, because scripts read them by position. Fields that a release has added therefore come
+after those of earlier releases.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +53,7 @@ _LATE_OUTBOX_FIELDS: Final = (
     "outbox_not_compared_until",
     "outbox_lost_unknown",
 )
-"""These are printed after the fields that earlier releases had, so that scripts find those in their places."""
+"""This and the next three groups of fields are moved to the end of the report, in the order of their introduction."""
 _FLOW_FIELDS: Final = ("flows_waiting", "flows", "notes")
 _BEAT_FIELDS: Final = ("beat_in_charge", "beat_entries")
 _STALL_FIELDS: Final = ("flows_stalled", "flows_unchecked")
@@ -54,7 +62,7 @@ MAX_BEAT_ENTRIES: Final = 20
 
 @with_settings(load_consume_settings)
 async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bool) -> None:
-    """Print what `collect` finds, and exit with 1 if there are problems."""
+    """Print the report, and exit with 1 if there are problems."""
     configure_logging("WARNING")
     report = await collect_status(settings, http)
     problems = report["problems"]
@@ -98,7 +106,7 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
 
 
 def _describe_beat_entries(entries: list[dict[str, Any]]) -> Iterator[str]:
-    """Tell the last runs of Celery's schedule. Those that could not be sent come first, so that they are shown."""
+    """Yield a line for each entry of Celery's beat schedule. Failing ones come first, so that the limit spares them."""
     for entry in sorted(entries, key=lambda entry: entry["error"] is None)[:MAX_BEAT_ENTRIES]:
         send_error = f"; it fails to send its task: {entry['error']}" if entry["error"] else ""
         yield f"last run of {entry['name']}: {entry['last_run_at'] or 'never'}{send_error}"
@@ -107,7 +115,7 @@ def _describe_beat_entries(entries: list[dict[str, Any]]) -> Iterator[str]:
 
 
 async def collect_status(settings: ConsumeSettings, http: Address | None) -> dict[str, Any]:
-    """Return what `status` prints."""
+    """Return the report. Its first field, `problems`, is a list of messages."""
     async with OrbitClient(settings.url, settings.credentials) as client:
         surveyed, causes, paused, tasks = await asyncio.gather(
             survey_receiver(settings, http),
@@ -153,7 +161,7 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
 
 
 async def survey_receiver(settings: ConsumeSettings, http: Address | None) -> Survey:
-    """Ask the running receiver, the database and Orbit."""
+    """Query the database, Orbit, and the running receiver at `http` if that is given."""
     async with OrbitClient(settings.url, settings.credentials) as client, _open_pool(settings) as lanes:
         return await run_survey(settings, client, lanes, await result_or_reason(query_running_receiver(http)))
 
@@ -165,7 +173,7 @@ def _open_pool(settings: ConsumeSettings) -> LanePool:
 async def _read_task_overview(
     settings: ConsumeSettings, client: OrbitClient
 ) -> tuple[TasksOverview, QueueDirectory] | None:
-    """As for `read_causes`, a failure is no problem here."""
+    """Return the dashboard's task counts and queues. A failure is not reported as a problem, and returns None."""
     with suppress(OrbitError, DatabaseError, TimeoutError):
         async with asyncio.timeout(QUERY_TIMEOUT_S), _open_pool(settings) as lanes:
             reader = await TaskReader.open(settings, client, lanes)
@@ -188,6 +196,7 @@ async def query_running_receiver(http: Address | None) -> dict[str, Any] | str:
 
 
 def _parse_monitoring_pages(readyz: bytes, metrics: bytes) -> dict[str, Any]:
+    """Return the report's fields from the bodies of /readyz and /metrics. Raises ValueError and KeyError."""
     health = json.loads(readyz)
     samples = {
         (sample.name, *sample.labels.values()): sample.value

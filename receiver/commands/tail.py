@@ -1,4 +1,7 @@
-"""`receiver tail`: print events when they are stored, by any instance."""
+"""`receiver tail`: print events as they are stored, like `tail -f`.
+
+It polls the inbox table, so it sees the events of all running instances of this receiver.
+"""
 
 from __future__ import annotations
 
@@ -27,9 +30,9 @@ STOP_TIMEOUT_S: Final = 2.0
 
 
 class Tail:
-    """Finds new events by comparing the newest ids between calls.
+    """Finds newly stored events by comparing the newest ids with those of the previous poll.
 
-    A time would not do as the position, because several events can be stored at the same time.
+    A timestamp would not do as the position, because several events can be stored at the same time.
     """
 
     def __init__(self, queries: Queries) -> None:
@@ -39,7 +42,7 @@ class Tail:
     async def poll(self, initial_count: int) -> tuple[list[StoredEvent], bool]:
         """Return the events since the last call, oldest first, and whether some were left out.
 
-        The first call returns at most `first` events. Raises NotCommitted and TooLarge. Safe to cancel.
+        The first call returns at most `initial_count` events. Raises NotCommitted and TooLarge. Safe to cancel.
         """
         newest_ids = await self._queries.newest_ids(PAGE_SIZE)
         if self._seen_ids is None:
@@ -61,6 +64,7 @@ async def tail(settings: Settings, lines: int, *, as_json: bool) -> None:
 
 
 async def _follow(settings: Settings, lines: int, printer: Printer) -> None:
+    """Poll and print until the pipe on stdout is closed. An outage of MySQL is reported once, and waited out."""
     async with open_tables(settings) as (queries, _):
         source = Tail(queries)
         is_unavailable = False

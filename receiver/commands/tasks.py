@@ -1,4 +1,8 @@
-"""`receiver tasks`: the lists of the dashboard in a terminal."""
+"""`receiver tasks`: print the dashboard's task lists in a terminal.
+
+By default, it lists the tasks that need an operator: those whose effect is unknown (they need a review), those that are
+held because a task that they wait for has not succeeded, and those that have failed.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +58,7 @@ async def tasks(
     limit: int,
     as_json: bool,
 ) -> None:
-    """Print the tasks in these states, or those that need a person."""
+    """Print the tasks in these states, or without `states` those that need an operator."""
     configure_logging("WARNING")
     printer = Printer(as_json, columns=("id", "name", "state", "cause", "arguments"))
     state_filters = [TaskFilter(state=DisplayState(state)) for state in dict.fromkeys(states)] or _NEEDING_ATTENTION
@@ -80,7 +84,10 @@ async def tasks(
 
 
 async def _parse_filter_values(reader: TaskReader, field: _Field, option_values: Sequence[str]) -> list[str]:
-    """Return the values of --name or --queue, and warn of those that nothing has. A real name can have a comma."""
+    """Return the values of --name or --queue, and warn of each that matches nothing.
+
+    Commas separate values, unless the whole text is itself an existing name.
+    """
     values: list[str] = []
     for text in filter(None, option_values):
         is_list = "," in text and not await _name_exists(reader, field, text)
@@ -99,7 +106,7 @@ async def _parse_filter_values(reader: TaskReader, field: _Field, option_values:
 
 
 def _known_names(reader: TaskReader, field: _Field) -> set[str]:
-    """Return the names that workers have told Orbit."""
+    """Return the names of the tasks or of the queues that workers have registered with Orbit."""
     queues = reader.queues
     if field == "queue":
         return set(queues.names)
@@ -107,7 +114,7 @@ def _known_names(reader: TaskReader, field: _Field) -> set[str]:
 
 
 async def _name_exists(reader: TaskReader, field: _Field, value: str) -> bool:
-    """A sender can also use a name that no worker knows."""
+    """Return whether a worker knows the name or a task has it. A sender can use a name that no worker knows."""
     orbit_name, task_filter = (
         (name_of(value), TaskFilter(name=value)) if field == "name" else (value, TaskFilter(queue=value))
     )
@@ -115,6 +122,7 @@ async def _name_exists(reader: TaskReader, field: _Field, value: str) -> bool:
 
 
 async def _iterate_tasks(reader: TaskReader, filters: list[TaskFilter]) -> AsyncIterator[Task]:
+    """Yield the tasks of each filter in turn, page by page."""
     for task_filter in filters:
         cursors = None
         while cursors is None or cursors:
@@ -147,7 +155,10 @@ def _open_pool(settings: Settings) -> LanePool:
 
 
 async def print_task_state(settings: Settings, id_or_key: str) -> None:
-    """Say on stderr what the dashboard says of a task. `show` must also work without Orbit, so a failure is none."""
+    """Print a task's state on stderr, as the dashboard words it. `receiver show` calls this.
+
+    Errors are ignored, because that command must also work without Orbit.
+    """
     with suppress(OrbitError, DatabaseError, TimeoutError, *SETTINGS_ERRORS):
         async with asyncio.timeout(QUERY_TIMEOUT_S), _open_pool(settings) as lanes:
             variables = {

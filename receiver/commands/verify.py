@@ -1,4 +1,9 @@
-"""`receiver verify`: check everything that is stored. `verify.examine` says why it can run at any time."""
+"""`receiver verify`: check the stored events and views for inconsistencies, and print a line for each fault.
+
+A view is the row with a task's latest state, and a scope is one pair of receiver name and queue. With --platform, the
+tables are also compared with Orbit. `receiver.repair.verify.examine` has the checks, and explains why they are safe
+while receivers are running.
+"""
 
 from __future__ import annotations
 
@@ -47,6 +52,7 @@ def verify(ignored: Collection[str], *, platform: bool, as_json: bool) -> None:
 
 
 async def _verify(dsn: DSN, settings: ConsumeSettings | None, ignored: Collection[str], *, as_json: bool) -> int:
+    """Print each fault and a summary, and return the number of faults. `ignored` has the kinds to leave out."""
     started_at = time.monotonic()
     fault_count = 0
     async with TableReader(dsn) as reader:
@@ -68,8 +74,9 @@ async def _verify(dsn: DSN, settings: ConsumeSettings | None, ignored: Collectio
 async def _find_all_faults(
     reader: TableReader, settings: ConsumeSettings | None
 ) -> AsyncIterator[tuple[Scope, list[Fault]]]:
+    """Yield the faults in batches, each with its scope. With `settings`, also compare with Orbit."""
     for scope in await reader.scopes():
-        # They come first, because they say that a stored event may be wrong, and not its view.
+        # Refused events come first, because they mean that a stored event may be wrong, rather than its view.
         refused = await reader.open_refusals(scope)
         discarded = await find_orbit_discards([refusal.delivery_id for refusal in refused])
         yield scope, [_refusal_fault(refusal) for refusal in refused if refusal.delivery_id not in discarded]

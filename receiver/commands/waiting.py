@@ -1,6 +1,7 @@
-"""`--wait`: stay alive, but not ready, until MySQL and a separate Orbit answer. The usual start follows.
+"""The option --wait of `consume` and `work`: at the start, wait until MySQL and a separate Orbit are available.
 
-This comes first, and leaves no socket open, because `receiver work` forks its children before it connects to anything.
+Meanwhile the process answers health checks as alive but not ready. The usual start follows. The wait is a step of its
+own that leaves no socket open, because `receiver work` forks its children before it connects to anything.
 """
 
 from __future__ import annotations
@@ -44,9 +45,9 @@ _log: Final = get_logger(__name__)
 
 
 def wait_for_services(http: Address | None, reload_pipe: int | None = None) -> None:
-    """Return once the services answer. A signal ends the process with 0, and a wrong setting as at any start.
+    """Return once the services are available. A signal exits with 0, and a wrong setting exits as at any start.
 
-    `requests` is the pipe by which --reload stops its child.
+    `http` is the address for health checks. `reload_pipe` is the pipe by which --reload stops its child.
     """
     if not run_or_exit(_wait_until_available(read_settings(_load_services), http, reload_pipe)):
         _log.info("stopped before any delivery was taken")
@@ -55,12 +56,14 @@ def wait_for_services(http: Address | None, reload_pipe: int | None = None) -> N
 
 @dataclass(slots=True)
 class _Services:
+    """The services to wait for, and why each is unavailable. `separate_orbit` is None if Orbit may be embedded."""
+
     dsn: DSN
     separate_orbit: Settings | None
     problems: dict[str, str | None] = field(default_factory=dict)
 
     async def until_available(self) -> None:
-        """Raise DatabaseError or OrbitError if a service answers with a refusal. Safe to cancel."""
+        """Poll with exponential backoff. Raises DatabaseError or OrbitError if a service refuses us. Safe to cancel."""
         for attempt in count():
             self._record_state("database", await _check_database(self.dsn))
             if self.separate_orbit is not None:
@@ -75,7 +78,7 @@ class _Services:
         self.problems[service] = problem
 
     async def readiness(self) -> Page:
-        """The page has no login, so only the log has the reasons with their addresses."""
+        """Answer /readyz. It needs no login, so the reasons, which contain addresses, are only logged."""
         checks = {service: problem and "not available" for service, problem in self.problems.items()}
         return health({"start": "waiting", **checks})
 
@@ -87,6 +90,7 @@ def _load_services(variables: Mapping[str, str]) -> _Services:
 
 
 async def _wait_until_available(services: _Services, http: Address | None, reload_pipe: int | None) -> bool:
+    """Wait while serving the health checks. Return False if the process was told to stop."""
     with shutdown_signals() as shutdown:
         drain_when_pipe_closes(reload_pipe, shutdown, HARD_S)
         async with (
@@ -97,6 +101,7 @@ async def _wait_until_available(services: _Services, http: Address | None, reloa
 
 
 async def _check_database(dsn: DSN) -> str | None:
+    """Return why the database is unavailable, or None if it answers. Raises an error that waiting would not cure."""
     try:
         async with Lane(dsn, name="receiver-wait") as lane:
             await lane.read(lambda transaction: transaction.fetch(_PING), budget_s=CALL_TIMEOUT_S)
@@ -108,6 +113,7 @@ async def _check_database(dsn: DSN) -> str | None:
 
 
 async def _check_orbit(settings: Settings) -> str | None:
+    """Return why Orbit is unavailable, or None if it answers. Raises an error that waiting would not cure."""
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
             await none_if_unsupported(client.get_permissions())

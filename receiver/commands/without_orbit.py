@@ -1,4 +1,8 @@
-"""Whether a project shows any sign of an Orbit. One without a sign can still use `first_time`."""
+"""Detect whether a project uses Orbit at all, from its settings and its database.
+
+A project can use only `first_time`, which deduplicates messages in the project's own database and needs no Orbit.
+`receiver doctor` asks here first, so that it does not report Orbit's settings as missing in such a project.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,7 @@ _NEUTRAL_SETTINGS: Final = (
     *("ORBIT_MYSQL_WAIVE", "ORBIT_LOG_TRACEBACKS"),
     *("ORBIT_SANDBOX_CACHE", "ORBIT_SANDBOX_MYSQL_DSN", "ORBIT_SANDBOX_MYSQL_VERSION"),
 )
-"""The settings that a project may have without an Orbit."""
+"""The settings that a project may also have without an Orbit. Any other of our settings implies one."""
 
 
 def settings_have_orbit() -> bool:
@@ -41,6 +45,7 @@ def settings_have_orbit() -> bool:
 
 
 def _django_has_orbit() -> bool:
+    """Return whether the project has the embedded or the dashboard app, any task, or a Celery app."""
     from django.apps import apps
 
     from receiver.django.project import app

@@ -1,4 +1,12 @@
-"""`receiver work`: an app's worker, receiver and relay in one process."""
+"""`receiver work`: run an App's tasks and store their results, in one process.
+
+The process has three parts. The worker runs the tasks. The receiver stores their results. The relay submits the tasks
+that the application has committed to the outbox table. A `Companion` is what another framework, such as Celery, runs
+beside the worker.
+
+The first SIGTERM or SIGINT starts a drain, in which running tasks and transactions may finish. A second signal stops
+the process at once.
+"""
 
 from __future__ import annotations
 
@@ -94,7 +102,7 @@ def work(
     reload_pipe = take_reload_pipe()
     show_crashes()
     _load_app(name, celery_app or named_app())
-    # Django's settings can have their variables.
+    # Django's settings are loaded now, and may have set the environment variables of these options.
     beat, http, page, page_buttons, wait = itemgetter("beat", "http", "page", "page_buttons", "wait")(current_options())
     if scheduler and not beat:
         raise click.UsageError("--scheduler needs --beat")
@@ -115,13 +123,13 @@ def work(
         options = WorkOptions(concurrency, processes, hostname, beat, scheduler)
         companions = [one for extension in EXTENSIONS if (one := extension.prepare_worker(app, options)) is not None]
         app.concurrency = concurrency or app.concurrency
-        app.taken()
+        app.taken()  # only to raise if one of the chosen queues has no task
         registry_of(app).set_processes(processes, max_tasks_per_child, max_memory_per_child)
         worker_of(app).fork()  # now, before the receiver has threads and connections
     except InvalidConfiguration as error:
         fail(str(error), EXIT_USAGE)
     settings = dataclasses.replace(settings, slots=app.concurrency)
-    if app.has_bodies:
+    if app.has_bodies:  # `exactly_once` tasks run inside the receiver's transactions
         settings = dataclasses.replace(settings, max_concurrent_calls=app.concurrency)
     # A reload must not wait for a long task.
     drain_s = _drain_timeout_s(
@@ -156,13 +164,14 @@ def _load_app(name: str | None, app_option: str | None) -> None:
 
 
 def _drain_timeout_s(drain_option: timedelta | None, *, waits_for_tasks: bool) -> float:
+    """Return how long running tasks may go on after a signal: --drain, or else the default."""
     if drain_option is not None:
         return drain_option.total_seconds()
     return LONGEST_DRAIN.total_seconds() if waits_for_tasks else TASKS_DRAIN_S
 
 
 def _stop_timeout_s(drain_s: float) -> float:
-    """Return how long the process may take to stop."""
+    """Return how long the whole process may take to stop, which includes the drain of the receiver."""
     return max(DRAIN_S, drain_s + HARD_STOP_S)
 
 
@@ -191,12 +200,17 @@ async def _run_worker_and_receiver(
 
     @asynccontextmanager
     async def while_ready(monitor: Monitor) -> AsyncIterator[None]:
-        # Only now, so that a process with wrong settings neither changes a schedule nor takes a task.
+        """Run the worker for as long as the receiver is ready.
+
+        It starts after the receiver's checks, so that a process with wrong settings neither changes a schedule nor
+        takes a task.
+        """
         nonlocal has_started
         if not await shutdown.unless(prepare(monitor)):
             yield
             return
         has_started = True
+        # The app's gate decides whether a task may start, and keeps revoked ones from running.
         gate_of(app).revoked = revoked = RevocationReader(monitor.lanes, settings.credentials.queue_id)
         await revoked.start()
         monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or revoked.problem)
@@ -234,14 +248,14 @@ def _report_incomplete_drain(signals: int) -> int:
 
 
 class StartupBanner:
-    """The log event `working` for programs, and at a terminal a few plain lines for people."""
+    """Announces that the worker has started: with the log event `working`, and at a terminal also in plain lines."""
 
     def __init__(self, app: App, name: str) -> None:
         self._app, self._name = app, name
         self._page_url: str | None = None
 
     def track_page_url(self, serve_page: ServePage | None) -> ServePage | None:
-        """Return `page`, which now tells the banner its address. With port 0, that is only known once it listens."""
+        """Wrap `serve_page`, so that the banner learns the page's address. With port 0, that is only known later."""
         if serve_page is None:
             return None
 

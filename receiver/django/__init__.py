@@ -1,7 +1,7 @@
 """The Django app: add "receiver.django" to INSTALLED_APPS.
 
-apps          switches the lending on
-lending       gives Django's ORM the transaction of the event
+apps          installs the hooks and checks when Django starts
+lending       makes Django's ORM use the event's transaction inside a handler
 installed     whether and where the project has installed the receiver
 config        the receiver's settings from Django's
 management/   `manage.py receiver` and `manage.py orbit`

@@ -1,4 +1,8 @@
-"""The app's configuration."""
+"""The AppConfig of `receiver.django`, which installs the receiver's hooks when Django starts.
+
+Every process of the project imports this module, including web servers. So the larger modules are only imported by the
+hooks that need them.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no types
-    """Lends each event's transaction to the ORM."""
+    """Lets a handler use the ORM in the transaction that stores its event, and manages the receiver's tables."""
 
     name = "receiver.django"
     label = "receiver"
@@ -57,12 +61,13 @@ def _create_tables_first(sender: AppConfig, using: str, plan: Sequence[tuple[Any
 
 
 def _share_transaction(call: CallScope, earlier_calls: Sequence[CallScope]) -> Awaitable[None]:
+    """Before each call of the handler, route Django's ORM to the event's transaction; see `receiver.django.lending`."""
     return _install_sharing()(call, earlier_calls)
 
 
 @cache
 def _install_sharing() -> Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]:
-    """Change Django's connections at the first call of a handler, so that a web process keeps them as they are."""
+    """Patch Django's connections at the first call of a handler, so that a web process keeps them as they are."""
     from receiver.django.lending import install
 
     return install()

@@ -1,4 +1,11 @@
-"""The backend for `django.tasks` and its backport. It writes into the outbox, and the project's App runs its tasks."""
+"""The backend for Django's tasks framework, `django.tasks`, and for its backport.
+
+`enqueue` writes a task into the outbox table in the caller's transaction, from where a worker submits it to Orbit. In
+Orbit, all Django tasks share one handler name, and the payload (`TaskCall`) has the import path of the real task. So
+the project's App gets one "dispatcher" task for each queue, which imports the real task and calls it (`_run_attempt`).
+
+In this module, `api` is the package that the caller uses: Django's own or the backport.
+"""
 
 from __future__ import annotations
 
@@ -61,9 +68,9 @@ _TRACEBACK_EDGE_LENGTH: Final = 10_000
 """How many characters are kept at each end of a long traceback, so that the traceback fits into a result."""
 
 _DISPATCHERS: Final[dict[str, AppTask[TaskCall, AttemptOutcome, Any]]] = {}
-"""The app's task for each queue name."""
+"""The App's dispatcher task for each queue name."""
 _DISPATCHERS_LOCK: Final = threading.Lock()
-"""Django makes its backends anew in each thread."""
+"""Django creates its backends anew in each thread, so several threads can define a dispatcher at once."""
 
 
 class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django ships no types
@@ -167,22 +174,23 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
         return task_results.read_result(self._api, result_id)
 
     def _submit_options(self, path: str, queue_name: str) -> Any:
+        """Return Orbit's options for a task: the defaults, the backend's OPTIONS, and the labels that name the task."""
         labels = {"task": path[-_MAX_LABEL_LENGTH:], "queue_name": queue_name[:_MAX_LABEL_LENGTH]}
         configured = {name: value for name, value in self.options.items() if name != "retry_on"}
         return {**_DEFAULT_OPTIONS, **configured, "labels": {**(self.options.get("labels") or {}), **labels}}
 
 
 def _to_app_queue(name: object) -> str:
-    """Return the app's queue for one of Django, which also allows names that `--queues` cannot have."""
+    """Return the App's queue for a queue of Django. A name that `--queues` could not express gets the default queue."""
     with suppress(sdk.InvalidConfiguration):
         return parse_queue_name(name)
     return DEFAULT_QUEUE
 
 
 def _get_dispatcher(queue_name: str) -> AppTask[TaskCall, AttemptOutcome, Any]:
-    """Return the app's task that runs the Django tasks of a queue, and define it at the first call.
+    """Return the App's task that runs the Django tasks of a queue, and define it at the first call.
 
-    It does not get the app's defaults: those of Django's tasks are the OPTIONS of their backend.
+    It does not get the App's defaults, because Django's tasks take theirs from the OPTIONS of their backend.
     """
     with _DISPATCHERS_LOCK:
         if queue_name not in _DISPATCHERS:
@@ -192,7 +200,11 @@ def _get_dispatcher(queue_name: str) -> AppTask[TaskCall, AttemptOutcome, Any]:
 
 
 def _make_key(path: str) -> str:
-    """Return the key of a task. `enqueue` cannot be given one, so where none can be derived, it only warns."""
+    """Return the idempotency key of a new task.
+
+    `enqueue` has no parameter for a key. So where a repeatable key is needed but cannot be derived, this only warns,
+    and returns a random one.
+    """
     try:
         return generate_key(path)
     except NotDerivable as error:
@@ -234,7 +246,7 @@ def _run_attempt(call: TaskCall, context: sdk.TaskContext) -> AttemptOutcome:
         raise
     except BaseException as error:
         _record_error(outcome, error)
-        # Sent in here, so that Django logs the traceback.
+        # The signal is sent inside the `except` block, so that Django logs the traceback.
         api.signals.task_finished.send_robust(type(backend), task_result=finished_result(api, result, outcome))
         if isinstance(error, sdk.WorkerFailure):
             raise sdk.WorkerFailure(error.code, error.retryable, outcome, retry_after_s=error.retry_after_s) from error
@@ -247,7 +259,7 @@ def _run_attempt(call: TaskCall, context: sdk.TaskContext) -> AttemptOutcome:
 def _require_storable(outcome: AttemptOutcome) -> None:
     """Raise ValueError if the return value cannot be stored.
 
-    The task then fails, as Django's users expect. Without this check, Orbit's runner would ask for a review.
+    The task then fails, as Django's users expect. Without this check, it would wait for an operator's review.
     """
     limits = sdk.Limits()
     try:
@@ -259,6 +271,7 @@ def _require_storable(outcome: AttemptOutcome) -> None:
 
 
 def _record_error(outcome: AttemptOutcome, error: BaseException) -> None:
+    """Turn `outcome` into a failure with this error and its traceback."""
     text = "".join(format_exception(error)).encode(errors="backslashreplace").decode()
     if len(text) > 2 * _TRACEBACK_EDGE_LENGTH:
         text = f"{text[:_TRACEBACK_EDGE_LENGTH]}\n[...]\n{text[-_TRACEBACK_EDGE_LENGTH:]}"

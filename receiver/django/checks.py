@@ -1,4 +1,4 @@
-"""Django's system check for misspelt settings and task options."""
+"""Django's system check receiver.W001, which warns of misspelt settings and task options."""
 
 from __future__ import annotations
 
@@ -14,12 +14,17 @@ from receiver.django.project import app
 
 
 def collect_warnings() -> list[checks.Warning]:
-    """Return the warnings. Only `manage.py check` imports the tasks, because `migrate` runs the checks too."""
+    """Return the warnings.
+
+    Task options are only checked by `manage.py check`. That needs the tasks to be imported, which other commands that
+    run the checks, such as `migrate`, must not do.
+    """
     handler = None
     if sys.argv[1:2] == ["check"]:
         from receiver.django.discovery import discover
 
-        # A worker reports these. A web server's image may lack what tasks import, and such a module may then exit.
+        # Import errors are left for a worker to report. A web server's image may lack packages that tasks import, and
+        # such a module may even exit.
         with suppress(Exception, SystemExit):
             discover(app)
             handler = app

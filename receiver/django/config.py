@@ -1,4 +1,11 @@
-"""The receiver's settings from Django's. Django is only imported if the process already uses it."""
+"""Translate a Django project's settings into the environment variables that the receiver reads.
+
+Each setting that starts with RECEIVER_ or ORBIT_ becomes the variable of the same name, unless that is already set. The
+project's entry in DATABASES becomes the DSN in ORBIT_RECEIVER_DSN. The helpers at the end give `receiver.testing` the
+database of a running Django test.
+
+Django is only imported if the process already uses it, so this module also works in projects without Django.
+"""
 
 from __future__ import annotations
 
@@ -35,10 +42,10 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 PROJECT_APP_NAME: Final = "receiver.django:app"
-"""The name of the project's App."""
+"""The import name of the project's App, as RECEIVER_HANDLER would have it."""
 
 _UNEXPORTED_SETTINGS: Final = frozenset({DEFAULTS_SETTING, KEYS_SETTING})
-"""These stay Django's settings. One is a dict, and the keys must not reach every program that a task starts."""
+"""These never become variables. One is a dict, and the keys must not reach every program that a task starts."""
 _TLS_OPTIONS: Final = (
     "ssl_ca",
     "ssl_cert",
@@ -53,11 +60,11 @@ _TLS_OPTIONS: Final = (
 def set_up_django_and_read_variables(
     variables: Mapping[str, str], *, stores_results: bool, required: bool = False
 ) -> dict[str, str]:
-    """Set Django up for a command if the project has installed this app. Return the result of `from_running_django`.
+    """Set Django up for a command if the project has installed this app. Return the result of `read_django_variables`.
 
-    If the command `stores` results and the handler seems to be forgotten, raise SettingsError, because the results
+    If the command `stores_results` and the handler seems to be forgotten, raise SettingsError, because the results
     would be stored without the user's rows. Settings that cannot be imported are only an error if the command has no
-    DSN without them, or if they are `needed`.
+    DSN without them, or if they are `required`.
     """
     if variables.get(MODULE_VARIABLE) and not is_django_app_ready():
         # Import the handler before Django's settings: its module may prepare the environment, and set Django up itself.
@@ -149,10 +156,11 @@ def project_variables() -> dict[str, str]:
 
 
 def register_database(database: Mapping[str, Any], explicit_dsn: str | None) -> dict[str, str]:
-    """Return the variable with the DSN of the receiver's entry of DATABASES. Its connections ask Django's backend.
+    """Let connections to this entry of DATABASES get their login from Django's backend, and return its DSN variable.
 
-    If another DSN is `given`, that has its own account, and the result is empty. The same DSN is given in a process
-    that has inherited the variable. Raises SettingsError. No I/O.
+    `explicit_dsn` is a DSN that is already configured; the result is then empty. If it differs from Django's, it has
+    its own account, and nothing is registered. It is equal in a process that has inherited the variable. Raises
+    SettingsError. No I/O.
     """
     try:
         django_dsn = build_dsn(database)
@@ -219,7 +227,7 @@ def get_database_name(database: Mapping[str, Any]) -> str:
 def _connection_parameter(
     database: Mapping[str, Any], setting: str | None, option: str, legacy_option: str | None = None
 ) -> str:
-    """Return the value that Django's driver gets: OPTIONS[option] or its alias OPTIONS[older], or else `setting`."""
+    """Return a value as Django's driver would get it: OPTIONS[option] or OPTIONS[legacy_option], or else `setting`."""
     options = database.get("OPTIONS", {})
     value, legacy_value = options.get(option) or database.get(setting or ""), options.get(legacy_option)
     # If both names have a value, mysqlclient takes the older one, and PyMySQL the newer one.
@@ -274,7 +282,7 @@ def _get_test_connection() -> Any:
 
 
 async def get_test_dsn_async() -> str:
-    """Call `dsn_of_tests` in the thread that has the test's connection. Safe to cancel."""
+    """Call `get_test_dsn` in the thread that has the test's connection. Safe to cancel."""
     return (
         str(await import_module("asgiref.sync").sync_to_async(get_test_dsn)())
         if is_django_app_ready()
@@ -288,6 +296,7 @@ def is_debug() -> bool:
 
 
 def _get_database_settings() -> Mapping[str, Any]:
+    """Return the entry of DATABASES that has the receiver's tables. Raises SettingsError unless it is MySQL."""
     connections = import_module("django.db").connections
     if database_alias() not in connections.settings or connections[database_alias()].vendor != "mysql":
         raise SettingsError(

@@ -1,4 +1,7 @@
-"""Find the modules with a Django project's tasks."""
+"""Import the module `tasks` of each installed Django app, so that its tasks are registered with the project's App.
+
+The App does this when it is first used to run something. Its extensions add the tasks of Celery and of `django.tasks`.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ _log: Final = get_logger(__name__)
 
 
 def discover(project: App) -> None:
-    """Import each tasks.py, and let the extensions join the project's App. Raises SettingsError."""
+    """Import each tasks.py, and call the extensions' hooks before and after that. Raises SettingsError."""
     if not apps.ready:
         raise SettingsError(MODULE_VARIABLE, "must be set, so that the project's tasks can be found")
     for extension in EXTENSIONS:

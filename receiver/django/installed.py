@@ -1,6 +1,7 @@
-"""Whether and where a Django project has installed the receiver, and the state of its connections.
+"""Small queries about the Django project in this process: whether it has our apps, and which database they use.
 
-This works without Django.
+Many modules behave differently in a Django project, and ask here. Importing this module does not import Django, and the
+three functions that test for our apps are safe to call without it.
 """
 
 from __future__ import annotations

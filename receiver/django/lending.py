@@ -1,10 +1,21 @@
-"""Inside a handler, Django's connection is a wrapper around the event's transaction, inside a real `atomic` block.
+"""Let a handler use Django's ORM inside the transaction that stores its event.
 
-The block is left when the lane knows the outcome, so Django runs `on_commit` itself. Some plugins replace the methods
-of `Atomic`, and keep what they know about the transaction in thread-local values. With such a plugin, the calls of one
-transaction share one block and one thread. Otherwise, a cache would not know that an earlier call has changed a row.
+The handler is the user's function that the receiver calls for each result. Its writes must commit together with the
+event, on the receiver's own connection. So during a call (`CallScope`), `django.db.connection` is a special
+DatabaseWrapper that sends its SQL through that connection, inside a real `atomic` block. Several calls can share one
+transaction. The block is left when the receiver knows whether it has committed, so Django runs `on_commit` itself.
 
-Django has no interface for lending a connection; `make test-django` runs this with the oldest and the newest version.
+_ConnectionStore              gives the special wrapper to the code of a call, and the usual one to all other code
+_AtomicBlock                  enters and leaves the block
+_make_wrapper_class           builds the class of the wrapper
+_DriverConnection, _Cursor    stand in for the database driver below the wrapper
+
+Some Django plugins, such as query caches, replace the methods of `Atomic`, and keep what they know about the
+transaction in thread-local values. With such a plugin, the calls of one transaction share one block and one thread.
+Otherwise, a cache would not know that an earlier call has changed a row.
+
+Django has no interface for using a foreign connection, so this relies on its internals. `make test-django` runs it with
+the oldest and the newest supported version.
 """
 
 from __future__ import annotations
@@ -67,14 +78,14 @@ _log: Final = get_logger(__name__)
 
 
 def install() -> Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]:
-    """Let Django find lent connections from now on. Return the function that lends a call's transaction."""
+    """Replace Django's store of connections, once. Return the hook that must be awaited before each call."""
     if not isinstance(connections._connections, _ConnectionStore):  # noqa: SLF001
         connections._connections = _ConnectionStore(connections._connections)  # noqa: SLF001
     return _share_transaction
 
 
 class _ConnectionStore:
-    """Replaces Django's per-thread store of connections. Code of a call gets the lent connection in any thread."""
+    """Replaces Django's per-thread store of connections. The code of a call gets the call's wrapper in any thread."""
 
     def __init__(self, original_store: object) -> None:
         vars(self)["_original_store"] = original_store
@@ -84,7 +95,7 @@ class _ConnectionStore:
         if call is None or call.django_state is None or name != call.django_state.alias:
             return getattr(self._original_store, name)
         if call.django_state.call is not call:
-            call.dbapi.send("")  # the loan has passed to the next call, so this raises, and reports the late use
+            call.dbapi.send("")  # the block has passed to the next call, so this raises, and reports the late use
         return call.django_state.wrapper
 
     def __setattr__(self, name: str, value: object) -> None:
@@ -95,6 +106,7 @@ class _ConnectionStore:
 
 
 async def _share_transaction(call: CallScope, earlier_calls: Sequence[CallScope]) -> None:
+    """Give a call its `atomic` block and its thread. `earlier_calls` have run in the same transaction."""
     block = (
         earlier_calls[0].django_state
         if earlier_calls and earlier_calls[0].django_state.is_shared
@@ -109,7 +121,7 @@ async def _share_transaction(call: CallScope, earlier_calls: Sequence[CallScope]
     AsyncToSync.executors.current = None  # otherwise, asgiref would prefer the thread of an async test
     if block.is_shared and not earlier_calls:
         call.thread.keep_alive = True
-        await call.thread.run(lambda: block.wrapper)
+        await call.thread.run(lambda: block.wrapper)  # enters the block in the thread that the plugin will see
 
 
 def _is_defined_by_django(method: object) -> bool:
@@ -120,7 +132,8 @@ def _is_defined_by_django(method: object) -> bool:
 class _DatabaseInfo:
     """The entry of DATABASES that has the receiver's tables. Looking it up is slow, so a transaction does it once.
 
-    `ours` is true if the entry leads to the database of the transaction.
+    `is_receiver_database` is true if the entry leads to the database of the transaction. `has_plugin` is true if a
+    plugin has replaced one of Django's methods that begin and end transactions.
     """
 
     def __init__(self, application: Application) -> None:
@@ -135,10 +148,10 @@ class _DatabaseInfo:
 
 
 class _AtomicBlock:
-    """The event's transaction, lent to Django as one `atomic` block.
+    """The `atomic` block that stands for the event's transaction in Django.
 
-    `call` is the call that uses the block now. `shared` is true if a plugin makes all calls of the transaction use the
-    same block. `hooks` has the `on_commit` functions of each call.
+    `call` is the call that uses the block now. `is_shared` is true if a plugin makes all calls of the transaction use
+    the same block. `hooks` has the `on_commit` functions of each call.
 
     Without a plugin, the block is only entered when the handler first uses Django's connection, and only left if there
     are `on_commit` functions. Nothing can observe the difference, and it saves time.
@@ -157,6 +170,7 @@ class _AtomicBlock:
 
     @property
     def wrapper(self) -> Any:
+        """The DatabaseWrapper for the handler. The first use creates it and enters the block."""
         if self._wrapper is None:
             if not self._database.is_receiver_database:
                 self.call.dbapi.refuse(_OTHER_DATABASE)
@@ -166,6 +180,7 @@ class _AtomicBlock:
         return self._wrapper
 
     def end_call(self) -> None:
+        """After the handler has ended, fail its event if Django wants a rollback, and collect its `on_commit` hooks."""
         call, wrapper = self.call, self._wrapper
         if wrapper is None:
             return
@@ -176,13 +191,14 @@ class _AtomicBlock:
         if hooks := wrapper.run_on_commit and wrapper.take_hooks():
             self.hooks.append((call, hooks))
         if hooks or self.is_shared:
-            call.outcome_callbacks.append((self._leave, True))
+            call.outcome_callbacks.append((self._leave, True))  # True runs it in the call's thread
 
     def _leave(self, outcome: TransactionOutcome) -> None:
-        """Leave the block, in its thread.
+        """Leave the block, in its thread, once the transaction has ended.
 
-        After an unconfirmed COMMIT, it is left as if that had succeeded, but without `on_commit`. A cache then drops
-        what the handler has changed, which is right in either case, and nothing announces a commit.
+        If the COMMIT got no answer, `outcome.committed` is None. The block is then left as if it had succeeded, but
+        without `on_commit`. A cache thus drops what the handler has changed, which is right in either case, and nothing
+        announces a commit.
         """
         if self.is_leaving:
             return
@@ -236,7 +252,7 @@ def _run_hook(call: CallScope, function: Callable[[], object], *, robust: bool) 
 
 @cache
 def _make_wrapper_class(original_class: type) -> type:
-    """Return a subclass of the project's own DatabaseWrapper."""
+    """Return a subclass of the project's DatabaseWrapper that works in the event's transaction and never connects."""
     server_data: dict[Application, Any] = {}
 
     class HandlerDatabaseWrapper(original_class):  # type: ignore[misc]
@@ -321,7 +337,7 @@ def _make_wrapper_class(original_class: type) -> type:
 
 
 class _DriverConnection:
-    """The part of mysqlclient's connection that Django uses for an `atomic` block."""
+    """Stands in for mysqlclient's connection, with only the methods that Django uses for an `atomic` block."""
 
     def __init__(self, block: _AtomicBlock, driver: Any) -> None:
         self._block, self._driver = block, driver
@@ -330,10 +346,10 @@ class _DriverConnection:
         return _Cursor(self._block.call.dbapi, self._driver)
 
     def autocommit(self, _on: bool) -> None:
-        """Do nothing, because the lane has begun the transaction."""
+        """Do nothing, because the receiver has already begun the transaction."""
 
     def commit(self) -> None:
-        """Stop lending, so that later code gets a real connection. The lane has already ended the transaction.
+        """Give later code Django's usual connection again. The receiver has already ended the transaction.
 
         Raises NotAllowed if the handler calls this, and not the exit of the `atomic` block.
         """

@@ -1,4 +1,10 @@
-"""Submit a task if, and only if, Django's transaction commits."""
+"""Submit a task if, and only if, Django's transaction commits.
+
+This is the transactional outbox for Django. A task is inserted as a row of `receiver_outbox` on Django's own
+connection, and a running receiver later submits it to Orbit. Only `submit` is public. The other functions serve the
+project's App, Celery and `django.tasks`. In them, `row` has the values of the task's INSERT, and `before` has
+statements that must run first in the same transaction.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +38,10 @@ __all__ = ["submit"]
 
 _HANDLER_PARAMETER: Final = "%(handler)s"
 _HANDLER_IF_SAME_DATABASE: Final = f"IF(LOWER(DATABASE()) = LOWER(%(database)s), {_HANDLER_PARAMETER}, NULL)"
-"""See `tenants.is_wrong_database_error`. Some servers write the names of databases in lower case."""
+"""Makes the INSERT fail with a NULL if the connection has changed to another database, such as a tenant's.
+
+See `tenants.is_wrong_database_error`. Some servers write the names of databases in lower case.
+"""
 # Django's checks import urls.py before any migration, and that module may be the sender.
 _MIGRATE_COMMAND: Final = "`python manage.py migrate receiver --skip-checks`"
 
@@ -54,7 +63,7 @@ def submit(handler: str, payload: object, *, key: str, **options: Unpack[Options
 
 
 def build_project_row(handler: str, payload: object, key: str, options: Options) -> dict[str, Any]:
-    """Call `build_row` with the queue of Django's settings."""
+    """Validate a task and return the values of its INSERT. The default queue comes from Django's settings."""
     return build_row(handler, payload, key, options, configured_queue=getattr(settings, QUEUE_VARIABLE, None))
 
 
@@ -82,7 +91,7 @@ def insert(row: dict[str, Any] | None, connection: Any, before: Sequence[Compani
     if row is None:
         execute(before, connection)
         return
-    if keys := after.required_keys(row):
+    if keys := after.required_keys(row):  # the tasks that this one is to wait for
         with connection.cursor() as cursor:
             cursor.execute(_qualify_if_shared(query_for_keys(keys, row["queue_id"]), connection), ())
             after.check_keys_exist(keys, cursor.fetchall())
@@ -90,6 +99,8 @@ def insert(row: dict[str, Any] | None, connection: Any, before: Sequence[Compani
     if _is_outbox_shared() is not None or not database:
         execute([*before, (sql, row)], connection)
     else:
+        # The project has not said whether its databases share one outbox. If the connection turns out to be in another
+        # database, the task goes into that one's outbox, with a warning.
         try:
             execute(
                 [*before, (sql.replace(_HANDLER_PARAMETER, _HANDLER_IF_SAME_DATABASE), row | {"database": database})],
@@ -100,7 +111,7 @@ def insert(row: dict[str, Any] | None, connection: Any, before: Sequence[Compani
                 raise
             execute([(sql, row)], connection)
             tenants.warn_once(_current_database(connection), database)
-    note_write()
+    note_write()  # a relay in this process then polls sooner
 
 
 def execute(writes: Sequence[CompanionWrite], connection: Any) -> None:
@@ -117,7 +128,7 @@ def execute(writes: Sequence[CompanionWrite], connection: Any) -> None:
 
 
 def _qualify_if_shared(sql: str, connection: Any) -> str:
-    """Return a statement that uses the right database, also after the application has changed to a tenant's."""
+    """If all databases share one outbox, add its database to the table names, as the connection may use a tenant's."""
     if not _is_outbox_shared():
         return sql
     if not (database := configured_database_name(connection)):
@@ -126,6 +137,7 @@ def _qualify_if_shared(sql: str, connection: Any) -> str:
 
 
 def _is_outbox_shared() -> bool | None:
+    """Return whether all databases share the outbox of the configured one, or None if the project has not said."""
     return tenants.is_shared(getattr(settings, tenants.SHARED_OUTBOX_VARIABLE, None))
 
 
@@ -143,7 +155,7 @@ def _require_mysql(connection: Any) -> None:
 
 
 def read_progress(query: str, handler: str, key: str) -> Sequence[Sequence[Any]]:
-    """Execute the query of `receiver.records.outbox.progress`."""
+    """Run a query of `receiver.records.outbox.progress`, which tells how far the task with this key has got."""
     connection = connections[database_alias()]
     with connection.cursor() as cursor:
         cursor.execute(_qualify_if_shared(query, connection), progress_parameters(receiver_name(), handler, key))

@@ -1,4 +1,8 @@
-"""The App of a Django project: `from receiver.django import app`. Its tasks are in each installed app's tasks.py."""
+"""The App of a Django project: `from receiver.django import app`. Its tasks are in each installed app's tasks.py.
+
+`DjangoApp` overrides the methods with which an `App` reaches the database, so that they use Django's connection, and so
+its open transaction.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Write a task in Django's open transaction, or else commit it at once, for a caller that cannot await.
+"""Write a task of Celery or `django.tasks` into the outbox table, from synchronous code in a Django project.
+
+If Django has an open transaction, the task becomes part of it. Otherwise, it is committed at once. In all functions,
+`row` has the values of the task's INSERT, `before` has statements that must run first in the same transaction, and
+`error_class` is the exception that the calling framework expects when a task cannot be sent.
 
 A task that commits by itself never opens the application's connection. If it is sent while Django loads, a server that
 forks afterwards would give that connection to all its workers, and they would read each other's answers.
@@ -28,7 +32,7 @@ _CONNECTION_ERRORS: Final = (InterfaceError, OperationalError)
 
 
 class DjangoConnections(OwnConnections):
-    """The pool with Django's settings and backend."""
+    """A pool of autocommit connections apart from the application's, made with Django's settings and backend."""
 
     error = Error
     retry_on = _CONNECTION_ERRORS
@@ -40,7 +44,7 @@ class DjangoConnections(OwnConnections):
     def send(
         self, row: dict[str, Any] | None, error_class: type[Exception], before: Sequence[CompanionWrite] = ()
     ) -> None:
-        """Like `commit`, but a lost connection raises `failure`."""
+        """Like `commit`, but also callable in an event loop, and a lost connection raises `error_class`."""
         with _connection_errors_as(error_class):
             self._run(partial(self.commit, row, before))
 
@@ -63,7 +67,10 @@ class DjangoConnections(OwnConnections):
 
 
 def send(row: dict[str, Any] | None, error_class: type[Exception], before: Sequence[CompanionWrite] = ()) -> None:
-    """Raises Django's errors. Without a transaction, a lost connection raises `failure`; the task may be there."""
+    """Write a task in the open transaction, or else commit it. Raises Django's errors.
+
+    Without a transaction, a lost connection raises `error_class`. The task may then have been committed or not.
+    """
     if _is_in_event_loop():
         _send_from_event_loop(row, error_class, before)
     else:
@@ -71,9 +78,10 @@ def send(row: dict[str, Any] | None, error_class: type[Exception], before: Seque
 
 
 def commit(row: dict[str, Any] | None, before: Sequence[CompanionWrite] = ()) -> None:
-    """Commit a task for a caller that has no transaction. Raises Django's errors; the task may then be there."""
+    """Commit a task for a caller that has no transaction. Raises Django's errors, after which it may be committed."""
     connection = connections[database_alias()]
-    if connection.connection is not None and not before:  # several statements need a transaction of our own
+    # Use the application's connection if it is already open. Several statements need a transaction of our own.
+    if connection.connection is not None and not before:
         try:
             outbox.insert(row, connection)
         except _CONNECTION_ERRORS:
@@ -99,7 +107,11 @@ def _write_or_commit(
 def _send_from_event_loop(
     row: dict[str, Any] | None, error_class: type[Exception], before: Sequence[CompanionWrite]
 ) -> None:
-    """Only a thread that waits in `async_to_sync` can have a transaction."""
+    """Send from a thread with a running event loop, in which Django refuses SQL.
+
+    If the loop was started by `async_to_sync`, the thread that waits there may have a transaction, so the write is
+    handed to that thread. Otherwise there can be no transaction, and the task is committed on a connection of our own.
+    """
     future = None
     with suppress(AttributeError, RuntimeError):  # there is no such thread, or it has returned
         future = AsyncToSync.executors.current.submit(_write_or_commit, row, error_class, before)
@@ -123,12 +135,15 @@ def _is_in_event_loop() -> bool:
 
 
 def _is_stock_backend(connection: Any) -> bool:
-    """Whether Django itself calls the driver. A backend with a pool would pass our deadlines on to the application."""
+    """Return whether Django itself calls the driver.
+
+    A backend with a pool would pass our timeouts on to the application's connections.
+    """
     return bool(connection.get_new_connection.__module__ == "django.db.backends.mysql.base")
 
 
 def _connect_with_timeouts(connection: Any) -> None:
-    """Open the connection with our deadlines, or with the application's if those are shorter."""
+    """Open the connection with our timeouts, or with the application's if those are shorter."""
     options = connection.settings_dict["OPTIONS"]
     own_timeouts = {
         "connect_timeout": LOCK_TIMEOUT_S,

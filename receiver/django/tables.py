@@ -1,4 +1,8 @@
-"""The receiver's tables in Django's migrations."""
+"""Create the receiver's tables as a step of Django's `migrate`.
+
+The tables have no Django models. Each migration of this app calls `create_tables`, which runs the same SQL as `receiver
+init` and `receiver migrate`.
+"""
 
 from __future__ import annotations
 

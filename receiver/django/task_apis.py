@@ -1,6 +1,7 @@
-"""The two packages that offer Django's tasks: `django.tasks`, and its backport `django_tasks`.
+"""Hide the differences between the two packages that offer Django's tasks: `django.tasks` and `django_tasks`.
 
-Each has its own classes, exceptions and signals. With Django 6, a project can use both, on the same setting TASKS.
+The second is the backport for Django before version 6. Each has its own classes, exceptions and signals. With Django 6,
+a project can use both, on the same setting TASKS, so our backend must answer each caller with the caller's own classes.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ def default_api() -> TasksApi:
 
 
 def calling_api() -> TasksApi:
-    """Return the package that is making a backend. Raises ImportError for a backport that is too old.
+    """Return the package that is instantiating a backend right now. Raises ImportError for a backport that is too old.
 
     Both call the same class with the same arguments, so only the stack tells them apart.
     """

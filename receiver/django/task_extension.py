@@ -1,4 +1,7 @@
-"""`django.tasks` as an extension of App."""
+"""The extension that adds the tasks of `django.tasks` to a Django project's App.
+
+Every process that imports `receiver` loads this module, so Django is only imported inside the hook.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ class DjangoTasksExtension(Extension["App"]):
     """A project uses `django.tasks` or its backport if it has the setting TASKS."""
 
     def before_discovery(self, project: App) -> None:
-        """Make each backend in TASKS, because ours then adds its tasks to the App."""
+        """Instantiate each backend in TASKS. Our backend registers its tasks with the App when it is created."""
         from django.conf import settings
         from django.core.exceptions import ImproperlyConfigured
 

@@ -1,4 +1,9 @@
-"""A task of `django.tasks` as a payload and a result, and its `TaskResult` from the receiver's tables."""
+"""Convert between Orbit's stored form of a `django.tasks` task and Django's `TaskResult`.
+
+`TaskCall` is the payload that `enqueue` writes, and `AttemptOutcome` is the result that a worker reports. The functions
+build a `TaskResult` for each stage of a task, and `read_result` does so from the receiver's tables. `api` is the
+package whose classes they use: Django's own or the backport.
+"""
 
 from __future__ import annotations
 
@@ -77,7 +82,7 @@ def import_task(path: str, api: TasksApi) -> tuple[Task, TasksApi]:
 
 
 def ready_result(api: TasksApi, result_id: str, call: TaskCall) -> TaskResult:
-    """Return the TaskResult, with the status READY, of a call that has not started. Raises what `task_at` raises."""
+    """Return the TaskResult, with the status READY, of a call that has not started. Raises as `import_task` does."""
     task = import_task(call.task, api)[0].using(
         priority=call.priority, queue_name=call.queue_name, run_after=call.run_after, backend=call.backend
     )
@@ -127,7 +132,10 @@ def error_fields(path: str, text: str) -> dict[str, str]:
 
 
 def read_result(api: TasksApi, result_id: str) -> TaskResult:
-    """Read a result with Django's connection. Raises TaskResultDoesNotExist, and what `task_at` and `decrypt` raise."""
+    """Read a task's current result with Django's connection.
+
+    Raises TaskResultDoesNotExist, and what `import_task` and `decrypt_payload` raise.
+    """
     if (
         task_progress := progress.furthest_progress(
             read_progress(_RESULT_QUERY, DJANGO_TASK_HANDLER, key := str(result_id))
@@ -149,11 +157,11 @@ def read_result(api: TasksApi, result_id: str) -> TaskResult:
 
 
 def _decode_outcome(event: Event) -> AttemptOutcome:
-    """Return how the task of a result event has ended."""
+    """Return the outcome in a result event. If a worker has not reported it, derive it from the task's state."""
     try:
         return msgspec.json.decode(event.result or "null", type=AttemptOutcome)
     except msgspec.ValidationError:
-        pass  # Orbit or a person has ended the task, and not its function
+        pass  # Orbit or an operator has ended the task, and not its function
     finished_at = event.occurred_at if settings.USE_TZ else timezone.make_naive(event.occurred_at)
     outcome = AttemptOutcome(attempt=event.attempt_count or 0, started_at=None, finished_at=finished_at)
     if event.state == "SUCCEEDED":

@@ -1,4 +1,9 @@
-"""The receiver's tables in Django's tests."""
+"""Create and empty the receiver's tables in Django's test database.
+
+Django only does that for the tables of models, and the receiver has none. So `apps.py` connects `create_test_tables` to
+the signal `pre_migrate`, and `empty_test_outbox` to `post_migrate`, which Django also sends after it has flushed the
+database between tests. `using` is the alias of the database.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +43,10 @@ def is_under_test(using: str) -> bool:
 
 
 def _is_sqlite_test_database(using: str) -> bool:
-    """`first_time` creates its own table in SQLite. Django's tests have that database in memory, unless it is named."""
+    """Return whether this is a test database in SQLite, where `first_time` creates its own table.
+
+    Django's tests have that database in memory, unless it is named.
+    """
     connection = connections[using]
     if not _is_receiver_alias_in_tests(using) or connection.vendor != "sqlite":
         return False

@@ -1,4 +1,7 @@
-"""The result of a check, and the check for ignored settings, which every project gets."""
+"""`Check`, the result of one check of `receiver doctor`, and the check for settings that have no effect.
+
+That check is here because both kinds of diagnosis use it: for a project with Orbit, and for one without.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class CheckState(StrEnum):
-    """The result of a check. With `failed`, `receiver consume` does not start, or `first_time` cannot work."""
+    """How a check has turned out. After FAILED, `receiver consume` does not start, or `first_time` cannot work."""
 
     OK = "ok"
     WARNING = "warning"
@@ -22,7 +25,7 @@ class CheckState(StrEnum):
 
 
 class Check(Struct, frozen=True, omit_defaults=True):
-    """One line of the output. `advice` says what to do."""
+    """One result in the output. `check` names what was checked, `detail` is the finding, and `advice` what to do."""
 
     state: CheckState
     check: str
@@ -30,13 +33,13 @@ class Check(Struct, frozen=True, omit_defaults=True):
     advice: str | UnsetType = UNSET
 
     def text(self) -> str:
-        """Return the lines for people."""
+        """Return the plain-text form: one line, and a second one if there is advice."""
         summary = f"{self.state:<9}{self.check}" + ("" if self.detail is UNSET else f": {self.detail}")
         return summary if self.advice is UNSET else f"{summary}\n{'':<9}-> {self.advice}"
 
 
 def check_ignored_settings(settings: ConsumeSettings | None) -> list[Check]:
-    """Warn of each setting that has no effect."""
+    """Return a warning for each setting that has no effect. `settings` is None if they are wrong or not needed."""
     if ignored_settings := find_ignored_settings(None if settings is None else settings.handler):
         return [Check(CheckState.WARNING, "settings", ignored.reason, ignored.todo) for ignored in ignored_settings]
     return [] if settings is None else [Check(CheckState.OK, "settings")]

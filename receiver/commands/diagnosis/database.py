@@ -1,4 +1,8 @@
-"""Check the server, the account and the tables of a receiver."""
+"""The database checks of `receiver doctor`: the MySQL server, the account's privileges and the receiver's tables.
+
+First come the checks that a receiver runs when it starts (`Probe`), but here most failures do not end the run. Then
+come warnings about what does not prevent a start. A `Lane` is a MySQL connection that runs one transaction at a time.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +77,11 @@ _COMMIT_UNTESTED_WITHOUT_SETTINGS: Final = Check(
 
 
 async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: bool) -> AsyncIterator[Check]:
-    """Yield the result of each check. `settings` is None if they are wrong."""
+    """Yield the result of each check.
+
+    `settings` is None if they are wrong. `subscribed` says whether Orbit has confirmed the subscription; otherwise the
+    checks that need Orbit are left out.
+    """
     if (reason := describe_weak_tls(dsn)) is not None:
         yield Check(CheckState.WARNING, "encryption", reason, "use TLS with ssl_ca")
     # Without valid settings, any queue will do, because nothing is stored.
@@ -92,6 +100,7 @@ async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subsc
                     return
             else:
                 yield commit_untested if skipped else Check(CheckState.OK, name)
+        # The fence is the table by which a receiver notices a restore. `is_paused` returns None if it is missing.
         fence_warnings = [(NO_FENCE_EFFECT, NO_FENCE_ADVICE)] if await is_paused(lane, scope) is None else []
         has_handler = settings is not None and settings.handler is not None
         find_warnings = partial(
@@ -109,7 +118,7 @@ async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subsc
 
 
 async def _check_feature_tables(lane: Lane) -> AsyncIterator[Check]:
-    """Name the features whose tables cannot be read. That is no warning, because the application may use none."""
+    """Report the optional features whose tables cannot be read. Their state is OK, because they may be unused."""
     for table, feature in FEATURES.items():
         if await if_migrated(RowReader(lane, {}, CALL_TIMEOUT_S).fetch(select_nothing(table.name))) is None:
             detail = f"not available, because {table.name} is missing, or the account may not read it"
@@ -118,7 +127,10 @@ async def _check_feature_tables(lane: Lane) -> AsyncIterator[Check]:
 
 
 async def _check_outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIterator[Check]:
-    """Say how the outbox is relayed, or why not. That is no warning, because the application may not use the outbox."""
+    """Report how the relay, which submits the outbox's tasks to Orbit, learns of new ones, or why it cannot work.
+
+    The state is always OK, because the application may not use the outbox.
+    """
     try:
         await lane.read(lambda tx: tx.fetch(select_nothing(receiver_outbox.name)), budget_s=CALL_TIMEOUT_S)
     except DatabaseError as error:
@@ -139,10 +151,10 @@ async def _check_outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIt
 
 
 async def _lacks_submit_permission(settings: ConsumeSettings) -> bool:
-    """Ask Orbit whether tasks:submit is missing, because a credentials file says nothing about ORBIT_TOKEN.
+    """Return whether the credential lacks the permission tasks:submit, by submitting an invalid task.
 
-    Orbit checks the permission before it reads the request, and then refuses a task without a handler. So nothing is
-    stored, and the key stays free.
+    Only Orbit can tell, because a credentials file says nothing about ORBIT_TOKEN. Orbit checks the permission before
+    it reads the request, and then refuses a task without a handler. So nothing is stored, and the key stays free.
     """
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
@@ -157,6 +169,7 @@ async def _lacks_submit_permission(settings: ConsumeSettings) -> bool:
 
 
 async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Check:
+    """Check that the subscription is bound to this receiver's name, database and handler."""
     name = "binding"
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
@@ -171,6 +184,7 @@ async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Check:
 
 
 async def _check_handler_safety(lane: Lane) -> AsyncIterator[Check]:
+    """Report what endangers the handler's writes: tables that cannot roll back, and a mismatch of time zones."""
     if tables := await lane.read(tables_without_rollback, budget_s=CALL_TIMEOUT_S):
         yield Check(CheckState.WARNING, "your function", f"MySQL cannot roll back changes of {tables}", USE_INNODB)
     try:

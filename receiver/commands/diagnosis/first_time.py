@@ -1,4 +1,8 @@
-"""Check a project that uses `first_time` without an Orbit."""
+"""The checks of `receiver doctor` for a project that uses `first_time` without an Orbit.
+
+`first_time` deduplicates messages by recording their ids in the table `receiver_messages`, inside the application's own
+transaction. So such a project only needs a suitable MySQL server and that table.
+"""
 
 from __future__ import annotations
 
@@ -62,6 +66,7 @@ async def diagnose_first_time(variables: Mapping[str, str]) -> AsyncIterator[Che
 
 
 async def _check_messages_table(lane: Lane) -> Check:
+    """Check that `receiver_messages` exists, that the account may use it, and that nobody has altered it."""
     name, table = "first_time", receiver_messages.name
     try:
         await lane.read(lambda tx: tx.execute(insert_nothing(receiver_messages)), budget_s=CALL_TIMEOUT_S)

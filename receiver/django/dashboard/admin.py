@@ -1,4 +1,7 @@
-"""The entry "Tasks". Django imports this module at its start, so the pages are only imported by a request."""
+"""Add the entry "Tasks" to Django's admin, which leads to the task dashboard.
+
+Django imports this module at its start, so the dashboard's pages are only imported by the first request for them.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ __all__ = ["register"]
 
 
 class _TasksAdmin(admin.ModelAdmin):  # type: ignore[misc]  # - Django ships no types
-    """Has the dashboard's pages in place of a list and its forms."""
+    """Serves the dashboard's pages instead of the admin's usual list and forms."""
 
     def get_urls(self) -> list[Any]:
         # `admin_view` asks for the login, forbids caching, and checks the CSRF token even without the middleware.

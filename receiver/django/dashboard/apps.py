@@ -1,4 +1,4 @@
-"""The app's configuration, and its system check."""
+"""The AppConfig of the task dashboard in Django's admin, and the system check for what it needs."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class DashboardConfig(AppConfig):  # type: ignore[misc]  # - Django ships no typ
 
 
 def find_missing_requirements() -> list[str]:
-    """Return a sentence for each app or extra that the pages lack. This imports none of them."""
+    """Return a message for each Django app or package extra that the dashboard lacks. This imports none of them."""
     messages = [
         f'"{DASHBOARD_APP}" also needs "{name}" in INSTALLED_APPS.'
         for name in ("django.contrib.admin", RECEIVER_APP)

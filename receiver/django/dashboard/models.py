@@ -1,4 +1,7 @@
-"""A model without a table. Django only has permissions and entries in the admin for models."""
+"""A placeholder model without a table, for the task dashboard in Django's admin.
+
+It exists because Django only has permissions and entries in the admin for models.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Answer a request of somebody who may look."""
+"""The Django view of the task dashboard. `admin.py` calls it after it has checked the user's permissions.
+
+It passes the request to `receiver.dashboard`, which knows no web framework, and renders the answer inside the admin's
+layout. Each change that the user makes is recorded in the admin's history.
+"""
 
 from __future__ import annotations
 
@@ -56,6 +60,7 @@ def respond(request: Any, page: str, admin_site: Any, *, may_change: bool) -> An
 
 
 def _log_changes(user: Any, changes: list[str]) -> None:
+    """Add an entry to the admin's history for each change."""
     for change in changes:
         LogEntry.objects.create(
             user_id=user.pk,

@@ -1,4 +1,4 @@
-"""The app's configuration."""
+"""The AppConfig of `receiver.django.embedded`, with which a project keeps Orbit's tables in its own database."""
 
 from __future__ import annotations
 
@@ -20,4 +20,5 @@ class EmbeddedConfig(AppConfig):  # type: ignore[misc]  # - Django ships no type
         """Raise ImproperlyConfigured without the app that has the outbox and the commands."""
         if not self.apps.is_installed(RECEIVER_APP):
             raise ImproperlyConfigured(f'"{EMBEDDED_APP}" also needs "{RECEIVER_APP}" in INSTALLED_APPS')
+        # From now on, messages suggest commands in their `manage.py` form, and give advice for an embedded Orbit.
         advice.program, advice.embedded = advice.program or advice.IN_DJANGO, True

@@ -1,4 +1,8 @@
-"""Orbit's tables in Django's migrations."""
+"""Create or upgrade the tables of an embedded Orbit, as a step of Django's `migrate`.
+
+Every migration of `receiver.django.embedded` runs the same function, because Orbit's own installer finds out what is
+missing.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""A management command that hands its process over to one of this project's programs."""
+"""The base class of `manage.py receiver` and `manage.py orbit`.
+
+These are not ordinary management commands. Each passes its arguments to the program of the same name, which takes over
+the process. So a project runs the usual commands with Django's settings already loaded.
+"""
 
 import os
 import shlex
@@ -19,6 +23,7 @@ class DelegatingCommand(BaseCommand):  # type: ignore[misc]  # - Django ships no
     """Runs the program in this process with the given arguments, and never returns to manage.py."""
 
     name: ClassVar[str]
+    """The name of the program, and of the management command."""
     library_alternative: ClassVar[str]
     """What to use instead of `call_command`."""
     launch: Callable[[], NoReturn]
@@ -30,9 +35,12 @@ class DelegatingCommand(BaseCommand):  # type: ignore[misc]  # - Django ships no
         parser.add_argument("--pythonpath")
         options, rest = parser.parse_known_args(argv[2:])
         django_options = [f"--{name}={value}" for name, value in vars(options).items() if value]
+        # Messages that suggest a command then print it in the form in which this one was typed.
         advice.program = shlex.join([*_launch_command(argv[0]), "receiver", *django_options])
         sys.argv = [f"{argv[0]} {self.name}", *rest]
-        if "--reload" not in rest:  # its child runs this again, with settings that may read the variable
+        # Only Django's settings may name the database. With --reload the variables stay, because the child runs this
+        # again, with settings that may read them.
+        if "--reload" not in rest:
             for name in _DSN_VARIABLES:
                 os.environ.pop(name, None)
         self.launch()

@@ -1,1 +1,1 @@
-"""Each of these migrations has the newest revision of Orbit's tables in its name."""
+"""The Django migrations for the tables of an embedded Orbit. Each name ends with the newest revision of those."""
