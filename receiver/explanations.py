@@ -52,10 +52,9 @@ def _explain_orbit_error(error: Exception) -> str:
         if isinstance(error, HTTPError) and error.permission is not None:
             return f"{error}; create one that has it with `orbit-admin credentials create`"
         hint = _SETTINGS_TO_CHECK.get(error.code)
-        orbit_message = (
-            error.message if isinstance(error, HTTPError) and error.code == ErrorCode.PERMISSION_DENIED else None
-        )
-        reason = "" if orbit_message is None else f": {printable(orbit_message)}"
+        reason = ""
+        if isinstance(error, HTTPError) and error.code == ErrorCode.PERMISSION_DENIED and error.message is not None:
+            reason = f": {printable(error.message)}"
         return f"{error}, from Orbit at ORBIT_URL{reason}" + ("" if hint is None else f"; check {hint}")
     if isinstance(error, InvalidResponse):
         return f"{error.reason}; check ORBIT_URL, and the proxies in front of Orbit"

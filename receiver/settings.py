@@ -247,8 +247,9 @@ def settings_from_arguments(
     try:
         if url is not None:
             Endpoint.parse(url, source="url")
+        handler = _load_handler(variables) if handler is None else check_handler(handler)
         return ConsumeSettings(
-            handler=(handler := _load_handler(variables) if handler is None else check_handler(handler)),
+            handler=handler,
             handler_name=_find_handler_name(handler, variables),
             auto_replay=_load_auto_replay(variables),
             mistakes=load_mistakes(variables),
@@ -309,8 +310,9 @@ def find_wrong_settings(variables: Mapping[str, str]) -> dict[str, str]:
         load_mistakes,
         load_max_connections,
         _load_retention,
+        _load_message_retention,
     )
-    for loader in (*advice_by_loader, *other_loaders, _load_message_retention):
+    for loader in (*advice_by_loader, *other_loaders):
         try:
             loader(variables)
         except SETTINGS_ERRORS as error:
@@ -376,15 +378,14 @@ def _find_handler_name(handler: OnResult | None, variables: Mapping[str, str]) -
 
     `__qualname__` alone is not enough, because functions with the same decorator can all have the name of its wrapper.
     """
-    qualified_name = f"{getattr(handler, '__module__', '')}:{getattr(handler, '__qualname__', '')}".removeprefix(
-        "__main__"
-    )
-    matching_names = (
-        name
-        for name in (Environment(variables).optional(HANDLER_VARIABLE), qualified_name)
-        if name and is_handler_named(handler, name)
-    )
-    return "" if handler is None else next(matching_names, UNNAMED_HANDLER)
+    configured_name = Environment(variables).optional(HANDLER_VARIABLE)
+    if handler is None:
+        return ""
+    qualified_name = f"{getattr(handler, '__module__', '')}:{getattr(handler, '__qualname__', '')}"
+    for name in (configured_name, qualified_name.removeprefix("__main__")):
+        if name and is_handler_named(handler, name):
+            return name
+    return UNNAMED_HANDLER
 
 
 def _load_auto_replay(variables: Mapping[str, str]) -> bool | None:

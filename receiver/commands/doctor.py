@@ -37,8 +37,9 @@ from receiver.setup import advice
 from receiver.setup.subscribe import with_subscription
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping
+    from collections.abc import AsyncIterator, Iterator, Mapping
 
+    from receiver.observe.survey import Survey
     from receiver.settings import ConsumeSettings
 
 
@@ -90,8 +91,11 @@ async def _print_checks(checks: AsyncIterator[Check], *, as_json: bool) -> bool:
 
 
 def _print_check(check: Check, *, as_json: bool) -> None:
-    typed = Check(check.state, check.check, *(one and as_typed(one) for one in (check.detail, check.advice)))
-    write_lines(line(members(typed), as_json=True) if as_json else typed.text())
+    # `as_typed` rewrites the suggested commands into the form that works in this project, as with `manage.py`.
+    detail = check.detail and as_typed(check.detail)
+    remedy = check.advice and as_typed(check.advice)
+    printed = Check(check.state, check.check, detail, remedy)
+    write_lines(line(members(printed), as_json=True) if as_json else printed.text())
 
 
 async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
@@ -119,15 +123,21 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     if settings is not None and can_start:
         for check in await _check_retention(settings, variables):
             yield check
-        facts, found, silent, warnings = await survey_receiver(settings, None)
-        for reason in silent:
-            yield Check(CheckState.WARNING, "events", f"not checked: {reason}")
-        if until := facts.get("not_compared_until"):
-            detail = f"Orbit has removed those up to {until}, so only the last of them were compared"
-            yield Check(CheckState.WARNING if "gone_at_least" in facts else CheckState.OK, "events", detail)
-        for one in (*found, *warnings):
-            name = {"Orbit": "subscription", "outbox": "outbox", "beat": "beat"}.get(one.source, "events")
-            yield Check(CheckState.WARNING, name, one.title, one.todo)
+        for check in _checks_from_survey(await survey_receiver(settings, None)):
+            yield check
+
+
+def _checks_from_survey(survey: Survey) -> Iterator[Check]:
+    """Turn what `receiver status` finds into checks. None of them fails, because none prevents a start."""
+    for reason in survey.unanswered:
+        yield Check(CheckState.WARNING, "events", f"not checked: {reason}")
+    if until := survey.fields.get("not_compared_until"):
+        detail = f"Orbit has removed those up to {until}, so only the last of them were compared"
+        has_lost_events = "gone_at_least" in survey.fields
+        yield Check(CheckState.WARNING if has_lost_events else CheckState.OK, "events", detail)
+    for problem in (*survey.problems, *survey.warnings):
+        name = {"Orbit": "subscription", "outbox": "outbox", "beat": "beat"}.get(problem.source, "events")
+        yield Check(CheckState.WARNING, name, problem.title, problem.todo)
 
 
 async def _check_subscription(settings: ConsumeSettings) -> tuple[ConsumeSettings, Check]:

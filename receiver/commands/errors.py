@@ -54,9 +54,12 @@ _log: Final = get_logger(__name__)
 
 def expected_errors() -> tuple[type[Exception], ...]:
     """Return the classes of the expected errors, for use in an `except` clause or in `isinstance`."""
-    return *_EXPECTED_ERRORS, *(
-        load(one) for one in _EXPECTED_ERRORS_IF_IMPORTED if one.partition(":")[0] in sys.modules
-    )
+    errors: list[type[Exception]] = list(_EXPECTED_ERRORS)
+    for path in _EXPECTED_ERRORS_IF_IMPORTED:
+        module_name = path.partition(":")[0]
+        if module_name in sys.modules:
+            errors.append(load(path))
+    return tuple(errors)
 
 
 def describe_fatal_error(error: BaseException) -> str:

@@ -46,9 +46,11 @@ def describe_ambiguous_retention(variables: Mapping[str, str], retention: Retent
     finished, failed = map(spelled_out, retention)
     effect = f"tasks are removed after {finished}" + ("" if failed == finished else f", and failed ones after {failed}")
     if text := Environment(variables).optional(RETENTION_VARIABLE):
-        ambiguity = next(filter(None, map(doubt_about, split_durations(text))), None)
-        examples = "Write a time such as 6min or 180d, or 7d,failed=30d to keep failed tasks longer"
-        return ambiguity and f"{RETENTION_VARIABLE}: {ambiguity}, so {effect}. {examples}"
+        for duration in split_durations(text):
+            if ambiguity := doubt_about(duration):
+                examples = "Write a time such as 6min or 180d, or 7d,failed=30d to keep failed tasks longer"
+                return f"{RETENTION_VARIABLE}: {ambiguity}, so {effect}. {examples}"
+        return None
     # In other settings of Django, None often means "for ever".
     if is_django_app_ready() and hasattr(django_settings(), RETENTION_VARIABLE):
         return (

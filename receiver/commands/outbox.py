@@ -53,7 +53,8 @@ async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -
         # Whenever a worker checks a blocked row, that row moves to a later page, where it would be listed again.
         seen_blocked: set[tuple[str, str]] = set()
         with printer.table(nothing="no tasks wait in the outbox"):
-            async for page in outbox.pages(*(RowState if everything else (*_OPEN_STATES, RowState.BLOCKED))):
+            states = RowState if everything else (*_OPEN_STATES, RowState.BLOCKED)
+            async for page in outbox.pages(*states):
                 unseen = [row for row in page if (row.key, row.queue_id) not in seen_blocked]
                 seen_blocked.update((row.key, row.queue_id) for row in unseen if row.state == RowState.BLOCKED)
                 for entry in await add_flow_progress(flows, unseen):
@@ -82,8 +83,8 @@ async def discard(settings: Settings, keys: Sequence[str], *, everything: bool) 
     _require_keys_or_all(keys, everything=everything)
     async with _open_outbox(settings) as (lane, outbox):
         blocked = await _find_blocked_flows(settings, lane, outbox, keys)
-        discarded_keys = [one.join.key for one in blocked if await repairs.discard(lane, one.join)]
-        if any(one.state == RowState.WAITING for one in await outbox.find_by_keys(*keys)):
+        discarded_keys = [flow.join.key for flow in blocked if await repairs.discard(lane, flow.join)]
+        if any(row.state == RowState.WAITING for row in await outbox.find_by_keys(*keys)):
             print_stderr("a waiting task may already have reached Orbit; to find out, run: orbit task show --key KEY")
         await _change_open_rows(settings, lane, outbox.discard, "discarded", keys, handled_keys=discarded_keys)
 
@@ -121,13 +122,10 @@ def _require_keys_or_all(keys: Sequence[str], *, everything: bool) -> None:
 
 async def _find_blocked_flows(settings: Settings, lane: Lane, outbox: Outbox, keys: Sequence[str]) -> list[Flow]:
     """Return the flows of this queue's blocked rows with these keys."""
-    own = {
-        (one.key, one.queue_id)
-        for one in await outbox.without_other_queues(await outbox.find_by_keys(*keys))
-        if one.state == RowState.BLOCKED
-    }
-    flows = await FlowReader(lane, settings.credentials.queue_id).of_keys([key for key, _ in own])
-    return [one for one in flows if (one.join.key, one.join.queue_id) in own]
+    rows = await outbox.without_other_queues(await outbox.find_by_keys(*keys))
+    blocked = {(row.key, row.queue_id) for row in rows if row.state == RowState.BLOCKED}
+    flows = await FlowReader(lane, settings.credentials.queue_id).of_keys([key for key, _ in blocked])
+    return [flow for flow in flows if (flow.join.key, flow.join.queue_id) in blocked]
 
 
 async def _change_open_rows(

@@ -150,28 +150,32 @@ async def _store_events(
     async with Lane(settings.dsn, name="receiver-retry") as lane:
         await check_at_start(lane)
         subscription = await _check_binding(lane, settings)
-        names, quarantine = await read_names(lane, settings.scope, subscription), Quarantine(lane, **settings.scope)
+        names = await read_names(lane, settings.scope, subscription)
+        quarantine = Quarantine(lane, **settings.scope)
         store = Store(lane, **settings.store_arguments, earlier_names=lambda: names.others)
         entries = [] if delivery_ids else reversed(await quarantine.list_entries())
-        states = await quarantine.read_states(delivery_ids) | {one.delivery_id: one.state for one in entries}
-        states |= dict.fromkeys(
-            await find_orbit_discards(_ids_in_state(QuarantineState.OPEN, states)), QuarantineState.DISCARDED
-        )
+        states = await quarantine.read_states(delivery_ids) | {entry.delivery_id: entry.state for entry in entries}
+        discarded_in_orbit = await find_orbit_discards(_ids_in_state(QuarantineState.OPEN, states))
+        states |= dict.fromkeys(discarded_in_orbit, QuarantineState.DISCARDED)
         chosen_ids = delivery_ids or _ids_in_state(QuarantineState.OPEN, states)
         for delivery_id in chosen_ids:
             if states.get(delivery_id) is QuarantineState.DISCARDED and not include_discarded:
                 result = {"outcome": "discarded", "reason": "to store it all the same, add --include-discarded"}
-            elif "reason" not in (result := await _try_to_store(store, quarantine, delivery_id)):
-                stored_ids.add(delivery_id)
+            else:
+                result = await _try_to_store(store, quarantine, delivery_id)
+                if "reason" not in result:
+                    stored_ids.add(delivery_id)
             printer.members({name: word(value) for name, value in ({"delivery_id": delivery_id} | result).items()})
+        # A replayed event from before the subscription had no delivery, so its event id serves as its delivery id.
         replayed_ids = [
-            one.delivery_id for one in await quarantine.list_entries() if one.event_id == one.delivery_id in stored_ids
+            entry.delivery_id
+            for entry in await quarantine.list_entries()
+            if entry.event_id == entry.delivery_id and entry.delivery_id in stored_ids
         ]
     if stored_ids:
         failure_message = "Orbit may only learn of the stored events after `receiver quarantine redeliver`"
-        await try_orbit_request(
-            partial(_redeliver, attempts=1, is_selected=lambda one: one.delivery_id in stored_ids), failure_message
-        )
+        request = partial(_redeliver, attempts=1, is_selected=lambda delivery: delivery.delivery_id in stored_ids)
+        await try_orbit_request(request, failure_message)
         if replayed_ids:
             await try_orbit_request(
                 partial(results.note_replayed, stored=replayed_ids), "Orbit has not recorded the replayed events"
@@ -202,15 +206,14 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
     async with Lane(settings.dsn, name="receiver-quarantine") as lane:
         await check_essentials(lane)
         quarantine = Quarantine(lane, **settings.scope)
-        await quarantine.discard(*delivery_ids)  # first, so that it holds whatever Orbit says
+        await quarantine.discard(*delivery_ids)  # first, so that it takes effect even if Orbit fails
         known_ids = set(await quarantine.read_states(delivery_ids))
         if cause is not None or known_ids != set(delivery_ids):
             discard_failed = partial(
                 _discard_failed_deliveries, quarantine=quarantine, delivery_ids=delivery_ids, cause=cause
             )
-            if (
-                failed_ids := await try_orbit_request(discard_failed, "Orbit does not say which results have failed")
-            ) is None and cause:
+            failed_ids = await try_orbit_request(discard_failed, "Orbit does not say which results have failed")
+            if failed_ids is None and cause:
                 raise SystemExit(EXIT_FAILURE)
             known_ids.update(failed_ids or ())
         orbit_problem = await _discard_in_orbit(settings, quarantine, sorted(known_ids))
@@ -226,12 +229,12 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
     elif not orbit_problem:  # on stderr, because scripts know this form of the command without any output
         for delivery_id in _ids_in_state(QuarantineState.DISCARDED, states):
             print_stderr(f"the result of delivery {delivery_id} is discarded")
-    if orbit_problem and not strict:
+    problems = [_unknown_delivery_message(delivery_id) for delivery_id in set(delivery_ids) - known_ids]
+    if orbit_problem and strict:
+        problems.append(orbit_problem)
+    elif orbit_problem:
         print_stderr(orbit_problem)
-    if problems := [
-        *map(_unknown_delivery_message, set(delivery_ids) - known_ids),
-        *([orbit_problem] if orbit_problem and strict else []),
-    ]:
+    if problems:
         fail("; ".join(problems), EXIT_FAILURE)
 
 
@@ -242,18 +245,20 @@ async def expired(settings: ConsumeSettings, *, as_json: bool) -> None:
     printer = Printer(as_json, ("delivery_id", "key", "handler", *leading_fields))
     async with open_tables(settings) as (_, quarantine), OrbitClient(settings.url, settings.credentials) as client:
         deliveries = await list_deliveries_in_state(client, settings.subscription_id, DeliveryState.EXPIRED)
+        rows = await quarantine.list_entries() if deliveries else []
         details_by_event = {
-            one.event_id: {"quarantine": one.state, "reason": one.reason, "key": one.key, "handler": one.handler}
-            for one in (await quarantine.list_entries() if deliveries else ())
+            row.event_id: {"quarantine": row.state, "reason": row.reason, "key": row.key, "handler": row.handler}
+            for row in rows
         }
-        unknown_event_ids = [one.event_id for one in deliveries if one.event_id not in details_by_event]
-        with suppress(HTTPError):  # an older node does not give its events out
+        unknown_event_ids = [delivery.event_id for delivery in deliveries if delivery.event_id not in details_by_event]
+        with suppress(HTTPError):  # an older Orbit cannot be asked for its events
             async for event in fetch_events(client, settings.subscription_id, unknown_event_ids):
                 details_by_event[event.event_id] = {"key": event.key, "handler": event.handler}
     with printer.table(nothing="there are no expired deliveries"):
-        for one in deliveries:
-            fields = {name: word(value) for name, value in details_by_event.get(one.event_id, {}).items() if value}
-            printer.members(shown(members(one) | fields, first=leading_fields))
+        for delivery in deliveries:
+            details = details_by_event.get(delivery.event_id, {})
+            fields = {name: word(value) for name, value in details.items() if value}
+            printer.members(shown(members(delivery) | fields, first=leading_fields))
 
 
 @with_settings(load_consume_settings)
@@ -261,14 +266,11 @@ async def grant(settings: ConsumeSettings, delivery_ids: Sequence[str], attempts
     """Give expired deliveries more attempts."""
     _require_ids_or_option(delivery_ids, everything, "--all")
     async with OrbitClient(settings.url, settings.credentials) as client:
-        expired_deliveries = (
-            await list_deliveries_in_state(client, settings.subscription_id, DeliveryState.EXPIRED)
-            if everything
-            else []
-        )
-        chosen = delivery_ids or [delivery.delivery_id for delivery in expired_deliveries]
-        granted = await results.grant_attempts(client, chosen, attempts)
-    write_lines(f"granted={granted} already_acknowledged={len(chosen) - granted}")
+        if everything:
+            deliveries = await list_deliveries_in_state(client, settings.subscription_id, DeliveryState.EXPIRED)
+            delivery_ids = [delivery.delivery_id for delivery in deliveries]
+        granted = await results.grant_attempts(client, delivery_ids, attempts)
+    write_lines(f"granted={granted} already_acknowledged={len(delivery_ids) - granted}")
 
 
 async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription | None:
@@ -312,8 +314,8 @@ async def _discard_in_orbit(settings: Settings, quarantine: Quarantine, delivery
     """Discard in Orbit what the quarantine has already discarded. If that fails, return a message for the user."""
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
-            for pause_s in (0, *[1] * _DISCARD_RETRY_S):
-                await asyncio.sleep(pause_s)
+            for attempt in range(1 + _DISCARD_RETRY_S):
+                await asyncio.sleep(1 if attempt else 0)
                 if not (delivery_ids := await results.discard_in_orbit(client, quarantine, delivery_ids)):
                     return None
     except OrbitError as error:
@@ -332,11 +334,9 @@ async def _try_to_store(store: Store, quarantine: Quarantine, delivery_id: str) 
         is_handler_bug = isinstance(error, HandlerFailed) and not resubmission.is_refusal(error)
         advice = "; repair the function" if is_handler_bug else ""
         return {"outcome": error.outcome, "reason": reason + advice}
-    return (
-        {"outcome": "unknown", "reason": _unknown_delivery_message(delivery_id)}
-        if applied is None
-        else {"outcome": applied.outcome}
-    )
+    if applied is None:
+        return {"outcome": "unknown", "reason": _unknown_delivery_message(delivery_id)}
+    return {"outcome": applied.outcome}
 
 
 def _ids_in_state(state: QuarantineState, states: dict[str, QuarantineState]) -> list[str]:

@@ -102,7 +102,8 @@ async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], 
     ):
         subscription = await find_subscription(client, settings)
         await _check_database(client, lane, settings, subscription, dry_run=dry_run)
-        admission = Admission(settings, (fence := Fence(settings)).check, fence.check_server)
+        fence = Fence(settings)  # detects a restore of the database, and pauses the storing
+        admission = Admission(settings, fence.check, fence.check_server)  # the checks in each storing transaction
         await admission.prepare(lane, subscription, subscription.binding or None)
         if not dry_run:
             await _warn_of_dangers(lane, settings, subscription, selections[0].source)
@@ -129,20 +130,24 @@ async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], 
                 print_stderr(
                     "some lost results cannot be replayed, because Orbit has removed them; see: receiver status"
                 )
-    source, since, task_id = selections[0]
-    if source is ReplaySource.ACKNOWLEDGED:
+    _report_removed_results(selections[0], subscription, replayer.counts)
+    return replayer.counts
+
+
+def _report_removed_results(selection: ReplaySelection, subscription: Subscription, counts: ReplayCounts) -> None:
+    """Tell the user if Orbit's retention may have removed results that the selection asks for."""
+    since = selection.since
+    if selection.source is ReplaySource.ACKNOWLEDGED:
         since = parse_time(subscription.created_at, "created_at")
-    removed_until = replayer.counts.removed_until
-    if (
-        removed_until is not None
-        and (since is None or since <= removed_until)
-        and not (task_id and replayer.counts.listed)
-    ):
+    removed_until = counts.removed_until
+    has_found_task = selection.task_id and counts.listed
+    if removed_until is None or has_found_task:
+        return
+    if since is None or since <= removed_until:
         print_stderr(
             f"Orbit's retention has removed tasks that finished up to {format_time(removed_until)};"
             " they cannot be replayed"
         )
-    return replayer.counts
 
 
 async def _check_database(

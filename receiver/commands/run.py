@@ -60,7 +60,8 @@ def prepare_process(command: str, function: str, log_level: str | None) -> None:
     if command not in LONG_RUNNING_COMMANDS:
         reserve_stdout()
     if command != "work":  # with --reload, its child must read Django's settings anew
-        _export_app_settings(stores_results=not _STORING_COMMANDS.isdisjoint({command, f"{command}.{function}"}))
+        stores_results = command in _STORING_COMMANDS or f"{command}.{function}" in _STORING_COMMANDS
+        _export_app_settings(stores_results=stores_results)
     if log_level is not None or command in _COMMAND_GROUPS:
         configure_logging(log_level or "WARNING", prints_data=command not in LONG_RUNNING_COMMANDS)
 
@@ -173,8 +174,16 @@ def with_settings(
 
     The command reads the settings with `loader`, and runs the function with them as its first argument.
     """
-    settings = read_subscribed_settings if loader is load_consume_settings else partial(read_settings, loader)
-    return lambda work: wraps(work)(lambda **options: run_or_exit(work(settings(), **options)))
+    get_settings = read_subscribed_settings if loader is load_consume_settings else partial(read_settings, loader)
+
+    def decorate(function: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+        @wraps(function)
+        def command(**options: Any) -> None:
+            run_or_exit(function(get_settings(), **options))
+
+        return command
+
+    return decorate
 
 
 @asynccontextmanager

@@ -101,23 +101,18 @@ async def show_task(
     }
     fields = {name: word(value) for name, value in row.items()}
     if last_events:
-        event_summary, names = (
-            members(summarize_event(last_events[0])),
-            ("error_code", "key", "handler", "retry_of", "labels"),
-        )
+        event_summary = members(summarize_event(last_events[0]))
+        names = ("error_code", "key", "handler", "retry_of", "labels")
         fields |= {name: event_summary[name] for name in names if msgspec.json.decode(event_summary[name])}
         fields |= damage_field("event", last_events[0].event, is_object=True)
     if view.result is not None:
         fields |= json_field("result", view.result)
     if failed_results := [result for result in failed_results if not result.waits_for_retry]:
         fields |= {"failed_delivery_id": word(failed_results[0].delivery_id), "cause": word(failed_results[0].cause)}
-    if (
-        outbox_entry is not None and outbox_entry.state != RowState.SUBMITTED
-    ):  # the result is that of an earlier task with the key
-        print_stderr(
-            f"the outbox has a task with this key that is not submitted:"
-            f" {line(outbox_fields(outbox_entry), as_json=False)}"
-        )
+    if outbox_entry is not None and outbox_entry.state != RowState.SUBMITTED:
+        # The stored result then belongs to an earlier task with the same key.
+        outbox_line = line(outbox_fields(outbox_entry), as_json=False)
+        print_stderr(f"the outbox has a task with this key that is not submitted: {outbox_line}")
     print_with_history(Printer(as_json), shown(fields, documents={"result"} if show_result else ()), history)
     await print_task_state(settings, view_id)
 
@@ -200,12 +195,10 @@ async def _find_last_task_id(settings: Settings, queries: Queries, key: str, out
 async def _describe_outbox_task(outbox_entry: OutboxEntry) -> Members:
     """Return the row of the outbox, and for a submitted task its state in Orbit."""
     fields = outbox_fields(outbox_entry)
-    if (task_id := outbox_entry.task_id) and (
-        task := await try_orbit_request(
-            lambda client, _: client.get_task(task_id), "Orbit does not say how far the task is"
-        )
-    ):
-        fields["state_in_orbit"] = word(task.state.value)
+    if task_id := outbox_entry.task_id:
+        failure_message = "Orbit does not say how far the task is"
+        if task := await try_orbit_request(lambda client, _: client.get_task(task_id), failure_message):
+            fields["state_in_orbit"] = word(task.state.value)
     return fields
 
 
@@ -213,16 +206,14 @@ async def _report_failed_results(quarantine: Quarantine, task_id: str | None, ke
     """Find the failed results of a task or a key, in the quarantine or else in Orbit. Print each on stderr."""
     failed = []
     for entry in await apply_orbit_discards(await quarantine.search(task_id, key)):
-        cause = f"{entry.reason}: {entry.detail}" + (
-            "; it was discarded" if entry.state is QuarantineState.DISCARDED else ""
-        )
+        cause = f"{entry.reason}: {entry.detail}"
+        if entry.state is QuarantineState.DISCARDED:
+            cause += "; it was discarded"
         failed.append(FailedResult(entry.delivery_id, entry.task_id, entry.key, entry.handler, cause))
-    request = partial(find_failed_results, task_id=task_id, key=key)
-    failed = (
-        failed
-        or await try_orbit_request(request, "it is not known whether Orbit has a failed result of this task")
-        or []
-    )
+    if not failed:
+        request = partial(find_failed_results, task_id=task_id, key=key)
+        failure_message = "it is not known whether Orbit has a failed result of this task"
+        failed = await try_orbit_request(request, failure_message) or []
     for result in failed:
         fields = {name: word(value) for name, value in result._asdict().items() if value}
         situation = "waits for the retry that its function has asked for," if result.waits_for_retry else "has failed"

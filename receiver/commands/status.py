@@ -65,44 +65,53 @@ async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bo
     """Print the report, and exit with 1 if there are problems."""
     configure_logging("WARNING")
     report = await collect_status(settings, http)
-    problems = report["problems"]
-    repeat, notes = None, []
-    if not as_json:
-        notes = [*report.pop("notes", []), *_describe_beat_entries(report.pop("beat_entries", []))]
-        notes += [f"warning: {warning}" for warning in report.pop("warnings", [])]
-        report.pop("flows", None)
-        report.pop("flows_stalled", None)
-        repeat = report.pop("tasks_not_started_command", None)
-        report.pop("outbox_changed_keys", None)
-        for name in report.keys() & {"paused_queues", "unserved_queues", "missing_keys"}:
-            report[name] = ", ".join(report[name])
-        for name in ("events_last_15_min", "events_since_start", "failing_by_cause"):
-            if events := report.get(name):
-                report[name] = ", ".join(f"{number} {what}" for what, number in events.items())
-        report["problems"] = len(problems)
-    Printer(as_json)(msgspec.Raw(msgspec.json.encode(report)))
-    if not as_json:
-        for problem in problems:
-            print_stderr(f"problem: {printable(problem)}")
-        for note in notes:
-            print_stderr(printable(note))
-        if number := report.get("tasks_failed"):
-            least = "at least " if report.get("tasks_failed_capped") else ""
-            print_stderr(f"tasks that have failed: {least}{number}; see: receiver tasks")
-        if number := report.get("tasks_needing_review"):
-            least = "at least " if report.get("tasks_needing_review_capped") else ""
-            command = (
-                "receiver tasks" if "verdict" in report else "orbit task list"
-            )  # an older node only has the second
-            print_stderr(f"tasks that need review: {least}{number}; see: {command}")
-        if repeat:
-            least = "at least " if report.get("tasks_not_started_capped") else ""
-            number = report["tasks_not_started"]
-            print_stderr(f"tasks that failed without a start: {least}{number}; to repeat them, run: {repeat}")
-        if report.get("queue_paused"):
-            print_stderr("the queue is paused, so no task starts; to go on, run: orbit queue resume")
-    if problems:
+    if as_json:
+        Printer(as_json)(msgspec.Raw(msgspec.json.encode(report)))
+    else:
+        _print_as_text(report)
+    if report["problems"]:
         raise SystemExit(EXIT_FAILURE)
+
+
+def _print_as_text(report: dict[str, Any]) -> None:
+    """Print the short fields on stdout, and then the problems, notes and advice as sentences on stderr."""
+    fields = dict(report)
+    notes = [*fields.pop("notes", []), *_describe_beat_entries(fields.pop("beat_entries", []))]
+    notes += [f"warning: {warning}" for warning in fields.pop("warnings", [])]
+    for name in ("flows", "flows_stalled", "tasks_not_started_command", "outbox_changed_keys"):
+        fields.pop(name, None)
+    for name in fields.keys() & {"paused_queues", "unserved_queues", "missing_keys"}:
+        fields[name] = ", ".join(fields[name])
+    for name in ("events_last_15_min", "events_since_start", "failing_by_cause"):
+        if counts := fields.get(name):
+            fields[name] = ", ".join(f"{number} {label}" for label, number in counts.items())
+    fields["problems"] = len(report["problems"])
+    Printer(as_json=False)(msgspec.Raw(msgspec.json.encode(fields)))
+    for problem in report["problems"]:
+        print_stderr(f"problem: {printable(problem)}")
+    for note in notes:
+        print_stderr(printable(note))
+    _print_task_advice(report)
+
+
+def _print_task_advice(report: dict[str, Any]) -> None:
+    """Say how many tasks need an operator, and which command deals with them."""
+    if report.get("tasks_failed"):
+        print_stderr(f"tasks that have failed: {_format_count(report, 'tasks_failed')}; see: receiver tasks")
+    if report.get("tasks_needing_review"):
+        # An older Orbit gives no verdict, and only supports the second command.
+        command = "receiver tasks" if "verdict" in report else "orbit task list"
+        print_stderr(f"tasks that need review: {_format_count(report, 'tasks_needing_review')}; see: {command}")
+    if retry_command := report.get("tasks_not_started_command"):
+        count = _format_count(report, "tasks_not_started")
+        print_stderr(f"tasks that failed without a start: {count}; to repeat them, run: {retry_command}")
+    if report.get("queue_paused"):
+        print_stderr("the queue is paused, so no task starts; to go on, run: orbit queue resume")
+
+
+def _format_count(report: dict[str, Any], name: str) -> str:
+    """Return the number in the field `name`, with "at least" if the counting has stopped at its limit."""
+    return f"at least {report[name]}" if report.get(f"{name}_capped") else str(report[name])
 
 
 def _describe_beat_entries(entries: list[dict[str, Any]]) -> Iterator[str]:
@@ -117,13 +126,13 @@ def _describe_beat_entries(entries: list[dict[str, Any]]) -> Iterator[str]:
 async def collect_status(settings: ConsumeSettings, http: Address | None) -> dict[str, Any]:
     """Return the report. Its first field, `problems`, is a list of messages."""
     async with OrbitClient(settings.url, settings.credentials) as client:
-        surveyed, causes, paused, tasks = await asyncio.gather(
+        survey, causes, is_paused, task_overview = await asyncio.gather(
             survey_receiver(settings, http),
             read_causes(client, QUERY_TIMEOUT_S),
             is_queue_paused(client, QUERY_TIMEOUT_S),
             _read_task_overview(settings, client),
         )
-    report, problems, silent = dict(surveyed.fields), list(surveyed.problems), surveyed.unanswered
+    report, problems = dict(survey.fields), list(survey.problems)
     if causes is not None:
         reviews, unstarted = sum_reviews(causes), sum_unstarted(causes)
         report["tasks_needing_review"] = reviews.tasks
@@ -134,30 +143,37 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
             report["tasks_not_started_capped"] = True
         if unstarted.tasks:
             report["tasks_not_started_command"] = as_typed(unstarted.command)
-    report |= {name: report.pop(name) for name in _LATE_OUTBOX_FIELDS if name in report}
-    if paused:  # no problem, because a person has wanted it
+    _move_to_end(report, _LATE_OUTBOX_FIELDS)
+    if is_paused:  # not a problem, because an operator has done it on purpose
         report["queue_paused"] = True
-    report |= {name: report.pop(name) for name in _FLOW_FIELDS if name in report}
-    if tasks is not None:
-        summary, queues = tasks
+    _move_to_end(report, _FLOW_FIELDS)
+    summary = None
+    if task_overview is not None:
+        summary, queues = task_overview
         if queues.paused:
             report["paused_queues"] = sorted(queues.paused)
-        if failed := [one for one in summary.groups if one.state is DisplayState.FAILED]:
-            report["tasks_failed"] = sum(one.count for one in failed)
-        if any(one.is_capped for one in failed):
+        if failed_groups := [group for group in summary.groups if group.state is DisplayState.FAILED]:
+            report["tasks_failed"] = sum(group.count for group in failed_groups)
+        if any(group.is_capped for group in failed_groups):
             report["tasks_failed_capped"] = True
-        report["verdict"] = decide_verdict(surveyed.all_problems, summary, surveyed.warnings).sentence
-    report |= {name: report.pop(name) for name in _BEAT_FIELDS if name in report}
-    if tasks is not None:  # no problem, because a deploy or an autoscaler can be about to start the worker
-        lacking = {"unserved_queues": tasks[0].unserved, "missing_keys": tasks[0].missing_keys}
+        report["verdict"] = decide_verdict(survey.all_problems, summary, survey.warnings).sentence
+    _move_to_end(report, _BEAT_FIELDS)
+    if summary is not None:  # not a problem, because a deploy or an autoscaler can be about to start the worker
+        lacking = {"unserved_queues": summary.unserved, "missing_keys": summary.missing_keys}
         report |= {name: list(values) for name, values in lacking.items() if values}
-    report |= {name: report.pop(name) for name in _STALL_FIELDS if name in report}
-    if surveyed.warnings:
-        report["warnings"] = [as_typed(f"{warning.title}. {warning.todo}") for warning in surveyed.warnings]
+    _move_to_end(report, _STALL_FIELDS)
+    if survey.warnings:
+        report["warnings"] = [as_typed(f"{warning.title}. {warning.todo}") for warning in survey.warnings]
     if report.get("quarantined", 0) is None:
         problems.append(NO_QUARANTINE)
-    texts = silent + [f"{one.source}: {one.title}. {one.todo}" for one in problems]
-    return {"problems": [as_typed(one) for one in texts]} | report
+    messages = survey.unanswered + [f"{problem.source}: {problem.title}. {problem.todo}" for problem in problems]
+    return {"problems": [as_typed(message) for message in messages]} | report
+
+
+def _move_to_end(report: dict[str, Any], names: tuple[str, ...]) -> None:
+    for name in names:
+        if name in report:
+            report[name] = report.pop(name)
 
 
 async def survey_receiver(settings: ConsumeSettings, http: Address | None) -> Survey:

@@ -125,7 +125,7 @@ async def _iterate_tasks(reader: TaskReader, filters: list[TaskFilter]) -> Async
     """Yield the tasks of each filter in turn, page by page."""
     for task_filter in filters:
         cursors = None
-        while cursors is None or cursors:
+        while cursors is None or cursors:  # None before the first page, and empty after the last
             page = await read_page(reader, task_filter, FOUND_MAX, cursors)
             cursors = page.next
             for task in page.tasks:
@@ -162,7 +162,7 @@ async def print_task_state(settings: Settings, id_or_key: str) -> None:
     with suppress(OrbitError, DatabaseError, TimeoutError, *SETTINGS_ERRORS):
         async with asyncio.timeout(QUERY_TIMEOUT_S), _open_pool(settings) as lanes:
             variables = {
-                name: one for name, one in (await get_orbit_variables_async()).items() if name != HANDLER_VARIABLE
+                name: value for name, value in (await get_orbit_variables_async()).items() if name != HANDLER_VARIABLE
             }
             consume_settings = await with_subscription(load_consume_settings(variables))
             async with OrbitClient(consume_settings.url, consume_settings.credentials) as client:
@@ -170,4 +170,6 @@ async def print_task_state(settings: Settings, id_or_key: str) -> None:
         if task is not None:
             status, worker = task.status, task.facts.run and task.facts.run.task.worker
             parts = [f"{task.name} {task.id}: {status.state.value}", status.cause, status.detail]
-            print_stderr(printable("; ".join(one for one in [*parts, worker and f"worker: {worker}"] if one)))
+            if worker:
+                parts.append(f"worker: {worker}")
+            print_stderr(printable("; ".join(part for part in parts if part)))

@@ -37,10 +37,10 @@ def settings_have_orbit() -> bool:
     names = [name for name in os.environ if unless_blank(os.environ, name)]
     if is_django_app_ready():
         names += [name for name in dir(django_settings()) if name.isupper()]
-    if any(
-        setting.removesuffix("_FILE") not in _NEUTRAL_SETTINGS for setting in filter(None, map(similar_setting, names))
-    ):
-        return True
+    for name in names:
+        setting = similar_setting(name)
+        if setting and setting.removesuffix("_FILE") not in _NEUTRAL_SETTINGS:
+            return True
     return is_django_app_ready() and _django_has_orbit()
 
 

@@ -121,7 +121,8 @@ def work(
     try:
         app.queues = queues or app.queues
         options = WorkOptions(concurrency, processes, hostname, beat, scheduler)
-        companions = [one for extension in EXTENSIONS if (one := extension.prepare_worker(app, options)) is not None]
+        prepared = [extension.prepare_worker(app, options) for extension in EXTENSIONS]
+        companions = [companion for companion in prepared if companion is not None]
         app.concurrency = concurrency or app.concurrency
         app.taken()  # only to raise if one of the chosen queues has no task
         registry_of(app).set_processes(processes, max_tasks_per_child, max_memory_per_child)
@@ -132,9 +133,8 @@ def work(
     if app.has_bodies:  # `exactly_once` tasks run inside the receiver's transactions
         settings = dataclasses.replace(settings, max_concurrent_calls=app.concurrency)
     # A reload must not wait for a long task.
-    drain_s = _drain_timeout_s(
-        drain, waits_for_tasks=reload_pipe is None and any(one.waits_for_tasks for one in companions)
-    )
+    waits_for_tasks = reload_pipe is None and any(companion.waits_for_tasks for companion in companions)
+    drain_s = _drain_timeout_s(drain, waits_for_tasks=waits_for_tasks)
     collect_less_often()
     warn_of_weak_tls(settings.dsn)
     warn_of_ignored_settings(app)

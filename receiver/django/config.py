@@ -67,42 +67,39 @@ def set_up_django_and_read_variables(
     DSN without them, or if they are `required`.
     """
     if variables.get(MODULE_VARIABLE) and not is_django_app_ready():
-        # Import the handler before Django's settings: its module may prepare the environment, and set Django up itself.
-        with suppress(SettingsError):
-            load_handler(variables.get(HANDLER_VARIABLE, ""))
-        if (folder := str(Path.cwd())) not in sys.path:
-            sys.path.insert(0, folder)
-        is_installed = names_handler = False
-        try:
-            names_handler = bool(getattr(django_settings(), HANDLER_VARIABLE, None))
-            if is_installed := any(one.startswith(RECEIVER_APP) for one in django_settings().INSTALLED_APPS):
-                import_module("django").setup()
-        except Exception as error:  # noqa: BLE001 - the project's modules can do anything
-            if is_installed or required or Environment(variables).optional_secret(DSN_VARIABLE) is None:
-                problem = f"Django cannot be set up: {class_name(error)} at {line_of(error)}; run: manage.py check"
-                raise SettingsError(MODULE_VARIABLE, str(NotFound(problem, error))) from None
-        if is_installed:
-            # Whoever reads the advice may be in another shell, which lacks the variable.
-            advice.program = f"{MODULE_VARIABLE}={variables[MODULE_VARIABLE]} receiver"
-        if stores_results and names_handler and not is_installed and not variables.get(HANDLER_VARIABLE):
-            raise SettingsError(
-                HANDLER_VARIABLE, f'is a setting of Django, which needs "{RECEIVER_APP}" in INSTALLED_APPS'
-            )
+        _set_up_django(variables, stores_results=stores_results, required=required)
     django_variables = read_django_variables(variables, needs_handler=stores_results)
-    if (
-        stores_results
-        and is_django_app_ready()
-        and not (
-            variables.get(HANDLER_VARIABLE)
-            or HANDLER_VARIABLE in django_variables
-            or hasattr(django_settings(), HANDLER_VARIABLE)
-        )
-    ):
+    has_handler = variables.get(HANDLER_VARIABLE) or HANDLER_VARIABLE in django_variables
+    if stores_results and is_django_app_ready() and not (has_handler or hasattr(django_settings(), HANDLER_VARIABLE)):
         raise SettingsError(
             HANDLER_VARIABLE,
             "is not set, and no tasks.py has a task; name your handler in Django's settings, or set it to None there",
         )
     return django_variables
+
+
+def _set_up_django(variables: Mapping[str, str], *, stores_results: bool, required: bool) -> None:
+    """Import the settings in DJANGO_SETTINGS_MODULE, and call `django.setup` if they have this app."""
+    # Import the handler before Django's settings: its module may prepare the environment, and set Django up itself.
+    with suppress(SettingsError):
+        load_handler(variables.get(HANDLER_VARIABLE, ""))
+    if (folder := str(Path.cwd())) not in sys.path:
+        sys.path.insert(0, folder)
+    is_installed = names_handler = False
+    try:
+        names_handler = bool(getattr(django_settings(), HANDLER_VARIABLE, None))
+        is_installed = any(app_name.startswith(RECEIVER_APP) for app_name in django_settings().INSTALLED_APPS)
+        if is_installed:
+            import_module("django").setup()
+    except Exception as error:  # noqa: BLE001 - the project's modules can do anything
+        if is_installed or required or Environment(variables).optional_secret(DSN_VARIABLE) is None:
+            problem = f"Django cannot be set up: {class_name(error)} at {line_of(error)}; run: manage.py check"
+            raise SettingsError(MODULE_VARIABLE, str(NotFound(problem, error))) from None
+    if is_installed:
+        # Commands that a message suggests must set the variable, because the reader may be in a shell that lacks it.
+        advice.program = f"{MODULE_VARIABLE}={variables[MODULE_VARIABLE]} receiver"
+    if stores_results and names_handler and not is_installed and not variables.get(HANDLER_VARIABLE):
+        raise SettingsError(HANDLER_VARIABLE, f'is a setting of Django, which needs "{RECEIVER_APP}" in INSTALLED_APPS')
 
 
 def read_django_variables(
@@ -116,7 +113,7 @@ def read_django_variables(
     """
     if not is_django_app_ready():
         return {}
-    advice.program = advice.program or advice.IN_DJANGO
+    advice.program = advice.program or advice.IN_DJANGO  # messages then suggest commands in their `manage.py` form
     settings, database = django_settings(), _get_database_settings()
     django_variables = {
         name: _to_variable_text(name, value)
@@ -192,31 +189,41 @@ def build_dsn(database: Mapping[str, Any]) -> str:
     options = database.get("OPTIONS", {})
     if options.get("read_default_file") or options.get("option_files"):
         raise SettingsError(DSN_VARIABLE, "must be in Django's settings, because the receiver reads no option file")
-    user, password, name = (
-        quote(one, safe="")
-        for one in (
-            _connection_parameter(database, "USER", "user"),
-            _connection_parameter(database, "PASSWORD", "password", "passwd"),
-            get_database_name(database),
-        )
-    )
+    user = quote(_connection_parameter(database, "USER", "user"), safe="")
+    password = quote(_connection_parameter(database, "PASSWORD", "password", "passwd"), safe="")
+    name = quote(get_database_name(database), safe="")
+    address = _dsn_address(database)
+    query = _dsn_query(database)
+    return f"mysql://{user}:{password}@{address}/{name}?{urlencode(query)}"
+
+
+def _dsn_address(database: Mapping[str, Any]) -> str:
+    """Return the part of the DSN that names the server: the quoted path of a socket, or a host and a port."""
     socket = _connection_parameter(database, None, "unix_socket")
     host = str(Path(socket).absolute()) if socket else _connection_parameter(database, "HOST", "host") or "localhost"
     port = _connection_parameter(database, "PORT", "port").strip() or "3306"
-    if not port.isdecimal() and not host.startswith("/"):
+    if host.startswith("/"):
+        return quote(host, safe="")
+    if not port.isdecimal():
         raise SettingsError("PORT in DATABASES", "must be a number, such as 3306")
-    address = quote(host, safe="") if host.startswith("/") else f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    is_ipv6 = ":" in host
+    return f"[{host}]:{port}" if is_ipv6 else f"{host}:{port}"
+
+
+def _dsn_query(database: Mapping[str, Any]) -> dict[str, str]:
+    """Return the DSN's query parameters: the session's time zone and the TLS options."""
+    options = database.get("OPTIONS", {})
     query = {"time_zone": time_zone_after(_connection_parameter(database, None, "init_command"))}
-    query |= {one: _connection_parameter(database, None, one) for one in _TLS_OPTIONS if options.get(one)}
+    query |= {name: _connection_parameter(database, None, name) for name in _TLS_OPTIONS if options.get(name)}
     if ssl := options.get("ssl"):
-        given = ssl if isinstance(ssl, dict) else {}
+        paths = ssl if isinstance(ssl, dict) else {}
         files = {
-            f"ssl_{one}": _to_text("ssl in DATABASES", given[one]) for one in ("ca", "cert", "key") if given.get(one)
+            f"ssl_{key}": _to_text("ssl in DATABASES", paths[key]) for key in ("ca", "cert", "key") if paths.get(key)
         }
         query = files | query
         if not query.keys() & {"ssl_mode", "ssl_verify_cert", "ssl_verify_identity"}:
             query["ssl_mode"] = "VERIFY_CA" if "ssl_ca" in query else "REQUIRED"
-    return f"mysql://{user}:{password}@{address}/{name}?{urlencode(query)}"
+    return query
 
 
 def get_database_name(database: Mapping[str, Any]) -> str:
@@ -231,7 +238,8 @@ def _connection_parameter(
     options = database.get("OPTIONS", {})
     value, legacy_value = options.get(option) or database.get(setting or ""), options.get(legacy_option)
     # If both names have a value, mysqlclient takes the older one, and PyMySQL the newer one.
-    if legacy_value and (not value or getattr(sys.modules.get("MySQLdb"), "__name__", None) == "MySQLdb"):
+    is_mysqlclient = getattr(sys.modules.get("MySQLdb"), "__name__", None) == "MySQLdb"
+    if legacy_value and (not value or is_mysqlclient):
         value = legacy_value
     return _to_text(f"{setting or option} in DATABASES", value or "")
 
@@ -283,11 +291,9 @@ def _get_test_connection() -> Any:
 
 async def get_test_dsn_async() -> str:
     """Call `get_test_dsn` in the thread that has the test's connection. Safe to cancel."""
-    return (
-        str(await import_module("asgiref.sync").sync_to_async(get_test_dsn)())
-        if is_django_app_ready()
-        else get_test_dsn()
-    )
+    if not is_django_app_ready():
+        return get_test_dsn()  # raises TypeError
+    return str(await import_module("asgiref.sync").sync_to_async(get_test_dsn)())
 
 
 def is_debug() -> bool:

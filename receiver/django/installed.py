@@ -34,10 +34,10 @@ def database_alias() -> str:
 
 def receiver_name() -> str:
     """Return the name under which `manage.py receiver` stores results. Without Django, it is the default."""
-    setting = is_django_app_ready() and (
-        os.environ.get("RECEIVER_NAME", "").strip() or getattr(django_settings(), "RECEIVER_NAME", None)
-    )
-    return str(setting or DEFAULT_NAME)
+    if not is_django_app_ready():
+        return DEFAULT_NAME
+    name = os.environ.get("RECEIVER_NAME", "").strip() or getattr(django_settings(), "RECEIVER_NAME", None)
+    return str(name or DEFAULT_NAME)
 
 
 def is_test_database(database: Mapping[str, Any]) -> bool:
@@ -70,12 +70,11 @@ def has_embedded_app() -> bool:
 
 def is_django_app_configured() -> bool:
     """Return whether Django's settings have this app, even if Django is not set up yet."""
-    has_settings = "django.conf" in sys.modules and (
-        django_settings().configured or os.environ.get("DJANGO_SETTINGS_MODULE")
-    )
-    return bool(has_settings) and any(
-        app_name.startswith(RECEIVER_APP) for app_name in django_settings().INSTALLED_APPS
-    )
+    if "django.conf" not in sys.modules:
+        return False
+    if not (django_settings().configured or os.environ.get("DJANGO_SETTINGS_MODULE")):
+        return False
+    return any(app_name.startswith(RECEIVER_APP) for app_name in django_settings().INSTALLED_APPS)
 
 
 def django_settings() -> Any:

@@ -61,6 +61,7 @@ if TYPE_CHECKING:
     from receiver.inbox.calls import TransactionOutcome
 
     _CommitHook: TypeAlias = tuple[set[str], Callable[[], object], bool]
+    """An entry of Django's `run_on_commit`: the ids of the open savepoints, the function, and `robust`."""
 
 _USE_INNER_ATOMIC: Final = "wrap the statement in an inner transaction.atomic(), and catch the error outside of it"
 _CAUGHT_ERROR_ADVICE: Final = Advice(f"the handler went on after an error of Django: {_USE_INNER_ATOMIC}")
@@ -107,12 +108,13 @@ class _ConnectionStore:
 
 async def _share_transaction(call: CallScope, earlier_calls: Sequence[CallScope]) -> None:
     """Give a call its `atomic` block and its thread. `earlier_calls` have run in the same transaction."""
-    block = (
-        earlier_calls[0].django_state
-        if earlier_calls and earlier_calls[0].django_state.is_shared
-        else _AtomicBlock(call)
-    )
-    call.django_state, call.thread, block.call = block, block.call.thread, call
+    if earlier_calls and earlier_calls[0].django_state.is_shared:
+        block = earlier_calls[0].django_state
+    else:
+        block = _AtomicBlock(call)
+    call.django_state = block
+    call.thread = block.call.thread  # in a shared block, this is the thread of the previous call
+    block.call = call
     call.end_callbacks.append(block.end_call)
     # The ORM's async methods share one thread. A call that waits there for a row would block the call that has locked
     # it. Leaving `async with ThreadSensitiveContext()` would wait for the thread, even after a timeout.
@@ -262,6 +264,8 @@ def _make_wrapper_class(original_class: type) -> type:
         def __init__(self, database: dict[str, Any], block: _AtomicBlock) -> None:
             super().__init__(database, block.alias)
             self._block, self._application = block, block.call.dbapi.application
+            # For each hook: the object that identifies it (Django's set of savepoint ids), and how often each open
+            # savepoint of the handler's SQLAlchemy session had been rolled back when the hook was added.
             self._hook_savepoints: list[tuple[object, dict[Savepoint, int]]] = []
             self.connection = _DriverConnection(block, self.Database)
             self.autocommit = True  # so that the block is the outermost one
@@ -283,18 +287,19 @@ def _make_wrapper_class(original_class: type) -> type:
             super().on_commit(func, robust)
             if self.in_atomic_block:
                 call.thread.keep_alive = True
-                self._hook_savepoints.append(
-                    (self.run_on_commit[-1][0], {savepoint: savepoint.rollbacks for savepoint in OPEN_SAVEPOINTS.get()})
-                )
+                savepoint_ids = self.run_on_commit[-1][0]
+                rollback_counts = {savepoint: savepoint.rollbacks for savepoint in OPEN_SAVEPOINTS.get()}
+                self._hook_savepoints.append((savepoint_ids, rollback_counts))
 
         def take_hooks(self) -> list[_CommitHook]:
             """Remove and return the `on_commit` functions, except those whose savepoint was rolled back.
 
             Django does this for its own savepoints, but does not know those of `transaction.session`.
             """
-            undone = {
-                id(ids) for ids, before in self._hook_savepoints if any(one.rollbacks != n for one, n in before.items())
-            }
+            undone = set()
+            for savepoint_ids, rollback_counts in self._hook_savepoints:
+                if any(savepoint.rollbacks != count for savepoint, count in rollback_counts.items()):
+                    undone.add(id(savepoint_ids))
             hooks, self.run_on_commit, self._hook_savepoints = self.run_on_commit, [], []
             return [hook for hook in hooks if id(hook[0]) not in undone]
 
@@ -376,11 +381,15 @@ class _Cursor(Cursor):
         except pymysql.Error as error:
             raise getattr(self._driver, type(error).__name__)(*error.args) from None
         result: Any = self._result
-        times = {at for at, column in enumerate(result.description or ()) if column[1] == FIELD_TYPE.TIME}
-        if times:
-            result.rows = tuple(
-                tuple(
-                    (_MIDNIGHT + one).time() if at in times and one is not None else one for at, one in enumerate(row)
-                )
-                for row in result.rows
-            )
+        time_columns = {index for index, column in enumerate(result.description or ()) if column[1] == FIELD_TYPE.TIME}
+        if time_columns:
+            result.rows = tuple(_convert_times(row, time_columns) for row in result.rows)
+
+
+def _convert_times(row: Sequence[Any], time_columns: set[int]) -> tuple[Any, ...]:
+    """Return the row with a `time` instead of the driver's `timedelta` in each of these columns."""
+    values = list(row)
+    for index in time_columns:
+        if values[index] is not None:
+            values[index] = (_MIDNIGHT + values[index]).time()
+    return tuple(values)

@@ -27,7 +27,8 @@ def create_tables(version: int, _apps: Any, editor: Any) -> None:
     if connection.alias != database_alias() or connection.vendor != "mysql":
         return
     existing_tables = connection.introspection.table_names()
-    for sql in (*ddl(), *(step.statement.sql().decode() for step in STEPS if step.version <= version)):
+    later_tables = [step.statement.sql().decode() for step in STEPS if step.version <= version]
+    for sql in (*ddl(), *later_tables):
         if table_created_by(sql) not in existing_tables:
             editor.execute(ddl_for(sql, connection.mysql_server_info), params=None)
 

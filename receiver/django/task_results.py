@@ -136,18 +136,16 @@ def read_result(api: TasksApi, result_id: str) -> TaskResult:
 
     Raises TaskResultDoesNotExist, and what `import_task` and `decrypt_payload` raise.
     """
-    if (
-        task_progress := progress.furthest_progress(
-            read_progress(_RESULT_QUERY, DJANGO_TASK_HANDLER, key := str(result_id))
-        )
-    ) is None:
+    key = str(result_id)
+    task_progress = progress.furthest_progress(read_progress(_RESULT_QUERY, DJANGO_TASK_HANDLER, key))
+    if task_progress is None:
         raise api.TaskResultDoesNotExist(result_id)
     request = decode_request(task_progress.request or "", "")
     call = msgspec.json.decode(decrypt_payload(request.handler_version, bytes(request.payload)), type=TaskCall)
     result = ready_result(api, key, call)
     if (event := task_progress.event) is not None:
         return finished_result(api, result, _decode_outcome(strip_outcome(event)))
-    if task_progress.is_set_aside:
+    if task_progress.is_set_aside:  # refused or discarded, so it will not run
         error = error_fields(
             _ABORTED_CLASS,
             f"{task_progress.state} in the outbox" + (f": {task_progress.reason}" if task_progress.reason else ""),

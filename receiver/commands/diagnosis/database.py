@@ -49,6 +49,8 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from receiver.settings import ConsumeSettings
 
+_CANNOT_CONNECT: Final = frozenset({2002, 2003})
+"""MySQL's error numbers for a server that cannot be reached, over a socket file and over TCP."""
 _SELECT_DATABASE_AND_ROLES: Final = Statement("SELECT DATABASE(), CURRENT_ROLE()")
 _COMMIT_UNTESTED_WITHOUT_EVENT: Final = Check(
     CheckState.WARNING,
@@ -203,13 +205,13 @@ async def _advice_for_error(error: DatabaseError, lane: Lane) -> str | UnsetType
     if error.kind is Kind.DEFECT:
         return "correct the problems of the tables first"
     # The message already says what to do if there is no connection.
-    return UNSET if error.errno in {2002, 2003} else "check ORBIT_RECEIVER_DSN, and the log of the server"
+    return UNSET if error.errno in _CANNOT_CONNECT else "check ORBIT_RECEIVER_DSN, and the log of the server"
 
 
 async def _find_warnings(transaction: Transaction, *, has_handler: bool, embedded: bool) -> list[tuple[str, str]]:
     """Return the database's problems that do not prevent a start, each with advice."""
     _, tables = await check_database(transaction)
-    warnings = [(one, "nothing, if it was added on purpose; it has no effect") for one in tables.harmless]
+    warnings = [(change, "nothing, if it was added on purpose; it has no effect") for change in tables.harmless]
     if missing := await check_quarantine(transaction):
         warnings.append((f"{NO_QUARANTINE.title}: {missing}", NO_QUARANTINE.todo))
     if embedded:  # the application's own account also runs its migrations
@@ -219,7 +221,7 @@ async def _find_warnings(transaction: Transaction, *, has_handler: bool, embedde
     grants = await transaction.fetch(Statement(f"SHOW GRANTS{using_roles}"))
     excess = advice.excess_privileges([row[0] for row in grants], database)
     if has_handler:  # the user's code has the same account, and may delete rows
-        excess = [one for one in excess if one != "DELETE"]
+        excess = [privilege for privilege in excess if privilege != "DELETE"]
     if excess:
         remedy = "revoke that unless your own code needs it, so that no mistake can damage the receiver's tables"
         warnings.append((f"the account may also {', '.join(excess)}", remedy))

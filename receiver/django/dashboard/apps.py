@@ -32,8 +32,11 @@ def find_missing_requirements() -> list[str]:
         for name in ("django.contrib.admin", RECEIVER_APP)
         if not apps.is_installed(name)
     ]
-    extra, modules = ("embedded", ["jinja2", "starlette"]) if apps.is_installed(EMBEDDED_APP) else ("web", ["jinja2"])
-    if not all(map(find_spec, modules)):
+    if apps.is_installed(EMBEDDED_APP):
+        extra, modules = "embedded", ["jinja2", "starlette"]
+    else:
+        extra, modules = "web", ["jinja2"]
+    if not all(find_spec(module) for module in modules):
         messages.append(f"\"{DASHBOARD_APP}\" needs an extra; run: pip install 'result-inbox[{extra}]'")
     return messages
 
