@@ -21,7 +21,7 @@ from orbit.sdk.greenlets import separate_loops
 from receiver.commands.errors import describe_fatal_error, log_fatal_error
 from receiver.commands.ignored import warn_of_ignored_settings
 from receiver.consume.run import consume, resolve_subscription
-from receiver.django.config import read_django_variables
+from receiver.django.config import from_running_django
 from receiver.settings import SETTINGS_ERRORS, settings_from_arguments, warn_of_weak_tls
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ class Receiver:
     ) -> None:
         """Read what is left out from `variables`, as `receiver consume` does. Raises InvalidConfiguration."""
         try:
-            variables = {**variables, **read_django_variables(variables, dsn, needs_handler=handler is None)}
+            variables = {**variables, **from_running_django(variables, dsn, needs_handler=handler is None)}
         except SETTINGS_ERRORS as error:
             raise InvalidConfiguration(str(error)) from None
         self._settings = settings_from_arguments(

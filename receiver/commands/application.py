@@ -15,7 +15,7 @@ from orbit.sdk.usercode.django import load_in_project
 from orbit.sdk.usercode.named import NotFound, not_imported
 from orbit.terminal.app import named_app
 from receiver.app.definition import App
-from receiver.django.config import read_django_variables
+from receiver.django.config import from_running_django
 from receiver.handler.adapters import as_handler
 from receiver.handler.call import HANDLER_VARIABLE
 from receiver.handler.function import is_handler_named
@@ -40,7 +40,7 @@ def use_app(name: str) -> None:
     """
     app = _import_app(name, os.environ.get(HANDLER_VARIABLE))
     os.environ[HANDLER_VARIABLE] = name
-    os.environ.update(read_django_variables(os.environ))  # the app's module may have named Django's settings
+    os.environ.update(from_running_django(os.environ))  # the app's module may have named Django's settings
     celery_variables = {}
     if app.celery is not None:
         from receiver.celery.database import dsn_variable_from_celery

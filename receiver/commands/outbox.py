@@ -152,9 +152,8 @@ async def _change_open_rows(
     count = len(handled_keys) + await change(named_rows)
     await repairs.check_soon(lane, keys, queue_id)
     if not keys:
-        async for page in outbox.pages(
-            RowState.REFUSED, before=await outbox.now()
-        ):  # they can be refused again meanwhile
+        # A retried row can be refused again while this runs, so only those from before now are taken.
+        async for page in outbox.pages(RowState.REFUSED, before=await outbox.now()):
             own_rows = await outbox.without_other_queues(page)
             count += await change(own_rows)
             await repairs.check_soon(lane, [row.key for row in own_rows], queue_id)

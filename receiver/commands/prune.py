@@ -156,9 +156,8 @@ async def _prune_inbox(
         async with Pruner(dsn, **settings.scope, progress=advance, state_dsn=settings.dsn) as pruner:
             orbit_limit = horizon.oldest if whole_tasks else horizon.pending
             cutoff = await pruner.cutoff(older_than, orbit_limit)
-            if orbit_limit is not None and cutoff == orbit_limit.replace(
-                tzinfo=None
-            ):  # Orbit decides, and not the option
+            is_limited_by_orbit = orbit_limit is not None and cutoff == orbit_limit.replace(tzinfo=None)
+            if is_limited_by_orbit:
                 print_stderr(
                     f"only events from before {format_time(cutoff)} are removed, because Orbit still has later ones"
                 )

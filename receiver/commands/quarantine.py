@@ -290,7 +290,7 @@ async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription 
 async def _redeliver(
     client: OrbitClient, subscription_id: str, attempts: int, is_selected: Callable[[DeliveryRecord], bool]
 ) -> tuple[int, int]:
-    """Have Orbit send the `wanted` failed deliveries again. Return how many were waiting, and how many had expired."""
+    """Have Orbit send the selected failed deliveries again. Return how many were waiting, and how many had expired."""
     chosen = [delivery for delivery in await list_tried_deliveries(client, subscription_id) if is_selected(delivery)]
     return await results.redeliver(client, subscription_id, chosen, attempts)
 

@@ -95,7 +95,8 @@ def work(
     wait: bool,
 ) -> None:
     """Load the App, and run it until a signal arrives."""
-    if sum(map(bool, (name, celery_app, named_app()))) > 1:
+    app_names = (name, celery_app, named_app())  # MODULE:APP, and --app after or before the word `work`
+    if sum(bool(app_name) for app_name in app_names) > 1:
         raise click.UsageError("name the app only once, as MODULE:APP or with --app")
     if reload:
         raise SystemExit(run_with_reload(_stop_timeout_s(_drain_timeout_s(drain, waits_for_tasks=False))))

@@ -158,7 +158,7 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
             "priority": _to_orbit_priority(call.priority),
             "not_before": not_before,
         }
-        if once.is_wholly_once(task.func):
+        if once.is_wholly_once(task.func):  # `@once` covers the whole function, so repeating the task is safe
             options = {"max_attempts": once.DEFAULT_MAX_ATTEMPTS, **options, "idempotent": True}
         try:
             # With empty QUEUES, Django allows any name, which no worker could know.
@@ -226,7 +226,7 @@ def _run_attempt(call: TaskCall, context: sdk.TaskContext) -> AttemptOutcome:
         _, api = import_task(call.task, default_api())
         result = running_result(api, ready_result(api, context.key or context.task_id, call), outcome.attempt, now)
     except Exception as error:
-        # Nothing has run, and during a deployment the next worker may have the task.
+        # A retry is safe, because nothing has run. During a deployment, the next worker may have the task's code.
         _record_error(outcome, error)
         raise sdk.WorkerFailure("TASK_NOT_LOADED", retryable=True, details=outcome) from error
     backend = result.task.get_backend()
@@ -238,7 +238,7 @@ def _run_attempt(call: TaskCall, context: sdk.TaskContext) -> AttemptOutcome:
         with outages.waiting_out_outages(outages.OutageWaiter(context.cancelled.wait)):
             value = call_to_end(attempt, partial(result.task.call, *context_args, *result.args, **result.kwargs))
         if attempt is not None:
-            attempt.transactions.reopen()  # for the receivers of `task_finished`
+            attempt.transactions.reopen()  # listeners of the signal `task_finished` may begin transactions again
         outcome.return_value = api.normalize_json(value)
         outcome.finished_at = timezone.now()
         _require_storable(outcome)

@@ -60,7 +60,7 @@ _TLS_OPTIONS: Final = (
 def set_up_django_and_read_variables(
     variables: Mapping[str, str], *, stores_results: bool, required: bool = False
 ) -> dict[str, str]:
-    """Set Django up for a command if the project has installed this app. Return the result of `read_django_variables`.
+    """Set Django up for a command if the project has installed this app. Return the result of `from_running_django`.
 
     If the command `stores_results` and the handler seems to be forgotten, raise SettingsError, because the results
     would be stored without the user's rows. Settings that cannot be imported are only an error if the command has no
@@ -68,7 +68,7 @@ def set_up_django_and_read_variables(
     """
     if variables.get(MODULE_VARIABLE) and not is_django_app_ready():
         _set_up_django(variables, stores_results=stores_results, required=required)
-    django_variables = read_django_variables(variables, needs_handler=stores_results)
+    django_variables = from_running_django(variables, needs_handler=stores_results)
     has_handler = variables.get(HANDLER_VARIABLE) or HANDLER_VARIABLE in django_variables
     if stores_results and is_django_app_ready() and not (has_handler or hasattr(django_settings(), HANDLER_VARIABLE)):
         raise SettingsError(
@@ -102,7 +102,7 @@ def _set_up_django(variables: Mapping[str, str], *, stores_results: bool, requir
         raise SettingsError(HANDLER_VARIABLE, f'is a setting of Django, which needs "{RECEIVER_APP}" in INSTALLED_APPS')
 
 
-def read_django_variables(
+def from_running_django(
     variables: Mapping[str, str], dsn: object = None, *, needs_handler: bool = False
 ) -> dict[str, str]:
     """Return values from Django's settings for the variables that are not set. Raises SettingsError and InvalidDSN.
@@ -149,7 +149,7 @@ def project_variables() -> dict[str, str]:
     As for `manage.py receiver`, only Django's settings name the database.
     """
     variables = {name: value for name, value in os.environ.items() if not name.startswith(DSN_VARIABLE)}
-    return variables | read_django_variables(variables)
+    return variables | from_running_django(variables)
 
 
 def register_database(database: Mapping[str, Any], explicit_dsn: str | None) -> dict[str, str]:

@@ -118,9 +118,9 @@ def _send_from_event_loop(
     if future is None:
         DjangoConnections().send(row, error_class, before)
         return
-    if (
-        not wait([future], _ORM_THREAD_TIMEOUT_S).done and future.cancel()
-    ):  # that thread may be waiting for the loop that this blocks
+    # That thread may itself be waiting for the loop that this call blocks, so the wait needs a timeout.
+    is_done = bool(wait([future], _ORM_THREAD_TIMEOUT_S).done)
+    if not is_done and future.cancel():
         raise error_class("the thread of the ORM is busy, so the task was not sent; use sync_to_async(task.delay)")
     future.result()
 
