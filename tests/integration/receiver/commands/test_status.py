@@ -99,7 +99,7 @@ async def test_it_asks_the_instance_the_database_and_the_platform(
 async def test_a_capped_count_is_marked_and_a_full_window_larger_than_a_page_is_noticed(
     variables: dict[str, str], api: Api, platform_dsn: DSN, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("receiver.observe.backlog.PAGE", 2)
+    monkeypatch.setattr("receiver.observe.backlog.PAGE_SIZE", 2)
     subscription_id = await subscribe(api, window=3)
     settings = load_consume_settings(variables | {"ORBIT_SUBSCRIPTION_ID": subscription_id})
     for expected in ((1, None), (2, None), (2, True)):
