@@ -6,7 +6,7 @@ that was available first always comes first. The index `ix_tasks_dispatch` has t
 
 So for tasks without a key, it is enough to read the first ones of each capability and priority. For tasks with a key,
 pages of `ix_tasks_turn` tell which free keys have tasks that are due. Each page begins with another turn, so it skips
-the rest of a long line for one key (`services.workers.key_search`).
+the rest of a long line for one key (`key_pages` and `services.workers.key_search`).
 
 A claim does not ask for each capability, and in a backlog most claims do not search at all; see `decide.backlog`.
 
@@ -24,9 +24,9 @@ from typing import Final, NamedTuple
 
 from orbit.mysql.statement import Statement
 from orbit.server.decide.backlog import Kind, Line
-from orbit.server.decide.dispatch import AGE_S, PRIORITY_MAX
+from orbit.server.decide.dispatch import PRIORITY_MAX
 from orbit.server.records.hints import no_skip_scan
-from orbit.server.records.tables import attempts, concurrency_permits, tasks, worker_instances
+from orbit.server.records.tables import concurrency_permits, tasks
 
 # The engines have different binary collations. Without one here, that of the table's column decides a comparison.
 _NAME: Final = "VARCHAR({length}) CHARACTER SET utf8mb4 PATH '$.{name}'"
@@ -48,12 +48,6 @@ _CAPABLE: Final = """queue_id = %s AND handler = able.handler
                   AND handler_version = able.handler_version AND payload_version = able.payload_version"""
 KEY_IS_HELD: Final = f"""(SELECT COUNT(held.attempt_id) FROM {concurrency_permits} AS held
                             WHERE held.queue_id = %s AND held.concurrency_key = task.concurrency_key)"""
-_HOLDER: Final = f"""(SELECT worker.registration_sha256 FROM {concurrency_permits} AS held
-                        STRAIGHT_JOIN {attempts} AS attempt FORCE INDEX (PRIMARY)
-                           ON attempt.attempt_id = held.attempt_id
-                        STRAIGHT_JOIN {worker_instances} AS worker FORCE INDEX (PRIMARY)
-                           ON worker.instance_id = attempt.instance_id
-                       WHERE held.queue_id = %s AND held.concurrency_key = task.concurrency_key)"""
 
 # The innermost queries of HEADS and LINES read the index in order and stop at their limit. For this, ORDER BY must have
 # all columns of the index, because MySQL does not know that the values from the outer query are constant in the inner
@@ -76,7 +70,8 @@ HEADS: Final = Statement(
     ("capabilities", "queue_id", "now"),
 )
 """The first task of each priority for pairs of a capability and a key: the pair's number, priority, time and id."""
-_DELAYED: Final = "CONCAT(TO_SECONDS(UTC_TIMESTAMP(6)), '!')"
+DELAYED_TURNS_BEGIN: Final = "CONCAT(TO_SECONDS(UTC_TIMESTAMP(6)), '!')"
+"""A bound for `tasks.key_turn`. The turns below it are those of tasks that are due, or will be within this second."""
 _FIRST_TURN: Final = f"""(SELECT key_turn FROM {tasks} FORCE INDEX (ix_tasks_turn) WHERE {_CAPABLE}
              ORDER BY queue_id, handler, handler_version, payload_version, key_turn LIMIT 1)"""
 
@@ -156,7 +151,7 @@ class SurveyRow(NamedTuple):
 _HEAD: Final = _edge("CONCAT_WS(',', priority, available_at, task_id)", "ASC", "start_before > UTC_TIMESTAMP(6)")
 SURVEY: Final = Statement(
     f"""
-    SELECT able.number - 1, {_HEAD}, {_edge("priority", "DESC")}, NULLIF({_FIRST_TURN}, '~') < {_DELAYED},
+    SELECT able.number - 1, {_HEAD}, {_edge("priority", "DESC")}, NULLIF({_FIRST_TURN}, '~') < {DELAYED_TURNS_BEGIN},
            UTC_TIMESTAMP(6)
       FROM {_ABLE}
     """,
@@ -178,92 +173,6 @@ LINES: Final = Statement(
     ("lines", "queue_id", "first", "now"),
 )
 """The first tasks of some lines, if they are due: the number of the line, available_at and task_id."""
-
-
-class KeyPage(NamedTuple):
-    """A request for the `size` tasks with keys of one capability that follow the turn `after`."""
-
-    kind: Kind
-    group: int
-    after: str
-    size: int
-
-
-class KeyRow(NamedTuple):
-    """A task in the page with this `number`. `ahead` counts the attempts and tasks that get its key before it.
-
-    `holder` is the digest of the hello of the worker that has the key, if one has it.
-
-    The last task of each page comes once more, without `holder`, but with `last_turn` and the numbers of tasks in the
-    page and in that turn.
-    """
-
-    number: int
-    task_id: str
-    key: str
-    priority: int
-    available_at: datetime
-    ahead: int
-    holder: str | None
-    last_turn: str | None
-    in_page: int
-    in_last_turn: int
-
-
-_KEY_PAGE: Final = f"""
-     SELECT %s AS number, %s AS group_number, task_id, concurrency_key, priority, available_at, start_before, key_turn
-       FROM {tasks} FORCE INDEX (ix_tasks_turn)
-      WHERE queue_id = %s AND handler = %s AND handler_version = %s AND payload_version = %s
-        AND key_turn > %s AND key_turn < {_DELAYED}
-      ORDER BY key_turn, task_id
-      LIMIT %s"""
-_KEY_ROW: Final = "number, task_id, concurrency_key, priority, available_at"
-
-# The steps of `key_pages`, from the rows that it reads (`page`) to the few that it returns.
-_DUE: Final = f"""
-     SELECT page.*, LEAST({PRIORITY_MAX}, priority + TIMESTAMPDIFF(SECOND, available_at, %s) DIV {AGE_S}) AS aged
-       FROM page WHERE available_at <= %s AND start_before > UTC_TIMESTAMP(6)"""
-"""The tasks that could start now, each with the priority that it has reached by waiting."""
-_BEST_FIRST: Final = "ORDER BY aged DESC, available_at, task_id"
-_BY_KEY: Final = f"SELECT due.*, ROW_NUMBER() OVER (PARTITION BY concurrency_key {_BEST_FIRST}) AS key_place FROM due"
-"""Their places in the line for their key."""
-_KEY_HEADS: Final = f"SELECT task.*, key_place - 1 + {KEY_IS_HELD} AS ahead FROM by_key AS task WHERE key_place <= 2"
-"""The first two of each line. `ahead` is 0 for a task that can take its key now, and 1 for the one that is next."""
-_BY_GROUP: Final = f"""
-     SELECT heads.*, ROW_NUMBER() OVER (PARTITION BY group_number, ahead {_BEST_FIRST}) AS group_place FROM heads"""
-"""Both sorts are ranked apart, so that tasks which must wait cannot crowd out those which can start."""
-_BY_PAGE: Final = """
-     SELECT page.*, ROW_NUMBER() OVER backwards AS page_place, COUNT(*) OVER backwards AS in_last_turn,
-            COUNT(*) OVER (PARTITION BY number) AS in_page
-       FROM page WINDOW backwards AS (PARTITION BY number ORDER BY key_turn DESC)"""
-"""Each page from its end. Its last task tells the caller whether the page was full, and where the next one begins."""
-
-
-def key_pages(
-    queue_id: str, pages: Sequence[KeyPage], count: int, now: datetime
-) -> tuple[Statement, dict[str, str | int | datetime]]:
-    """Return the query for each group's first `count` tasks whose keys are free, and as many that are next in line."""
-    # OceanBase refuses two pairs of parentheses around a single query.
-    union = " UNION ALL ".join([f"({_KEY_PAGE})"] * len(pages)) if len(pages) > 1 else _KEY_PAGE
-    text = f"""
-        WITH page AS ({union}),
-             due AS ({_DUE}),
-             by_key AS ({_BY_KEY}),
-             heads AS ({_KEY_HEADS}),
-             by_group AS ({_BY_GROUP}),
-             by_page AS ({_BY_PAGE})
-        SELECT {_KEY_ROW}, ahead, {_HOLDER}, NULL, 0, 0
-          FROM by_group AS task WHERE ahead <= 1 AND group_place <= %s
-        UNION ALL
-        SELECT {_KEY_ROW}, {KEY_IS_HELD}, NULL, key_turn, in_page, in_last_turn
-          FROM by_page AS task WHERE page_place <= 1
-        """
-    values: list[str | int | datetime] = []
-    for number, (kind, group, after, size) in enumerate(pages):
-        values += number, group, queue_id, *kind, after, size
-    values += now, now, queue_id, queue_id, count, queue_id
-    parameters = {f"value_{number}": value for number, value in enumerate(values)}
-    return Statement(text, tuple(parameters)), parameters
 
 
 def _named(kind: Kind) -> dict[str, str]:

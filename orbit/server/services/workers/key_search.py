@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.server.decide.backlog import Backlog, Candidate, KeyWalk, Kind, in_order
 from orbit.server.records import searches as sql
+from orbit.server.records.key_pages import KeyPage, KeyRow, key_pages_query
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -56,7 +57,7 @@ class KeySearch:
         self._count = count
         self._now = now
         self._budgets = {kind: PAGE * max(1, PAGES // len(kinds)) for kind in kinds}
-        self._rows: list[tuple[Kind, sql.KeyRow]] = []
+        self._rows: list[tuple[Kind, KeyRow]] = []
         self._from_start: set[Kind] = set()
         self._unfinished = list(kinds)
 
@@ -64,11 +65,15 @@ class KeySearch:
         """Read the next pages, if any are left, in one round trip with other statements. Return their answers."""
         if not (pages := self._next_pages()):
             return await tx.together(*others)
-        own, *answers = await tx.together(sql.key_pages(self._session.queue_id, pages, self._count, self._now), *others)
-        rows = [sql.KeyRow(*row) for row in own.rows]
-        # The last task of a page only matters if the page is full, and so may have cut off the line of its key.
-        self._rows += [(pages[row.number].kind, row) for row in rows if row.in_page in (0, pages[row.number].size)]
-        ends = {row.number: row for row in rows if row.in_page}
+        query = key_pages_query(self._session.queue_id, pages, self._count, self._now)
+        own, *answers = await tx.together(query, *others)
+        rows = [KeyRow(*row) for row in own.rows]
+        for row in rows:
+            page = pages[row.page_number]
+            # The task in a page's summary only matters if the page is full, and so may have cut off its key's line.
+            if not row.is_summary or row.in_page == page.size:
+                self._rows.append((page.kind, row))
+        ends = {row.page_number: row for row in rows if row.is_summary}
         walk = self._session.key_walk
         for number, page in enumerate(pages):
             end = ends.get(number)
@@ -106,16 +111,16 @@ class KeySearch:
             keys.add(task.key)
         return found
 
-    def _next_pages(self) -> list[sql.KeyPage]:
+    def _next_pages(self) -> list[KeyPage]:
         walk, pages = self._session.key_walk, []
         for kind in self._unfinished:
             if (budget := self._budgets[kind]) > 0:
                 size = budget if kind in walk.many_keys else PAGE
-                pages.append(sql.KeyPage(kind, self._backlog.groups[kind], walk.after.get(kind, ""), size))
+                pages.append(KeyPage(kind, self._backlog.groups[kind], walk.after.get(kind, ""), size))
         return pages
 
 
-def _advance(walk: KeyWalk, page: sql.KeyPage, end: sql.KeyRow | None) -> None:
+def _advance(walk: KeyWalk, page: KeyPage, end: KeyRow | None) -> None:
     """Move the walk behind a page, or back to the start if that was the last one."""
     kind = page.kind
     walk.after.pop(kind, None)
