@@ -31,11 +31,12 @@ from orbit.terminal.printer import Printer
 from receiver.commands.run import EXIT_FAILURE, print_stderr, with_settings
 from receiver.inbox.outcome import Outcome
 from receiver.observe.problems import NO_QUARANTINE
-from receiver.observe.survey import CHECKS_KEY, Survey, result_or_reason, run_survey
+from receiver.observe.survey import CHECKS_KEY, Survey, result_or_unanswered, run_survey
 from receiver.observe.task_counts import is_queue_paused, read_causes, sum_reviews, sum_unstarted
 from receiver.observe.tasks.reader import TaskReader
 from receiver.observe.tasks.state import DisplayState
 from receiver.observe.tasks.summary import decide_verdict, read_summary
+from receiver.observe.unanswered import Unanswered
 from receiver.settings import load_consume_settings
 
 if TYPE_CHECKING:
@@ -179,7 +180,7 @@ def _move_to_end(report: dict[str, Any], names: tuple[str, ...]) -> None:
 async def survey_receiver(settings: ConsumeSettings, http: Address | None) -> Survey:
     """Query the database, Orbit, and the running receiver at `http` if that is given."""
     async with OrbitClient(settings.url, settings.credentials) as client, _open_pool(settings) as lanes:
-        return await run_survey(settings, client, lanes, await result_or_reason(query_running_receiver(http)))
+        return await run_survey(settings, client, lanes, await result_or_unanswered(query_running_receiver(http)))
 
 
 def _open_pool(settings: ConsumeSettings) -> LanePool:
@@ -197,10 +198,10 @@ async def _read_task_overview(
     return None
 
 
-async def query_running_receiver(http: Address | None) -> dict[str, Any] | str:
+async def query_running_receiver(http: Address | None) -> dict[str, Any] | Unanswered:
     """Read a running receiver's /readyz and /metrics. Raises OSError and HTTPException.
 
-    Return the fields to print, with the readiness checks under the key CHECKS_KEY, or a message if it is no receiver.
+    Return the fields to print, with the readiness checks under CHECKS_KEY, or `Unanswered` if it is no receiver.
     """
     if http is None:
         return {}
@@ -208,7 +209,7 @@ async def query_running_receiver(http: Address | None) -> dict[str, Any] | str:
     try:
         return _parse_monitoring_pages(readyz, metrics)
     except (ValueError, KeyError):
-        return f"{http} is not the address of a receiver"
+        return Unanswered(f"{http} is not the address of a receiver")
 
 
 def _parse_monitoring_pages(readyz: bytes, metrics: bytes) -> dict[str, Any]:

@@ -137,8 +137,8 @@ class _Dashboard:
         page = hosted.respond(page_request, self._read_environment, waited_s=time.monotonic() - queued_at)
         for change in page_request.change_log:
             _log.info("dashboard action", by=page_request.user, change=change)
-        if isinstance(page, str):
-            return _text_response(HTTPStatus.INTERNAL_SERVER_ERROR, page)
+        if isinstance(page, hosted.ServerError):
+            return _text_response(HTTPStatus.INTERNAL_SERVER_ERROR, page.message)
         return _to_response(page if isinstance(page, Page) else frame.render_in_frame(page))
 
     def _read_environment(self) -> dict[str, str]:

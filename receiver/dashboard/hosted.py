@@ -7,7 +7,7 @@ connections, so nothing stays behind that a forked process could share.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import Page
@@ -26,10 +26,16 @@ if TYPE_CHECKING:
 _log: Final = get_logger(__name__)
 
 
+class ServerError(NamedTuple):
+    """No page could be made. The caller shows `message` with the status 500."""
+
+    message: str
+
+
 def respond(
     request: PageRequest, read_variables: Callable[[], Mapping[str, str]], *, waited_s: float = 0
-) -> Fragment | Page | str:
-    """Return the page, or an error message. This blocks. `waited_s` counts towards the request's time limit.
+) -> Fragment | Page | ServerError:
+    """Return the page, or why there is none. This blocks. `waited_s` counts towards the request's time limit.
 
     No exception may reach the framework. Its reports show local variables, and ours have the password and the token.
     """
@@ -40,7 +46,7 @@ def respond(
         )
         return page if isinstance(page, Page) else site.render(page)
     except InvalidConfiguration as error:
-        return str(error)
+        return ServerError(str(error))
     except Exception as error:  # noqa: BLE001 - see above
         _log.exception("unexpected error")
-        return f"Unexpected {type(error).__name__}. The site's log has its position in the code."
+        return ServerError(f"Unexpected {type(error).__name__}. The site's log has its position in the code.")

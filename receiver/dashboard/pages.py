@@ -29,6 +29,7 @@ from receiver.observe.tasks.lists import read_page
 from receiver.observe.tasks.reader import QUERY_TIMEOUT_S, SHARED_HANDLERS, TaskReader
 from receiver.observe.tasks.state import Action
 from receiver.observe.tasks.summary import decide_verdict, read_summary
+from receiver.observe.unanswered import Unanswered
 from receiver.records.beat.entries import MAX_ENTRIES
 
 if TYPE_CHECKING:
@@ -63,19 +64,19 @@ async def overview(connections: Connections, request: PageRequest) -> Content:
 
     The problems are also shown if the tasks cannot be read, because they usually say why.
     """
-    surveyed, summary_or_reason = await asyncio.gather(_run_brief_survey(connections), _read_summary(connections))
-    if isinstance(summary_or_reason, str):
+    surveyed, tasks = await asyncio.gather(_run_brief_survey(connections), _read_summary(connections))
+    if isinstance(tasks, Unanswered):
         if not surveyed.all_problems:
             return Content(
                 "message.html",
-                {"title": "The tasks cannot be read", "text": summary_or_reason},
+                {"title": "The tasks cannot be read", "text": tasks.reason},
                 HTTPStatus.SERVICE_UNAVAILABLE,
             )
         return Content(
             "overview.html",
-            {"verdict": decide_verdict(surveyed.all_problems, None), "summary": None, "unread": summary_or_reason},
+            {"verdict": decide_verdict(surveyed.all_problems, None), "summary": None, "unread": tasks.reason},
         )
-    reader, summary = summary_or_reason
+    reader, summary = tasks
     values = {
         "verdict": decide_verdict(surveyed.all_problems, summary, surveyed.warnings),
         "summary": summary,
@@ -94,12 +95,12 @@ async def _run_brief_survey(connections: Connections) -> Survey:
     return await run_survey(*connections, compare_s=LOSS_CHECK_TIMEOUT_S, is_brief=True)
 
 
-async def _read_summary(connections: Connections) -> tuple[TaskReader, TasksOverview] | str:
+async def _read_summary(connections: Connections) -> tuple[TaskReader, TasksOverview] | Unanswered:
     try:
         reader = await TaskReader.open(connections.settings, connections.client, connections.lanes)
         return reader, await read_summary(reader)
     except (OrbitError, DatabaseError) as error:
-        return describe_error(error)
+        return Unanswered(describe_error(error))
 
 
 def describe_error(error: OrbitError | DatabaseError) -> str:

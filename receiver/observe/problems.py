@@ -25,6 +25,7 @@ from receiver.observe.beat import beat_problems
 from receiver.observe.flow_problems import flow_problems
 from receiver.observe.outbox_problems import lost_tasks_problem, outbox_problems
 from receiver.observe.tally import FAILURE_THRESHOLD
+from receiver.observe.unanswered import Unanswered
 from receiver.records.quarantine import MAX_EVENTS
 
 if TYPE_CHECKING:
@@ -80,7 +81,7 @@ _PAUSED: Final = Problem(
 def find_problems(
     checks: Mapping[str, str | None],
     database: str | None,
-    backlog: Backlog | str,
+    backlog: Backlog | Unanswered,
     subscription_id: str,
     *,
     quarantined: int | None = None,
@@ -114,7 +115,7 @@ def find_problems(
     problems += [_mistake_problem(mistake) for mistake in mistakes]
     problems += outbox_problems(outbox, late_s=MAX_UNSENT_S)
 
-    failing = {} if isinstance(backlog, str) else backlog.failing
+    failing = {} if isinstance(backlog, Unanswered) else backlog.failing
     handler_failure = checks.get("handler")
     # A dump can drop a table under a running handler. The advice for that failure, a restart, would end the pause.
     if handler_failure and not paused and not any(_is_handler_failure(cause) for cause in failing):
@@ -127,7 +128,7 @@ def find_problems(
     if missing and not paused:  # during a restore, the advice to replay would come too early
         problems.append(_missing_events_problem(missing, has_refused=refused > 0))
     if refused > 0 and not handler_failure and not paused:
-        uncounted = None if isinstance(backlog, str) else backlog.uncounted
+        uncounted = None if isinstance(backlog, Unanswered) else backlog.uncounted
         problems.append(_quarantine_problem(refused, uncounted, restored=bool(missing)))
     if gone:
         problems.append(_lost_events_problem(gone))
@@ -139,9 +140,9 @@ def find_problems(
     if not paused:  # during a restore, the lease is that of the backup
         problems += beat_problems(beat)
 
-    if isinstance(backlog, str):
+    if isinstance(backlog, Unanswered):
         if checks.get("orbit") is None:
-            problems.append(_unknown_backlog_problem(backlog))
+            problems.append(_unknown_backlog_problem(backlog.reason))
     else:
         causes = [] if paused else [cause for cause, _count in backlog.failing.most_common()]
         problems += [

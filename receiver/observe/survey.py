@@ -1,7 +1,7 @@
 """Run all health checks of a receiver against its database and Orbit, and collect the findings in a `Survey`.
 
 `receiver status`, `receiver doctor` and the dashboard call `run_survey`. It needs no running receiver. A check that
-fails does not raise: it returns the reason as a `str`, which the survey reports beside the other checks' findings.
+fails does not raise: it returns `Unanswered`, whose reason the survey reports beside the other checks' findings.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ from receiver.observe.stalls.report import (
     internal_task_problem,
     stall_problems,
 )
+from receiver.observe.unanswered import Unanswered, reason_if_unanswered
 from receiver.quarantine.rows import Quarantine
 from receiver.records.beat.lease import Lease
 from receiver.records.fence import is_paused
@@ -120,7 +121,7 @@ async def run_survey(
     settings: ConsumeSettings,
     client: OrbitClient,
     lanes: LanePool,
-    instance: dict[str, Any] | str,
+    instance: dict[str, Any] | Unanswered,
     *,
     compare_s: float = LOSS_CHECK_TIMEOUT_S,
     is_brief: bool = False,
@@ -135,17 +136,17 @@ async def run_survey(
     stalled flows.
     """
     database, backlog = await asyncio.gather(
-        result_or_reason(_read_database_fields(lanes, client, settings, is_brief=is_brief)),
-        result_or_reason(read_backlog(client, settings.subscription_id, Quarantine(lanes, **settings.scope))),
+        result_or_unanswered(_read_database_fields(lanes, client, settings, is_brief=is_brief)),
+        result_or_unanswered(read_backlog(client, settings.subscription_id, Quarantine(lanes, **settings.scope))),
     )
 
     # Compare the database with Orbit, if both have answered.
-    loss: dict[str, Any] | str = {}
+    loss: dict[str, Any] | Unanswered = {}
     coverage: dict[str, Any] = {}
-    lost: RecentLostTasks | str = RecentLostTasks()
-    if not isinstance(database, str) and not isinstance(backlog, str):
+    lost: RecentLostTasks | Unanswered = RecentLostTasks()
+    if not isinstance(database, Unanswered) and not isinstance(backlog, Unanswered):
         loss_check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
-        loss = await result_or_reason(_check_missing_events(loss_check, coverage, compare_s))
+        loss = await result_or_unanswered(_check_missing_events(loss_check, coverage, compare_s))
         if database[SYMPTOMS_KEY]["outbox"] is not None:
             outbox_rows = Outbox(lanes, settings.credentials.queue_id, budget_s=QUERY_TIMEOUT_S)
             find_lost = partial(
@@ -155,30 +156,30 @@ async def run_survey(
                 loss_check.permanent_losses.removed_until,
                 is_brief=is_brief,
             )
-            lost = await result_or_reason(
+            lost = await result_or_unanswered(
                 _LOST_TASKS_CACHE.answer(settings.subscription_id, find_lost) if is_brief else find_lost()
             )
 
     fields: dict[str, Any] = {}
     for section in (instance, database, loss):
-        if isinstance(section, dict):
+        if not isinstance(section, Unanswered):
             fields |= section
     checks = fields.pop(CHECKS_KEY, {})
-    if isinstance(backlog, str):
+    if isinstance(backlog, Unanswered):
         checks["orbit"] = None  # our own query has failed too, and is reported with its reason
     else:
         fields |= _backlog_fields(backlog, fields.get("quarantined") or 0)
     symptoms = fields.pop(SYMPTOMS_KEY, {})
     problems = find_problems(
         checks,
-        database if isinstance(database, str) else None,
+        reason_if_unanswered(database),
         backlog,
         settings.subscription_id,
         quarantined=fields.get("quarantined"),
         missing=fields.get("missing_at_least"),
         gone=coverage.get("gone_at_least", 0),
         doubt_s=fields.pop(UNCONFIRMED_AGE_KEY, 0.0),
-        lost_tasks=None if isinstance(lost, str) else lost.tasks,
+        lost_tasks=None if isinstance(lost, Unanswered) else lost.tasks,
         **symptoms,
     )
     unanswered = _describe_unanswered({"receiver": instance, "missing events": loss, "lost tasks": lost})
@@ -193,7 +194,7 @@ async def run_survey(
 
     # After a restore, the recovery can bring back a flow's tasks, so nobody should be advised to give up the flow.
     needs_recovery = symptoms.get("paused") or fields.get("missing_at_least") or fields.get("outbox_lost_at_least")
-    if outbox is None or isinstance(backlog, str) or needs_recovery:
+    if outbox is None or isinstance(backlog, Unanswered) or needs_recovery:
         return surveyed
     stalls = StallReport()
     if flows is not None and flows.has_tables:
@@ -201,24 +202,24 @@ async def run_survey(
         stall_check = StallCheck(client, lanes, settings.subscription_id, limit=limit)
         find_stalls = partial(stall_check.run, min(compare_s, SEARCH_TIMEOUT_S))
         stalls = await (_STALLS_CACHE.answer(settings.subscription_id, find_stalls) if is_brief else find_stalls())
-    internal = await result_or_reason(find_failing_internal_tasks(client, settings.subscription_id))
-    cancelled = await result_or_reason(find_cancelled_chords(client, lanes, settings.subscription_id))
+    internal = await result_or_unanswered(find_failing_internal_tasks(client, settings.subscription_id))
+    cancelled = await result_or_unanswered(find_cancelled_chords(client, lanes, settings.subscription_id))
     return _add_stalls(surveyed, stalls, internal, cancelled)
 
 
 def _add_stalls(
     surveyed: Survey,
     stalls: StallReport,
-    internal: list[FailingInternalTask] | str,
-    cancelled: list[CancelledChord] | str,
+    internal: list[FailingInternalTask] | Unanswered,
+    cancelled: list[CancelledChord] | Unanswered,
 ) -> Survey:
     findings = list(stall_problems(stalls))
     problems = [*surveyed.problems, *(problem for problem in findings if problem.urgent)]
     notes = list(surveyed.fields.get("notes", ()))
-    if not isinstance(internal, str):
+    if not isinstance(internal, Unanswered):
         notes += [as_typed(internal_task_note(task)) for task in internal if task.is_over]
         problems += [internal_task_problem(task) for task in internal if not task.is_over]
-    if not isinstance(cancelled, str):
+    if not isinstance(cancelled, Unanswered):
         problems += map(cancelled_chord_problem, cancelled)
     stalled = [flow_status_fields(stall.flow) for stall in stalls.stalled]
     fields = surveyed.fields | _non_empty_fields(flows_stalled=stalled, flows_unchecked=stalls.unchecked, notes=notes)
@@ -227,21 +228,21 @@ def _add_stalls(
 
 
 def _describe_unanswered(answers: dict[str, object]) -> list[str]:
-    return [f"{name}: {reason}" for name, reason in answers.items() if isinstance(reason, str)]
+    return [f"{name}: {answer.reason}" for name, answer in answers.items() if isinstance(answer, Unanswered)]
 
 
 def _non_empty_fields(**fields: object) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value}
 
 
-def _outbox_fields(outbox: OutboxSummary, lost: RecentLostTasks | str) -> dict[str, Any]:
+def _outbox_fields(outbox: OutboxSummary, lost: RecentLostTasks | Unanswered) -> dict[str, Any]:
     fields: dict[str, Any] = {
         "outbox_waiting": outbox.waiting,
         "outbox_refused": outbox.refused,
         "outbox_behind_s": round(outbox.behind_s, 1),
     }
     fields |= _non_empty_fields(outbox_changed_keys=outbox.changed.keys)
-    if not isinstance(lost, str):
+    if not isinstance(lost, Unanswered):
         fields |= _non_empty_fields(
             outbox_lost_at_least=len(lost.tasks.keys),
             outbox_not_compared_until=lost.since and format_time(lost.since),
@@ -270,26 +271,26 @@ def _backlog_fields(backlog: Backlog, quarantined: int) -> dict[str, Any]:
     return fields | _non_empty_fields(failing_uncounted=backlog.uncounted)
 
 
-async def result_or_reason(query: Coroutine[Any, Any, T]) -> T | str:
+async def result_or_unanswered(query: Coroutine[Any, Any, T]) -> T | Unanswered:
     """Return the result of a query, or the reason why it has failed."""
     try:
         return await query
     except (DatabaseError, OrbitError) as error:
-        return explain_error(error)
+        return Unanswered(explain_error(error))
     except (OSError, HTTPException) as error:
-        return f"no answer ({type(error).__name__})"
+        return Unanswered(f"no answer ({type(error).__name__})")
 
 
 async def _read_database_fields(
     lanes: LanePool, client: OrbitClient, settings: ConsumeSettings, *, is_brief: bool
-) -> dict[str, Any] | str:
-    """Return the fields that come from the database, or a message if a table is missing."""
+) -> dict[str, Any] | Unanswered:
+    """Return the fields that come from the database, or `Unanswered` if a table is missing."""
     queries = Queries(lanes, **settings.scope, budget_s=QUERY_TIMEOUT_S)
     tables = await queries.tables()
     fields: dict[str, Any] = {}
     for name, table in (("inbox", "receiver_inbox"), ("views", "receiver_task_views")):
         if table not in tables.sizes:
-            return f"there is no table {table}; {_NO_TABLE_ADVICE}"
+            return Unanswered(f"there is no table {table}; {_NO_TABLE_ADVICE}")
         fields[f"{name}_rows_estimate"], fields[f"{name}_bytes"] = tables.sizes[table]
     symptoms = fields[SYMPTOMS_KEY] = await read_symptoms(lanes, settings, QUERY_TIMEOUT_S)
     if lease := symptoms["beat"]:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from msgspec import UNSET, Raw, UnsetType
+from msgspec import UNSET, Raw
 
 from orbit.mysql.errors import COLUMN_DENIED, TABLE_DENIED, DatabaseError, Kind
 from orbit.mysql.lane import Lane
@@ -97,7 +97,8 @@ async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subsc
                 for problem in error.problems:
                     yield Check(CheckState.FAILED, name, str(problem), advice.for_problem(problem))
             except DatabaseError as error:
-                yield Check(CheckState.FAILED, name, str(error), await _advice_for_error(error, lane))
+                remedy = await _advice_for_error(error, lane)
+                yield Check(CheckState.FAILED, name, str(error), UNSET if remedy is None else remedy)
                 if name == "server and tables":
                     return
             else:
@@ -196,7 +197,8 @@ async def _check_handler_safety(lane: Lane) -> AsyncIterator[Check]:
         yield Check(CheckState.FAILED, "your function", str(error))
 
 
-async def _advice_for_error(error: DatabaseError, lane: Lane) -> str | UnsetType:
+async def _advice_for_error(error: DatabaseError, lane: Lane) -> str | None:
+    """Return what an operator should do about an error, or None if its message already says that."""
     if error.kind is Kind.UNCONFIRMED:
         return "find out why the server confirms no COMMIT: a full disk, or replicas that do not answer"
     if error.errno in {TABLE_DENIED, COLUMN_DENIED}:
@@ -204,8 +206,7 @@ async def _advice_for_error(error: DatabaseError, lane: Lane) -> str | UnsetType
             return await advice_to_grant(lane, "SELECT, INSERT, UPDATE")
     if error.kind is Kind.DEFECT:
         return "correct the problems of the tables first"
-    # The message already says what to do if there is no connection.
-    return UNSET if error.errno in _CANNOT_CONNECT else "check ORBIT_RECEIVER_DSN, and the log of the server"
+    return None if error.errno in _CANNOT_CONNECT else "check ORBIT_RECEIVER_DSN, and the log of the server"
 
 
 async def _find_warnings(transaction: Transaction, *, has_handler: bool, embedded: bool) -> list[tuple[str, str]]:

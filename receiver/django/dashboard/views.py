@@ -45,8 +45,8 @@ def respond(request: Any, page: str, admin_site: Any, *, may_change: bool) -> An
     )
     answer = hosted.respond(page_request, project_variables)
     _log_changes(request.user, page_request.change_log)
-    if isinstance(answer, str):  # why there is no page
-        return _render_in_admin(request, admin_site, HTTPStatus.INTERNAL_SERVER_ERROR, errors=[answer])
+    if isinstance(answer, hosted.ServerError):
+        return _render_in_admin(request, admin_site, HTTPStatus.INTERNAL_SERVER_ERROR, errors=[answer.message])
     if isinstance(answer, Page):  # a complete response, which needs no layout
         return HttpResponse(answer.body, answer.content_type, answer.status, headers=answer.headers)
     static_files = {"style": frame.STYLE, "script": frame.SCRIPT}

@@ -20,6 +20,7 @@ from receiver.flows.reading import FlowReader
 from receiver.observe.backlog import Backlog, read_backlog
 from receiver.observe.survey import Symptoms, read_symptoms
 from receiver.observe.task_counts import count_reviews
+from receiver.observe.unanswered import Unanswered
 from receiver.quarantine.rows import Quarantine
 from receiver.records.outbox.rows import Outbox
 from receiver.records.queries import Queries, TooLarge
@@ -128,23 +129,23 @@ class PageData:
         await self.reviews.close()
         await self.lanes.close()
 
-    async def read(self) -> tuple[dict[str, str | None], DatabaseSnapshot | str, Backlog | str]:
+    async def read(self) -> tuple[dict[str, str | None], DatabaseSnapshot | Unanswered, Backlog | Unanswered]:
         """Return the checks, and what the database and Orbit say, or why they do not answer. Safe to cancel."""
         return await asyncio.gather(self.monitor.checks(), self._snapshot.get(), self._backlog.get())
 
-    async def _read_backlog(self) -> Backlog | str:
-        return await result_or_reason(read_backlog(self._client, self.settings.subscription_id, self.quarantine))
+    async def _read_backlog(self) -> Backlog | Unanswered:
+        return await result_or_unanswered(read_backlog(self._client, self.settings.subscription_id, self.quarantine))
 
-    async def _read_snapshot(self) -> DatabaseSnapshot | str:
-        snapshot = await result_or_reason(self._read_tables())
-        if isinstance(snapshot, str) or not snapshot.tables.indexed:
+    async def _read_snapshot(self) -> DatabaseSnapshot | Unanswered:
+        snapshot = await result_or_unanswered(self._read_tables())
+        if isinstance(snapshot, Unanswered) or not snapshot.tables.indexed:
             return snapshot
         return snapshot._replace(day=await self._count_day(snapshot.tables.now))
 
-    async def _read_tables(self) -> DatabaseSnapshot | str:
+    async def _read_tables(self) -> DatabaseSnapshot | Unanswered:
         tables = await self.queries.tables()
         if "receiver_inbox" not in tables.sizes:
-            return "the table receiver_inbox does not exist"
+            return Unanswered("the table receiver_inbox does not exist")
         refused = await self.quarantine.list_open(MAX_REFUSED_SHOWN) if "receiver_quarantine" in tables.sizes else None
         symptoms = await read_symptoms(self.lanes, self.settings, QUERY_TIMEOUT_S)
         try:
@@ -188,12 +189,12 @@ class PageData:
         return DayCounts(period_starts[-1], [self._counts_by_period.get(begin) for begin in reversed(period_starts)])
 
 
-async def result_or_reason(query: Awaitable[T], within_s: float | None = None) -> T | str:
+async def result_or_unanswered(query: Awaitable[T], within_s: float | None = None) -> T | Unanswered:
     """Return the result of a query to the database or Orbit, or the reason why it has failed."""
     try:
         async with asyncio.timeout(within_s or QUERY_TIMEOUT_S):
             return await query
     except (DatabaseError, OrbitError) as error:
-        return str(error)
+        return Unanswered(str(error))
     except TimeoutError:
-        return f"no answer within {within_s or QUERY_TIMEOUT_S:.0f} s"
+        return Unanswered(f"no answer within {within_s or QUERY_TIMEOUT_S:.0f} s")

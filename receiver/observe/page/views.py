@@ -49,9 +49,10 @@ from receiver.observe.page.data import (
     SEARCH_TIMEOUT_S,
     DayCounts,
     PageData,
-    result_or_reason,
+    result_or_unanswered,
 )
 from receiver.observe.problems import RECENTLY_STORED_S, find_problems
+from receiver.observe.unanswered import Unanswered, reason_if_unanswered
 from receiver.records.body import classify_body
 from receiver.records.event_sql import CREATE_TIME_INDEX
 from receiver.records.queries import TooLarge
@@ -155,10 +156,10 @@ class ReceiverPages:
     async def overview(self, _: Request) -> Content:
         """Show what is wrong, what happens, and the newest events."""
         data, tally = self._data, self._data.monitor.tally
-        (checks, snapshot_or_reason, backlog), reviews, waiting = await asyncio.gather(
+        (checks, database, backlog), reviews, waiting = await asyncio.gather(
             data.read(), data.reviews.get(), data.monitor.waiting.get()
         )
-        snapshot = None if isinstance(snapshot_or_reason, str) else snapshot_or_reason
+        snapshot = None if isinstance(database, Unanswered) else database
         refused = [] if snapshot is None else snapshot.refused or []
         symptoms: Mapping[str, Any] = {} if snapshot is None else snapshot.symptoms
         quarantined = len(refused)
@@ -166,7 +167,7 @@ class ReceiverPages:
             quarantined = await data.monitor.quarantined() or MAX_REFUSED_SHOWN
         problems = find_problems(
             checks,
-            snapshot_or_reason if isinstance(snapshot_or_reason, str) else None,
+            reason_if_unanswered(database),
             backlog,
             data.settings.subscription_id,
             quarantined=quarantined,
@@ -185,7 +186,7 @@ class ReceiverPages:
             counts=data.monitor.consumer.counts,
             tally=tally,
             checks=checks,
-            backlog=None if isinstance(backlog, str) else backlog,
+            backlog=None if isinstance(backlog, Unanswered) else backlog,
             stored=snapshot,
             reviews=reviews,
             failed_chords=describe_failed_chords(flows) if (flows := symptoms.get("flows")) else [],
@@ -217,14 +218,14 @@ class ReceiverPages:
         """
         key, as_id = parse_search(request.query.get("id", ""))
         history = await self._read_celery_history(key)
-        if history is not None and not isinstance(history, str):
+        if history is not None and not isinstance(history, Unanswered):
             if self._node is not None and "only" not in request.query:
                 return _see_other(f"tasks/find?{urlencode({'id': key})}")
             key = as_id = history.tasks[-1].task_id
         return await self._search_results(request, key, as_id, history)
 
     async def _search_results(
-        self, request: Request, key: str, as_id: str | None, history: CeleryHistory | str | None
+        self, request: Request, key: str, as_id: str | None, history: CeleryHistory | Unanswered | None
     ) -> Content | Page:
         """Gather what the receiver's tables and Orbit know of a search text, and choose the page.
 
@@ -252,12 +253,16 @@ class ReceiverPages:
             if history is None and summary.labels.get("id")
             else _resolved(history),
         )
-        runs = [] if history is None or isinstance(history, str) else history.tasks
+        runs = [] if history is None or isinstance(history, Unanswered) else history.tasks
+        failure_values: dict[str, Any] = {
+            "refused": refused,
+            "failed": [] if isinstance(failed, Unanswered) else failed,
+            "why_failed_unknown": reason_if_unanswered(failed),
+        }
         if keyed_events:
-            return self._content(
-                "keyed.html", key=key, events=keyed_events, refused=refused, failed=failed, outbox=unsent
-            )
-        if has_task and not (refused or failed or "only" in request.query):
+            return self._content("keyed.html", key=key, events=keyed_events, outbox=unsent, **failure_values)
+        may_have_failed = isinstance(failed, Unanswered) or bool(refused or failed)
+        if has_task and not may_have_failed and "only" not in request.query:
             return _see_other(f"tasks/find?{urlencode({'id': key})}")
         return self._content(
             "found.html",
@@ -265,25 +270,25 @@ class ReceiverPages:
             id=id_or_key,
             view=view,
             about=summary,
-            history=history,
+            history=None if isinstance(history, Unanswered) else history,
+            why_history_unknown=reason_if_unanswered(history),
             runs=runs,
             arguments=as_id or option("--key", key),
             event=None if event is None else _event_row(event),
             body=None if event is None else classify_body(event.event, event.sha256),
             text="text" in request.query,
-            refused=refused,
-            failed=failed,
             outbox=unsent,
             flow=flow and describe_progress(flow),
             has_task=has_task,
+            **failure_values,
         )
 
-    async def _read_celery_history(self, celery_id: str) -> CeleryHistory | str | None:
-        return await result_or_reason(history_of(self._client, celery_id), HISTORY_TIMEOUT_S)
+    async def _read_celery_history(self, celery_id: str) -> CeleryHistory | Unanswered | None:
+        return await result_or_unanswered(history_of(self._client, celery_id), HISTORY_TIMEOUT_S)
 
-    async def _find_failed_results(self, task_id: str | None, key: str) -> list[FailedResult] | str:
+    async def _find_failed_results(self, task_id: str | None, key: str) -> list[FailedResult] | Unanswered:
         subscription_id = self._data.settings.subscription_id
-        return await result_or_reason(
+        return await result_or_unanswered(
             find_failed_results(self._client, subscription_id, task_id, key), SEARCH_TIMEOUT_S - HISTORY_TIMEOUT_S
         )
 

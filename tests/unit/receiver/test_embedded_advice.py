@@ -10,6 +10,7 @@ from orbit.sdk import DeliveryState, HTTPError, InvalidResponse, TransportError
 from receiver.commands.errors import explain_error
 from receiver.observe.backlog import DISCARDED, Backlog
 from receiver.observe.problems import find_problems
+from receiver.observe.unanswered import Unanswered
 from receiver.setup.advice import for_subscription
 
 OF_SEPARATE = re.compile(r"orbit-admin|ORBIT_URL|ORBIT_TOKEN|prox(y|ies)|operator|credential")
@@ -33,7 +34,7 @@ def about_failures(cause):
 
 
 def about_checks(checks):
-    return find_problems(checks, None, "no answer", "subscription")[0].todo
+    return find_problems(checks, None, Unanswered("no answer"), "subscription")[0].todo
 
 
 @pytest.mark.parametrize(

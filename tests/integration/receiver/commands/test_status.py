@@ -11,6 +11,7 @@ import pytest
 from orbit.protocol.http.permissions import GRANTED_BY
 from orbit.runtime.monitor import Address, alive, monitoring
 from receiver.commands.status import collect_status, query_running_receiver
+from receiver.observe.unanswered import Unanswered
 from receiver.settings import load_consume_settings
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, fresh_credentials
@@ -44,7 +45,7 @@ async def status(ran: Commands, variables: dict[str, str], *options: str) -> tup
 
 async def test_something_else_at_the_address_is_a_problem() -> None:
     async with monitoring(Address("127.0.0.1", 0), {"/readyz": alive}) as address:
-        assert await query_running_receiver(address) == f"{address} is not the address of a receiver"
+        assert await query_running_receiver(address) == Unanswered(f"{address} is not the address of a receiver")
 
 
 @pytest.mark.oceanbase

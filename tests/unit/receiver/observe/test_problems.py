@@ -8,6 +8,7 @@ from collections import Counter
 from orbit.sdk import DeliveryState
 from receiver.observe.backlog import Backlog
 from receiver.observe.problems import find_problems
+from receiver.observe.unanswered import Unanswered
 from tests.support.checkout import ROOT
 
 FINE = dict.fromkeys(("database", "orbit", "outage", "handler", "draining"))
@@ -27,7 +28,7 @@ def test_urgent_ones_come_first_and_each_has_a_section_in_the_runbook() -> None:
         *find_problems(dict.fromkeys(FINE, "a reason"), None, paused, ID, doubt_s=100.0),
         *find_problems(FINE | {"outage": "a reason"}, None, IDLE, ID, quarantined=1),
         *find_problems(FINE, None, IDLE._replace(overdue_s=1000.0), ID),
-        *find_problems(FINE, None, "no answer", ID),
+        *find_problems(FINE, None, Unanswered("no answer"), ID),
     ]
     assert len({one.title for one in found}) == 13
     first = found[:9]
@@ -68,7 +69,7 @@ def test_one_cause_is_one_problem() -> None:
         assert said in found.advice
     assert shlex.split(found.command) == ["receiver", "quarantine", "redeliver", "--cause", CAUSE]
     # If Orbit cannot be reached, it cannot say what is waiting either.
-    assert len(find_problems(FINE | {"orbit": "not connected"}, None, "no answer", ID)) == 1
+    assert len(find_problems(FINE | {"orbit": "not connected"}, None, Unanswered("no answer"), ID)) == 1
     assert len(find_problems(FINE | {"outage": "a reason"}, "cannot connect", IDLE._replace(overdue_s=1000.0), ID)) == 1
 
 
