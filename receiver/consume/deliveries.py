@@ -38,6 +38,7 @@ from receiver.inbox.outcome import (
 )
 from receiver.inbox.queue import Entry
 from receiver.observe.backlog import DISCARDED
+from receiver.quarantine.refusal import UnparsedEvent
 from receiver.records.schema import receiver_inbox
 
 if TYPE_CHECKING:
@@ -155,7 +156,7 @@ class DeliveryHandler:
             delivery_attempt=delivery.attempt,
             reason=str(delivery.error),
         )
-        self._keep(delivery.delivery_id, delivery.text, Outcome.INVALID, delivery.error)
+        self._keep(delivery.delivery_id, UnparsedEvent(delivery.text), Outcome.INVALID, delivery.error)
         raise RetryLater(retry_delay(delivery.attempt), cause=Outcome.INVALID.value)
 
     def _report_failures(

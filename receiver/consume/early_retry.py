@@ -38,7 +38,7 @@ from receiver.inbox.decision import Acknowledge
 from receiver.inbox.outcome import EventRefused, HandlerFailed, NoRoute, Outcome, Undecided
 from receiver.inbox.queue import Entry as QueueEntry
 from receiver.observe.backlog import DISCARDED
-from receiver.quarantine.refusal import GIVEN_UP_SUFFIX, RefusedEvent
+from receiver.quarantine.refusal import GIVEN_UP_SUFFIX, RefusedEvent, UnparsedEvent
 from receiver.quarantine.retry import RETRY_TIMEOUT_S, retry_in_queue
 from receiver.records.access import if_migrated
 from receiver.records.quarantine import MAX_EVENTS
@@ -250,13 +250,13 @@ class EarlyRetry:
                     await self._run_requested_retry(entry, event)
         self._requests_for_others = for_others
 
-    def _has_function(self, entry: QuarantineEntry, event: Event | str) -> bool:
-        """Whether this process has the code for the event. `event` is its text if it is not valid."""
+    def _has_function(self, entry: QuarantineEntry, event: Event | UnparsedEvent) -> bool:
+        """Whether this process has the code for the event. Any process can refuse an invalid one again."""
         if entry.reason is Outcome.HANDLER_FAILED and not self._queue.has_handler:
             return False
-        return isinstance(event, str) or self._queue.knows_task_type(event)
+        return isinstance(event, UnparsedEvent) or self._queue.knows_task_type(event)
 
-    async def _run_requested_retry(self, entry: QuarantineEntry, event: Event | str) -> None:
+    async def _run_requested_retry(self, entry: QuarantineEntry, event: Event | UnparsedEvent) -> None:
         try:
             with self._admission.requested(entry.event_id):
                 applied = await retry_in_queue(self._queue, self._quarantine, entry.delivery_id)
@@ -281,7 +281,7 @@ class EarlyRetry:
                 await self._quarantine.end_request(entry.delivery_id)
 
     async def _record_refusal(
-        self, entry: QuarantineEntry, event: Event | str, outcome: Outcome, error: Exception
+        self, entry: QuarantineEntry, event: Event | UnparsedEvent, outcome: Outcome, error: Exception
     ) -> None:
         """Record the new cause, which ends the request. A discarded event stays discarded, and Celery is not told
         again.
@@ -315,12 +315,11 @@ class EarlyRetry:
             _log.warning("Orbit not told of a stored event", **_log_fields(entry), reason=str(error))
 
 
-def _parse_event(text: str) -> Event | str:
-    """Return the event, or its text if it is not valid."""
+def _parse_event(text: str) -> Event | UnparsedEvent:
     try:
         return Event.parse(text.encode())
     except (InvalidJSON, InvalidValue):
-        return text
+        return UnparsedEvent(text)
 
 
 def _log_fields(entry: QuarantineEntry) -> dict[str, str | None]:

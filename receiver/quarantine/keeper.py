@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit.mysql.errors import DatabaseError
 from orbit.runtime.logs import get_logger
-from receiver.quarantine.refusal import QUARANTINED_OUTCOMES, RefusedEvent
+from receiver.quarantine.refusal import QUARANTINED_OUTCOMES, RefusedEvent, UnparsedEvent
 from receiver.quarantine.rows import Quarantine, QuarantineFull
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ PAUSE_S: Final = 10.0
 Thousands of events can fail together.
 """
 
-KeepRefusedEvent: TypeAlias = "Callable[[str, Event | str, Outcome, Exception], None]"
+KeepRefusedEvent: TypeAlias = "Callable[[str, Event | UnparsedEvent, Outcome, Exception], None]"
 """The type of `QuarantineWriter.keep`."""
 
 _log: Final = get_logger(__name__)
@@ -56,8 +56,8 @@ class QuarantineWriter:
         self._next_warning_at: dict[str, float] = {}
         self.failed = 0
 
-    def keep(self, delivery_id: str, event: Event | str, outcome: Outcome, error: Exception) -> None:
-        """Queue an event, or the text of an invalid one, unless its outcome is not quarantined. This never waits."""
+    def keep(self, delivery_id: str, event: Event | UnparsedEvent, outcome: Outcome, error: Exception) -> None:
+        """Queue an event, unless its outcome is not quarantined. This never waits."""
         if outcome not in QUARANTINED_OUTCOMES:
             return
         refused = RefusedEvent.from_error(delivery_id, event, outcome, error)

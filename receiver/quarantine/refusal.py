@@ -34,6 +34,13 @@ Stored rows have this text, so it must not change.
 _IDENTIFIER_PARSERS: Final = {"event_id": parse_id, "task_id": parse_id, "key": parse_key, "handler": parse_key}
 
 
+@dataclass(frozen=True, slots=True)
+class UnparsedEvent:
+    """Stands in for an event that is not valid, and so cannot be parsed. `text` is its canonical text."""
+
+    text: str = field(repr=False)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RefusedEvent:
     """A refused event. `text` is the canonical text of the event as it arrived.
@@ -59,10 +66,10 @@ class RefusedEvent:
     message: str | None = field(default=None, repr=False)
 
     @classmethod
-    def from_error(cls, delivery_id: str, event: Event | str, reason: Outcome, error: Exception) -> Self:
-        """Describe an event, or the canonical text of one that is not valid."""
-        if isinstance(event, str):
-            text, sha256 = event, hashlib.sha256(event.encode()).hexdigest()
+    def from_error(cls, delivery_id: str, event: Event | UnparsedEvent, reason: Outcome, error: Exception) -> Self:
+        """Describe an event that `error` has kept from being stored."""
+        if isinstance(event, UnparsedEvent):
+            text, sha256 = event.text, hashlib.sha256(event.text.encode()).hexdigest()
             event_id, task_id, key, handler = read_identifiers(text)
         else:
             text, sha256 = event.text, event.sha256
@@ -78,7 +85,7 @@ class RefusedEvent:
             recorded_sha256=error.recorded_sha256 if isinstance(error, EventConflict) else None,
             key=key,
             handler=handler,
-            message=None if isinstance(event, str) else _exception_message(event, error),
+            message=None if isinstance(event, UnparsedEvent) else _exception_message(event, error),
         )
 
     @property

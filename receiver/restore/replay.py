@@ -39,7 +39,7 @@ from receiver.inbox.decision import Acknowledge, QueueTimeout
 from receiver.inbox.outcome import EventRefused, Outcome
 from receiver.inbox.queue import Entry, InboxQueue
 from receiver.inbox.store import Store
-from receiver.quarantine.refusal import RefusedEvent
+from receiver.quarantine.refusal import RefusedEvent, UnparsedEvent
 from receiver.quarantine.rows import Quarantine, QuarantineFull
 from receiver.records.state import why_unusable
 from receiver.restore.deliveries import filter_by_state
@@ -316,7 +316,7 @@ class Replay:
             try:
                 events.append(_ListedEvent(entry, Event.parse(text.encode())))
             except (InvalidJSON, InvalidValue) as error:
-                await self._refuse(entry, text, Outcome.INVALID, error)
+                await self._refuse(entry, UnparsedEvent(text), Outcome.INVALID, error)
         if self._handler is None:
             # Unrelated tasks can be stored in parallel. The first wave has the first event of each group, and so on.
             groups = _group_by_original_task(events)
@@ -365,7 +365,9 @@ class Replay:
                     raise decision.error
         return [events[position] for position in sorted(timed_out)]
 
-    async def _refuse(self, entry: ReplayEntry, event: Event | str, outcome: Outcome, error: Exception) -> None:
+    async def _refuse(
+        self, entry: ReplayEntry, event: Event | UnparsedEvent, outcome: Outcome, error: Exception
+    ) -> None:
         """Count and log a refused event, and put it into the quarantine if that is possible."""
         refused = RefusedEvent.from_error(
             entry.event_id if entry.delivery_id is UNSET else entry.delivery_id, event, outcome, error

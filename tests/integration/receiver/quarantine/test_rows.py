@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 from receiver.inbox.outcome import EventConflict, Outcome, VersionConflict
 from receiver.quarantine import rows
 from receiver.quarantine.keeper import QuarantineWriter
-from receiver.quarantine.refusal import RefusedEvent
+from receiver.quarantine.refusal import RefusedEvent, UnparsedEvent
 from receiver.quarantine.rows import Quarantine, QuarantineFull
 from receiver.records import quarantine as table
 from receiver.records import view_sql
@@ -143,7 +143,7 @@ async def test_only_the_events_own_key_is_shown_and_found(receiver: Bench) -> No
     )
     for number, text in enumerate(texts):
         await quarantine.keep(
-            RefusedEvent.from_error(an_id(number, kind="d"), text, Outcome.INVALID, ValueError("wrong"))
+            RefusedEvent.from_error(an_id(number, kind="d"), UnparsedEvent(text), Outcome.INVALID, ValueError("wrong"))
         )
     assert {(entry.key, entry.handler) for entry in await quarantine.list_entries()} == {('a"%_', "pay"), (None, None)}
     assert [len(await quarantine.search(None, key)) for key in ('a"%_', "a", "b", None)] == [1, 0, 0, 0]

@@ -7,14 +7,23 @@ import pytest
 from orbit.protocol.errors import InvalidValue
 from receiver.app.exactly_once import CELERY, hand_back
 from receiver.inbox.outcome import HandlerFailed, Outcome
-from receiver.quarantine.refusal import DETAIL_LENGTH, RefusedEvent, delivery_cause, differing_members, split_detail
+from receiver.quarantine.refusal import (
+    DETAIL_LENGTH,
+    RefusedEvent,
+    UnparsedEvent,
+    delivery_cause,
+    differing_members,
+    split_detail,
+)
 from receiver.testing import make_event
 from tests.support.wire.events import an_event, an_id
 
 
 def test_an_invalid_event_is_kept_with_those_ids_that_are_valid() -> None:
     text = f'{{"event_id":"{an_id(1)}","result":"secret","task_id":7}}'
-    refused = RefusedEvent.from_error("d", text, Outcome.INVALID, InvalidValue("event.task_id", "must be an id"))
+    refused = RefusedEvent.from_error(
+        "d", UnparsedEvent(text), Outcome.INVALID, InvalidValue("event.task_id", "must be an id")
+    )
     assert (refused.event_id, refused.task_id, refused.reason) == (an_id(1), None, Outcome.INVALID)
     assert (refused.text, refused.detail) == (text, "event.task_id: must be an id")
     assert "secret" not in repr(refused)

@@ -38,7 +38,7 @@ from receiver.observe.tally import PERIOD_S, Tally
 from receiver.observe.task_counts import count_waiting
 from receiver.outbox.relay import Relay
 from receiver.quarantine.keeper import QuarantineWriter
-from receiver.quarantine.refusal import RefusedEvent
+from receiver.quarantine.refusal import RefusedEvent, UnparsedEvent
 from receiver.quarantine.rows import Quarantine
 from receiver.records.event_sql import COUNT_IN_PERIOD, OLDER
 from receiver.records.queries import Queries, TableStats
@@ -122,7 +122,7 @@ class Scene:
         event = an_event(event_id=likely_id(number), task_id=likely_id(number + 100))
         text = msgspec.json.encode(msgspec.json.decode(event.text) | {"key": key, "handler": "pay"}, order="sorted")
         refused = RefusedEvent.from_error(
-            likely_id(number + 200), text.decode(), Outcome.HANDLER_FAILED, Exception(detail)
+            likely_id(number + 200), UnparsedEvent(text.decode()), Outcome.HANDLER_FAILED, Exception(detail)
         )
         async with Lane(self.settings.dsn) as lane:
             await Quarantine(lane, **self.settings.scope).keep(refused)
