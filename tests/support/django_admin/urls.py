@@ -35,7 +35,7 @@ def break_pages(_):
     """Give the pages a bug, in a place whose callers have the password and the token."""
     from receiver.dashboard import connections
 
-    connections.located = None
+    connections.with_subscription = None
     return HttpResponse()
 
 
