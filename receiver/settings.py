@@ -4,6 +4,9 @@ The settings are environment variables, which docs/reference/receiver.md lists. 
 `variables`, so that a caller can add values from Django or Celery first. Orbit is either separate (a server at
 ORBIT_URL) or embedded (its tables are in the receiver's database, and its server, the "node", is a child process).
 
+The *handler* is the application's function that runs in the transaction which stores a task's result event. To *replay*
+events is to fetch them from Orbit and store them again, after a restore from a backup has lost them.
+
 The functions raise SettingsError, InvalidDSN or InvalidConfiguration. The messages name the variable, but not its
 value.
 """
@@ -61,14 +64,16 @@ EMBEDDED_VARIABLE: Final = "_RECEIVER_EMBEDDED"
 
 DEFAULT_NAME: Final = names.DEFAULT_NAME
 UNNAMED_HANDLER: Final = "the start of your Receiver"
-"""Stands in messages for the name of a handler that was passed to `Receiver` and cannot be imported by any name."""
+"""Replaces the name of a handler that was passed to `Receiver` and cannot be imported by any name. Messages then send
+the user to the place in the program that starts the `Receiver`."""
 
 MAX_TRANSACTIONS: Final = 4
 """How many transactions run at once, if there are enough connections."""
 DEFAULT_EMBEDDED_CONNECTIONS: Final = 9 + NODE_CONNECTIONS
 """The default connection limit with an embedded Orbit: nine for the receiver, and the rest for the node.
 
-With fewer than nine, the outbox's relay would have no connection to spare for waiting for commits.
+The relay, which submits the outbox's tasks to Orbit, uses a spare connection to wait for the application's commits.
+With fewer than nine, there would be none to spare.
 """
 MIN_CONNECTIONS: Final = 2
 """A receiver needs one connection to write and one to read, and so does an embedded node."""
@@ -115,7 +120,8 @@ class ConsumeSettings(Settings):
     chosen_message_retention: timedelta | Literal["off"] | None = None
     """What the user has set, or None. `message_retention` applies the default."""
     max_concurrent_calls: int | None = None
-    """The app's concurrency, if it has `exactly_once` tasks. Those run as calls of the handler, so it limits these."""
+    """The most calls of the handler at once. It is the App's concurrency if that has `exactly_once` tasks, because the
+    function of such a task runs as a call of the handler."""
     slots: int = 0
     """How many tasks this process runs at once. Each may open a connection."""
     mistakes: Mistakes = field(default_factory=Mistakes, compare=False, repr=False)
@@ -141,7 +147,8 @@ class ConsumeSettings(Settings):
     @property
     def store_arguments(self) -> dict[str, Any]:
         """The keyword arguments for an inbox `Store`. Every Store gets the handler, because any may commit an event."""
-        # The subscription identifies the receiver here. Unlike its name, it survives a rename and a lost database.
+        # The keys of the tasks that the handler submits are derived from the subscription's id, and must be the same in
+        # a replay. Unlike the receiver's name, that id survives a rename and a lost database.
         handler = None if self.handler is None else Handler(self.handler, self.mistakes, self.subscription_id)
         return {**self.scope, "on_result": handler}
 
@@ -172,6 +179,7 @@ def load_prune_dsn(variables: Mapping[str, str]) -> DSN | None:
     """Read the DSN of the account that may delete rows, or return None if there is none."""
     name, environment = PRUNE_DSN_VARIABLE, Environment(variables)
     text = environment.optional_secret(name)
+    # `again` lets the DSN read the secret anew later, as after a change of the password.
     return None if text is None else DSN.parse(text, source=name, again=environment.again(name))
 
 
@@ -346,6 +354,7 @@ def describe_weak_tls(dsn: DSN, variable: str = DSN_VARIABLE) -> str | None:
     """
     if all(is_socket(host) or is_loopback(host) for host, _ in dsn.hosts):
         return None
+    # If the DSN was made from Celery's `receiver_database_url`, the warning must name that setting instead.
     if variable == DSN_VARIABLE and dsn.render() in names.dsns_from_celery:
         variable = names.URL_SETTING
     if dsn.ssl.mode is SSLMode.DISABLED:
@@ -423,6 +432,7 @@ def load_max_connections(variables: Mapping[str, str]) -> int | None:
     text = Environment(variables).optional(CONNECTIONS_VARIABLE)
     if text is None:
         return None
+    # The length is checked because `int` refuses a huge number of digits. None gets the usual error message.
     return _check_connection_limit(int(text) if text.isdecimal() and len(text) < 9 else None, CONNECTIONS_VARIABLE)
 
 

@@ -14,9 +14,13 @@ An App has two roles. As a `WorkerRunner`, it runs the tasks. Each function is r
 *capability*, which is the task's name and versions. As a `Router`, it chooses the function that the receiver calls in
 the transaction that stores a result event.
 
-The *body* of an `exactly_once` task is its function, which runs in that transaction, after a worker has *handed back*
-the payload as the result; see `exactly_once`. A result can also carry an *outcome*, the follow-up work of a Celery
-task; see `receiver.flows.outcome`.
+That function, such as `paid`, is a *result function*. A worker does not run a task with `exactly_once`. It *hands back*
+the payload as the result, and the task's function, its *body*, runs as the result function; see `exactly_once`.
+
+The result of a Celery task can also carry an *outcome*: the states for Celery's result backend, and the next tasks of
+its chain or chord. The transaction that stores the result writes those too; see `receiver.flows.outcome`.
+
+Methods that say "Not for applications" have public names only because other modules of the receiver call them.
 """
 
 from __future__ import annotations
@@ -113,14 +117,19 @@ class App(Router, WorkerRunner):
         self._queue_by_capability: dict[Capability, str | None] = {}
         self._defined_tasks: set[tuple[str, str]] = set()
         """The name and the queue name of each task that the application has defined."""
+        # `_registry` is WorkerRunner's table of handlers. With these callbacks, it finds out which handlers this
+        # process takes tasks for, which of them take turns, and what their queues are called.
         self._registry.wanted = self._serves_capability
         self._registry.group_of = self._group_of
         self._registry.queue_names = self.queues_by_capability
         self._bodies: dict[tuple[str | None, str], UserFunction] = {}
         """The functions of the `exactly_once` tasks, by name and versions."""
         self._celery_names: set[str] = set()
+        """The names of the handlers that run Celery's messages."""
         self._per_key_handlers = encrypted.PerKeyHandlers()
+        """Registers each handler again for each encryption key, so that a worker only gets tasks it can decrypt."""
         self._resolution_functions: dict[str, UserFunction] = {}
+        """By the task's name, the function to call if an operator declares a task successful after a review."""
         self.celery: Any = None
         """The Celery app whose tasks this app also runs; see `receiver.celery.app_of`."""
 
@@ -163,7 +172,7 @@ class App(Router, WorkerRunner):
 
     def discover(self) -> None:
         """Add the tasks of other frameworks, and the handlers for encrypted calls. Raises SettingsError."""
-        if not self._registry.in_use:
+        if not self._registry.in_use:  # no handler can be added once the worker has started
             for extension in EXTENSIONS:
                 extension.add_tasks(self)
             self._per_key_handlers.add_missing()
@@ -173,10 +182,11 @@ class App(Router, WorkerRunner):
         return self._queues is None or name is None or name in self._queues
 
     def _group_of(self, capability: Capability) -> str | None:
-        """Return the queue name with which a handler takes turns for the worker's slots, or None if it does not.
+        """Return the group of a handler. When tasks of several groups wait, the groups get free slots in turn.
 
-        Celery's queues take turns, and so do those of `exactly_once` tasks, which wait for bodies in their slots. All
-        other tasks share one order, because their `queue_name` only picks workers.
+        Each of Celery's queues is a group. So is each queue of `exactly_once` tasks, because such a task can keep its
+        slot while it waits for the receiver to run earlier bodies. All other tasks are in the one group None, because
+        their `queue_name` only says which workers take them.
         """
         has_body = (capability.handler, exactly_once.versions_of(self._registry.handlers[capability])) in self._bodies
         takes_turns = has_body or capability.payload_version == exactly_once.CELERY
@@ -208,6 +218,7 @@ class App(Router, WorkerRunner):
             if options.get("exactly_once"):
                 defaults = {**defaults, **exactly_once.DEFAULT_OPTIONS}
             elif once.is_wholly_once(function):
+                # `@once` surrounds the whole function, so a second attempt cannot repeat its writes.
                 defaults = {"max_attempts": once.DEFAULT_MAX_ATTEMPTS, **defaults, "idempotent": True}
             task = self._define(name, function, {**defaults, **options})
             self.note_task(name, task.queue_name)
@@ -254,7 +265,8 @@ class App(Router, WorkerRunner):
     def served_tasks(self) -> set[str]:
         """Return the names of the application's tasks in this process's `queues`. Not for applications.
 
-        `taken` does not tell them: a framework has handlers of its own, and can run many tasks with one.
+        The handlers in `taken` cannot answer this. A framework such as Celery adds handlers for its own use, and can
+        run many of the application's tasks with one handler.
         """
         return {name for name, queue in self._defined_tasks.copy() if self._queues is None or queue in self._queues}
 
@@ -298,8 +310,9 @@ class App(Router, WorkerRunner):
     def needs_row_at_once(self, name: str) -> bool:
         """Whether the outbox row of such a task must get its task id before the result is stored. Not for applications.
 
-        `task.result` finds a result through that id. Anyone who sees the rows of a result function or a body may call
-        it at once.
+        The relay, which submits the outbox's rows to Orbit, asks this before it puts off recording an id. `task.result`
+        finds a result through that id. If the task has a result function or a body, the application can see the rows
+        that this has written, and call `task.result` at once.
         """
         if name in self._celery_names:
             return False
@@ -308,7 +321,9 @@ class App(Router, WorkerRunner):
         return has_result_function or any(name == task_name for task_name, _ in self._bodies)
 
     def _function_for_outcome(self, event: Event) -> UserFunction | None:
-        """Return the function for a result that carries an outcome, or None if a successor continues the task.
+        """Return the function for a result that carries an outcome, or None if the Celery task is not over yet.
+
+        After Celery's `retry`, for example, Orbit's task has succeeded, but a new one continues the work.
 
         Raises NoRoute for an outcome that only a later release understands, so that it waits for such a process.
         """
@@ -321,7 +336,7 @@ class App(Router, WorkerRunner):
     def _prepare_event(self, event: Event) -> Event:
         """Return the event as the application's function sees it, with the task's own value as its result."""
         if has_outcome(event) and parse_result(event).encrypted is not None:
-            note_decrypted()
+            note_decrypted()  # the function gets a secret, so the tasks that it sends must be encrypted too
         return strip_outcome(event)
 
     def _follow_up_writer(self) -> FollowUpWriter:
@@ -348,11 +363,11 @@ class App(Router, WorkerRunner):
         """Run the tasks, as any WorkerRunner does, but any number of times. Their results need a receiver."""
         if not self.taken():
             raise InvalidConfiguration("the app has no tasks; define them with @app.task, with Django in a tasks.py")
-        renew_worker(self)
+        renew_worker(self)  # a plain WorkerRunner could only run once
         return await super().run(client)
 
     def write_task(self, name: str, payload: object, key: str, options: Options) -> None:
-        """Write a task in the open transaction. Only Django's App can find it, so this method raises TypeError."""
+        """Write a task in the open transaction. Only Django's App knows which that is; this one raises TypeError."""
         raise TypeError(
             f"{name}: submit() is for Django, with `from receiver.django import app`;"
             " otherwise call session.execute(task.statement(payload, key=key)) in your transaction"

@@ -1,4 +1,8 @@
-"""Translate the SQLAlchemy URL in Celery's setting `receiver_database_url` into a DSN for our connections. No I/O."""
+"""Translate the SQLAlchemy URL in Celery's setting `receiver_database_url` into a DSN for our connections. No I/O.
+
+The application can pass the URL of its own engine, whatever its driver. Our DSN must then reach the same database, with
+the same time zone and the same checks of TLS.
+"""
 
 from __future__ import annotations
 
@@ -50,6 +54,7 @@ def dsn_of_url(setting: object) -> str:
         is_ipv6 = ":" in host
         url_host = f"[{host}]" if is_ipv6 else host or "localhost"
         address = f"{url_host}:{port or DEFAULT_PORT}"
+    # Our connections run no `init_command`. They only take over the time zone that it sets, or else use the server's.
     options.setdefault("time_zone", time_zone_after(options.pop("init_command", "")))
     if mode := _implied_ssl_mode(url.drivername, options):
         options["ssl_mode"] = mode
@@ -77,6 +82,7 @@ def _implied_ssl_mode(driver: str, options: dict[str, str]) -> str | None:
     tls = {name: value.lower() for name, value in options.items() if name.startswith(("ssl", "tls"))}
     if driver in _DRIVERS_WITHOUT_HOST_CHECK and "ssl_ca" in tls and tls.keys() <= _TLS_FILES:
         return "VERIFY_CA"
+    # A URL that only says `ssl_disabled=false` asks for TLS, but for no check of the certificate.
     if tls.keys() == {"ssl_disabled"} and tls["ssl_disabled"] in {"0", "false", "no", "off"}:
         return "REQUIRED"
     return None

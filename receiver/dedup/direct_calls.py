@@ -1,7 +1,8 @@
 """Detects whether a task's function runs without any worker: in an eager test, or because somebody has called it.
 
-`first_time` asks this when it has neither a `source` nor a task under `receiver work`. Nothing repeats a direct call,
-so it may go on without a receipt. Any other such call is an error.
+`first_time` records each step of a task in a *receipt*, so that a second attempt skips it. Without the argument
+`source`, it can only do that in a task under `receiver work`. Anywhere else, it asks this module. Nothing repeats a
+direct call, so that may go on without a receipt. Any other call is an error, because it would be unprotected.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ _TASK_CLASSES: Final = ("celery.app.task", "receiver.app.task")
 """The modules that define a class `Task`."""
 _DJANGO_TASK_CLASSES: Final = ("django.tasks.base", "django_tasks.base")
 _BACKENDS_WITHOUT_OTHER_WORKER: Final = ("receiver.django.backend", "backends.immediate", "backends.dummy")
+"""The modules of the backends of `django.tasks` whose tasks only our own worker runs, or none at all."""
 
 
 def is_direct_call(caller: FrameType) -> bool:
@@ -23,11 +25,13 @@ def is_direct_call(caller: FrameType) -> bool:
     It is false in another system's worker, which can run a task twice, and outside of any task.
     """
     if (state := sys.modules.get("celery._state")) is not None:
+        # Celery has a "worker task" under a worker and in `apply()`, but only a "current task" in a plain `task()`.
         if state.get_current_worker_task() is not None:
             return all(task.request.is_eager or task.request.called_directly for task in _running_celery_tasks(state))
         if state.get_current_task() is not None:
             return True
-    # Celery does not know of a call of `run`, of one through Flask's base class, or of a coroutine that is awaited.
+    # Celery does not know of a call of `task.run()`, of one through Flask's base class, or of a coroutine that is
+    # awaited. Nor does it know the tasks of our App or of Django. So look for a task's function on the stack.
     return any(_is_task(frame.f_globals.get(frame.f_code.co_name)) for frame, _ in traceback.walk_stack(caller))
 
 

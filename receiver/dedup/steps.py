@@ -2,7 +2,10 @@
 
 The record is a receipt: the same row in `receiver_receipts` that `once` writes (see `receiver.receipts`). It is
 inserted in the caller's own transaction. A duplicate key means that an earlier attempt of the task has committed the
-step.
+step. A second row, the receipt's *note*, says which function has made a call without a key, and with which content.
+
+A `Run` is the state that all calls of `first_time` and `once` share during one attempt of a task under `receiver work`.
+Its `scope` tells apart tasks that have the same idempotency key.
 """
 
 from __future__ import annotations
@@ -32,8 +35,8 @@ _GIVE_KEYS: Final = "give each transaction its own, as in first_time(key=...)"
 class Step:
     """One call of `first_time` in a task.
 
-    `key` is a tuple with the step's key, or is empty. `content` is a digest. `caller` is the frame that has made the
-    call.
+    `key` is `(the_key,)`, or `()` if the caller has given none. `content` is the digest of the data that the step works
+    on, if the caller has given any. `caller` is the frame that has made the call.
     """
 
     def __init__(self, key: tuple[object, ...], content: str | None, caller: FrameType) -> None:
@@ -42,16 +45,23 @@ class Step:
         self._call_site = caller.f_code, caller.f_lineno
         self._follows_failure = sys.exception() is not None
         self._run = current_run(used_by="first_time")
-        # The inbox applies a result function once, and nothing repeats a direct call.
+        # Without a run, no receipt can be written. That is harmless in a result function (ORIGIN is set), whose
+        # transaction commits only once anyway, and in a direct call of a task's function, which nothing repeats.
         if self._run is None and ORIGIN.get() is None and not is_direct_call(caller):
-            raise TypeError(_NEEDS_SOURCE)  # a caller that has forgotten it may take a RuntimeError for a conflict
+            # Not a RuntimeError, which the caller may catch as a conflict of contents, and so miss the mistake.
+            raise TypeError(_NEEDS_SOURCE)
 
     def record(self, connection: Connection) -> bool:
-        """Insert the receipt, and return whether it is new. Raises RuntimeError, and what stops the attempt."""
+        """Insert the receipt, and return whether it is new.
+
+        Raises RuntimeError for a wrong use. If the attempt must stop, as after a cancellation or during a shutdown of
+        its worker, the checks of `run` raise the exception that ends it.
+        """
         if (run := self._run) is None:
             return True
         run.check_can_have_receipt("first_time")
-        # Otherwise, a transaction that records a failure would take the receipt that the work has rolled back.
+        # A task has one receipt without a key. If the work has failed and an `except` block took that receipt to record
+        # the failure, a retry would skip the work.
         if not self._key and self._follows_failure:
             raise logged_error(f"first_time got no key while an exception is being handled; {_GIVE_KEYS}")
         if not self._key and run.places_without_key.setdefault(run.scope, self._call_site) != self._call_site:
@@ -61,11 +71,14 @@ class Step:
 
     def _insert(self, run: Run, connection: Connection, key: str, note: Note) -> bool:
         step = receipts.step_of(run.scope, key)
+        # `value` is where `once` stores the return value, as JSON. `first_time` has none.
         row = run.columns | {"step": step, "value": "null"} | note.columns(step)
         if connection.insert(receipts.INSERT_WITH_NOTE if any(note) else receipts.INSERT, row):
-            # Only a lease that has outlasted the INSERT proves that retention has not removed an earlier receipt.
+            # A worker that was frozen may have lost the task long ago, and retention may have deleted the receipts of
+            # the attempt that finished it. So the INSERT only proves anything if this attempt still has its lease now.
             run.check_before_commit()
             return True
+        # The receipt exists already. Read it and its note.
         rows = connection.fetch(receipts.READ_LOCKING, row | {"note_step": receipts.note_step_of(step)})
         attempt_by_step = {row_step: attempt_id for row_step, attempt_id, _ in rows}
         value_by_step = {row_step: value for row_step, _, value in rows}
@@ -74,6 +87,7 @@ class Step:
         # Without a key, the receipt can belong to another function. This one then gets a receipt of its own.
         if separate_key := note.separate_key(stored, is_retry=run.is_retry and not is_from_this_attempt):
             return self._insert(run, connection, separate_key, Note(content=note.content))
+        # This attempt has already written or skipped the step, so the task uses one key for two pieces of work.
         if is_from_this_attempt or not run.receipt_cache.mark_used(step):
             raise logged_error(
                 f"first_time got {describe_key(key)}, like an earlier call of it or of once in this attempt;"

@@ -4,6 +4,8 @@
 Orbit, all Django tasks share one handler name, and the payload (`TaskCall`) has the import path of the real task. So
 the project's App gets one "dispatcher" task for each queue, which imports the real task and calls it (`_run_attempt`).
 
+Importing this module defines the dispatcher of the default queue, on which `enqueue` falls back for an unknown queue.
+
 In this module, `api` is the package that the caller uses: Django's own or the backport.
 """
 
@@ -85,7 +87,8 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         """Raises InvalidTaskBackend for an option that the backend does not have.
 
-        Django and the backport each make their own instance, which answers with the classes and signals of its maker.
+        A project can use both packages, and each makes its own instance. `calling_api` finds the one that is making
+        this instance, which then uses that package's classes and signals.
         """
         super().__init__(alias, params | {"OPTIONS": params.get("OPTIONS") or {}})
         try:
@@ -149,6 +152,7 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
         )
         key = _make_key(call.task)
         result = ready_result(api, str(key), call)
+        # `ready_result` has imported the task by its path, as a worker will. That must lead to the same function.
         if result.task.func is not task.func:
             raise api.InvalidTask(f"{call.task} is another task, which a worker would run instead of this one")
         not_before = task.run_after
@@ -202,8 +206,9 @@ def _get_dispatcher(queue_name: str) -> AppTask[TaskCall, AttemptOutcome, Any]:
 def _make_key(path: str) -> str:
     """Return the idempotency key of a new task.
 
-    `enqueue` has no parameter for a key. So where a repeatable key is needed but cannot be derived, this only warns,
-    and returns a random one.
+    The key is random, except in the application's function for a result. That can be called again after a restore, so
+    its tasks get keys that are derived from the result's event. A function for a batch of results has no single event.
+    It should pass a key, but `enqueue` has no parameter for one, so this only warns, and returns a random key.
     """
     try:
         return generate_key(path)
@@ -218,7 +223,7 @@ def _to_orbit_priority(priority: int) -> int:
 
 
 def _run_attempt(call: TaskCall, context: sdk.TaskContext) -> AttemptOutcome:
-    """Run one attempt of a Django task. An exception in a signal receiver is logged, and does not fail the task."""
+    """Run one attempt of a Django task. An exception of a signal's listener is logged, and does not fail the task."""
     now = timezone.now()
     outcome = AttemptOutcome(attempt=context.attempt_number, started_at=now, finished_at=now)
     try:
@@ -231,18 +236,21 @@ def _run_attempt(call: TaskCall, context: sdk.TaskContext) -> AttemptOutcome:
         raise sdk.WorkerFailure("TASK_NOT_LOADED", retryable=True, details=outcome) from error
     backend = result.task.get_backend()
     if (attempt := ATTEMPT.get()) is not None:
+        # All Django tasks share the dispatcher, so `once` cannot see from that whether this one may be repeated.
         attempt.is_idempotent = backend.options.get("idempotent", False)
     api.signals.task_started.send_robust(type(backend), task_result=result)
     try:
         context_args = [api.base.TaskContext(task_result=result)] if result.task.takes_context else []
+        # While MySQL is unavailable, an `enqueue` in the task waits for it, until the task is told to stop.
         with outages.waiting_out_outages(outages.OutageWaiter(context.cancelled.wait)):
+            # This also waits for the open transactions of `once` in the task's threads, and lets no new one begin.
             value = call_to_end(attempt, partial(result.task.call, *context_args, *result.args, **result.kwargs))
         if attempt is not None:
             attempt.transactions.reopen()  # listeners of the signal `task_finished` may begin transactions again
         outcome.return_value = api.normalize_json(value)
         outcome.finished_at = timezone.now()
         _require_storable(outcome)
-    except (KeyboardInterrupt, Stopped):
+    except (KeyboardInterrupt, Stopped):  # the worker has told the task to stop, which is no failure of the task
         raise
     except BaseException as error:
         _record_error(outcome, error)

@@ -5,7 +5,7 @@ counts the tasks it waits for, its *members*. To *release* the task is to unbloc
 to Orbit. `decision` has the rules, and `commit_hook` and `checks` are the callers.
 
 The caller holds the lock on the join until the COMMIT, so of members that finish together, exactly one is the last. A
-join is locked once for a whole batch of results, after their result functions have run.
+join is locked once for a whole batch of results, after the application's functions for them (result functions) ran.
 
 An application locks a blocked row when it submits the same key again, and a revocation's row when it cancels. It may
 then want a row that a result function has written. To avoid that deadlock, a release never waits for those two locks.
@@ -54,8 +54,9 @@ async def count_members(
 ) -> list[Join]:
     """Apply the updates to the locked joins, and return those that have released their tasks.
 
-    `may_be_replay` says that the members' results may be processed for a second time. A task that such a replay has
-    sent is then set aside, because it may have run under another key; see `receiver.records.outbox.replayed`.
+    `may_be_replay` says that the members' results may be processed for a second time, as after a restore from a backup.
+    If such a replay has also written the waiting task, that may have run before under another key. Its release then
+    makes it `refused` instead of `waiting`, until it is compared with Orbit; see `receiver.records.outbox.replayed`.
     """
     released = []
     for original in locked:
@@ -66,6 +67,7 @@ async def count_members(
             join = await _record_updates(tx, join, dict(join_updates[start : start + MAX_MEMBERS_PER_STATEMENT]))
         join = join._replace(state=next_state(join, await _blocking_added_states(tx, join)))
         if join.state == JoinState.RELEASED and not await release(tx, join, may_be_replay=may_be_replay):
+            # Another transaction has locked the task's row. The periodic check releases a READY join later.
             join = join._replace(state=JoinState.READY)
         if join != original:
             await changes.save(tx, join)
@@ -78,12 +80,14 @@ async def count_members(
 
 async def _record_updates(tx: Transaction, join: Join, updates: Mapping[str, MemberUpdate]) -> Join:
     """Write the members whose states change, and return the join with its new counts."""
+    # `run` counts the uses of the join's id, so this ignores the members of an earlier use.
     rows = await tx.fetch(lookups.MEMBERS_BY_ID, {"id": join.id, "members": sorted(updates), "run": join.run})
     known = {member: (state, is_added) for member, state, is_added in rows}
     changed = []
     for member, update in sorted(updates.items()):
         old_state, is_added = known.get(member, (None, False))
-        # Only a chord learns of its members when they end.
+        # A join for `after` has rows for all its members from the start, so a task without a row is no member. A chord
+        # only gets a member's row when that ends. A member from `add_to_chord` `is_added`, and is not counted.
         if (old_state is not None or join.is_chord) and should_update_member(old_state, update.state):
             changed.append(
                 {"join_id": join.id, "member_id": member, "run": join.run, "added": is_added} | update._asdict()
@@ -109,16 +113,19 @@ async def _blocking_added_states(tx: Transaction, join: Join) -> Sequence[str]:
 async def release(tx: Transaction, join: Join, *, may_be_replay: bool) -> bool:
     """Unblock the task of a locked join, unless an operator has already started or discarded it.
 
-    Return False if another transaction has locked the task's row, so that a later check must try again. Chords are
-    never checked, so for them this waits for the lock instead.
+    Return False if another transaction has locked the task's row, so that the periodic check in `checks` must try
+    again. That check does not cover chords, so for a chord this waits for the lock instead.
     """
     row = {"key": join.key, "queue_id": join.queue_id}
     if not (locked_rows := await tx.fetch(blocked.LOCK_TASK if join.is_chord else blocked.TRY_LOCK_TASK, row)):
+        # Either the row is locked, or it is not blocked any more, and then nothing is left to do.
         return not await tx.fetch(blocked.IS_BLOCKED, row)
     ((request, reason, created_at),) = locked_rows
+    # `is_unchecked` says that a replay has written the row, and that nobody has looked for its task in Orbit yet.
     may_be_duplicate = may_be_replay and is_unchecked(reason)
     state, reason = (RowState.REFUSED.value, reason) if may_be_duplicate else (RowState.WAITING.value, None)
-    # The row counts as new, so that it is neither late nor too old.
+    # RELEASE renews `created_at`. Otherwise, a task that has waited for long would be reported as late, or be refused
+    # as older than Orbit's retention.
     await tx.execute(
         transitions.RELEASE, {**row, "state": state, "reason": reason, "head_start_s": _head_start_s(request, join)}
     )
@@ -131,8 +138,8 @@ async def _keep_cancellations(tx: Transaction, join: Join, since: datetime) -> N
     """Keep the cancellations of a task valid, although its release has made its row look new.
 
     A cancellation only applies to rows that are older than it, so the join keeps the row's original time; see
-    `receiver.outbox.revoked`. Committed cancellations are also renewed, for workers of 0.6.0, and so that they last as
-    long as the task.
+    `receiver.outbox.revoked`. Committed cancellations also get a new time. Workers of release 0.6.0 need that, because
+    they do not read the join's time, and it keeps retention from deleting a cancellation before its task.
     """
     await tx.execute(changes.NOTE_RELEASE, {"id": join.id, "since": since})
     for (queue_id,) in await tx.fetch(revocations.TRY_LOCK_OF_TASK, {"key": join.key, "since": since}):

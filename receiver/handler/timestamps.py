@@ -2,9 +2,14 @@
 
 The driver drops the zone, and MySQL reads the remaining digits in the session's zone. In a TIMESTAMP, that gives
 another instant. A DATETIME has no zone and must keep the digits that it is given, so no literal suits both types.
-Therefore `dbapi` first appends a marker to each literal: a comment with its UTC time. When the statement is complete,
-`MarkedStatement` finds the column of each marker, and replaces the literals that are meant for a TIMESTAMP. It does not
-parse the SQL fully, but works on the list of its words.
+
+The module `dbapi`, through which the handler's SQL goes, does not know the column when it formats a parameter. So it
+appends a *marker* to the literal, a comment with the UTC time. 12:00 at +02:00 becomes
+
+    '2026-05-01 12:00:00'/*UTC 2026-05-01 10:00:00*/
+
+When the statement is complete, `MarkedStatement` finds the column of each marker. For a TIMESTAMP, it replaces the
+literal with a CONVERT_TZ of the UTC time. It does not parse the SQL fully, but works on the list of its words.
 """
 
 from __future__ import annotations
@@ -68,6 +73,7 @@ class MarkedStatement:
         parts, copied_until = [], 0
         for index, data_type in sorted(_marker_types(self._words, tables)):
             if data_type == "timestamp" and (mark := _MARKED.fullmatch(self._tokens[index][0])):
+                # The token before the marker is the literal. Both are replaced.
                 parts.append(self._sql[copied_until : self._tokens[index - 1].start()])
                 parts.append(f"CONVERT_TZ('{mark[1]}', '+00:00', @@SESSION.time_zone)")
                 copied_until = self._tokens[index].end()
@@ -121,7 +127,12 @@ def _column_types(words: Sequence[str], tables: Tables) -> list[str | None]:
 def _split_into_parts(
     words: Sequence[str], column_types: Sequence[str | None], inserted_types: Sequence[str | None]
 ) -> list[_Part]:
-    """Split a statement into its assignments, the values of its inserted rows, and its other clauses."""
+    """Split a statement into its assignments, the values of its inserted rows, and its other clauses.
+
+    A part begins at each keyword of a clause, and at each item of the clause's list. `SET a = 1, b = IF(c, 2, 3) WHERE
+    d` has the parts `SET a = 1`, `, b = IF(c, 2, 3)` and `WHERE d`. `column_types` has a type for each word, and
+    `inserted_types` one for each column that an INSERT fills.
+    """
     parts = [_Part(None, [])]
     levels = parts[:]  # the current part at the top level, and in each open parenthesis
     clause = ""
@@ -140,6 +151,7 @@ def _split_into_parts(
             assigned_type = None
             if is_in_list:
                 position = position + 1 if word == "," else 0
+                # The longest start of an assignment has seven words: `, database . table . column =`.
                 if clause in {"set", "update"} and "=" in words[index : index + 7]:
                     assigned_type = column_types[words.index("=", index) - 1]
                 elif clause in {"select", "values", "value"} and position < len(inserted_types):
@@ -157,6 +169,7 @@ def _inserted_types(words: Sequence[str], tables: Tables) -> Sequence[str | None
     if first not in {"insert", "replace"} or index is None or words[index + 1] == "set":
         return ()
     columns = tables[words[index]]
+    # Without a list of columns after the table's name, the INSERT fills all columns in the table's order.
     if words[index + 1] != "(" or ")" not in words[index:]:
         return list(columns.values())
     return [columns.get(word) for word in words[index + 2 : words.index(")", index)] if word != ","]

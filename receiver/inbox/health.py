@@ -1,7 +1,10 @@
 """Tracks whether the application's database works, like a circuit breaker for the consumer of result events.
 
-`queue` reports each failure and success here. In an outage, the consumer pauses, and a probe finds out when the
-database works again. An event is in doubt while it is unknown whether its COMMIT, which got no answer, has succeeded.
+The module `queue`, which stores the events, reports each failure and success here. In an outage, the consumer pauses,
+and a probe finds out when the database works again. The pause matters, because Orbit delivers an event only a limited
+number of times, so each delivery that cannot be stored costs the event one of its attempts.
+
+An event is in doubt while it is unknown whether its COMMIT, which got no answer, has succeeded.
 
     AVAILABLE ──a COMMIT gets no answer──▶ DOUBTFUL ──an event is stored──▶ AVAILABLE
         │                                     │ three times in a row
@@ -78,7 +81,10 @@ class Health:
             self._begin_outage()
 
     def record_unconfirmed(self, event: Event, failure: CommitUnconfirmed | NotCommitted) -> None:
-        """Record a failure after which it is unknown whether `event` is committed. A group's failure counts once."""
+        """Record a failure after which it is unknown whether `event` is committed.
+
+        The events of one transaction are all reported with the same `failure` object, which counts as one COMMIT.
+        """
         if len(self.in_doubt) < IN_DOUBT_MAX:
             self.in_doubt.setdefault(event.event_id, time.monotonic())
         if failure is not self._last_unconfirmed_failure:
@@ -125,6 +131,7 @@ class Health:
         `probe` gets the last event that was in doubt, if any, and the number of the probe.
         """
         while True:
+            # Unlike `asyncio.sleep`, this also counts the time during which the machine is suspended.
             await lease_clock.sleep(probe_delay(self._probes, jitter=random.random()))  # noqa: S311 - spreads probes
             self._probes += 1
             if await probe(self._last_unconfirmed_event, self._probes):

@@ -23,7 +23,8 @@ if TYPE_CHECKING:
     from orbit.protocol.http.tasks import SubmitTask, Task
 
 DERIVED_PREFIX: Final = "de71bed0"
-"""Marks a key as derived, for the relay. The key still has the format of an id, which `django.tasks` hands out."""
+"""Marks a key as derived, for the relay, which submits the outbox's rows to Orbit. The prefix has only hexadecimal
+digits, so that the key still has the format of an id. `django.tasks` hands it out as the id of the task's result."""
 _DERIVED_KEY: Final = re.compile(DERIVED_PREFIX + "[0-9a-f]{24}")
 
 DJANGO_TASK: Final = "django.task"
@@ -43,14 +44,17 @@ class DerivedKey(str):
 
 def generate_key(name: str) -> str:
     """Return a key for the task `name`: a derived one in a result function, else a random one. Raises NotDerivable."""
+    # ORIGIN describes the running call of a result function. It `has_ended` for code that has outlived that call.
     if (origin := ORIGIN.get()) is None or origin.has_ended:
         return new_id()
     if origin.event_id is None:
+        # The function handles a batch of events, so it is unknown from which of them this task follows.
         raise NotDerivable(
             f"{name}: a batch function gets other lists in a replay, so no key can be derived for its tasks, and they"
             " would run again; give each a key that follows from its event"
         )
-    # Stored keys depend on this text, so it may never change.
+    # `reader` tells apart two subscriptions that get the same event. The counter tells apart the tasks with one name
+    # that this call submits. Stored keys depend on this text, so it may never change.
     return derive_key(f"{origin.reader}\n{origin.event_id}\n{name}\n{next(origin.task_counters[name])}")
 
 
@@ -65,7 +69,11 @@ def is_derived(key: str) -> bool:
 
 
 def share_digest(digests: str | None, other_digests: str | None) -> bool:
-    """Whether two values of the label `DIGEST_LABEL` have a digest in common, so their tasks have equal arguments."""
+    """Whether two values of the label `DIGEST_LABEL` have a digest in common, so their tasks have equal arguments.
+
+    The label has a digest of the task's arguments. An encrypted task has one for each of its sender's encryption keys,
+    separated by spaces, so that tasks can be compared across a key rotation.
+    """
     return not set((digests or "").split()).isdisjoint((other_digests or "").split())
 
 

@@ -1,7 +1,9 @@
 """Submit rows of the outbox to Orbit, for the relay.
 
-If the worker of this process has free slots, the tasks go through its connection, so that it can start them at once.
-All others are submitted in one HTTP request.
+The outbox is the table of tasks that the application has committed, and the relay is the loop that passes them on.
+
+If the worker of this process has free slots, the tasks are *offered* to it: it submits them through its own connection
+to Orbit, so that it can start them at once. All others are submitted in one HTTP request.
 """
 
 from __future__ import annotations
@@ -87,11 +89,13 @@ class Sender:
         """Submit the rows, and return the outcome of each. Safe to cancel: Orbit recognises keys that are sent again.
 
         `is_ambiguous` says that the rows name no queue, although receivers of several queues use this database. Such
-        rows are refused without being sent, and so are damaged rows and those older than Orbit's retention.
+        rows are refused (set aside for an operator) without being sent, unless a relay has chosen their queue before.
+        So are damaged rows, and those older than Orbit's retention.
         """
         outcomes = {row: AMBIGUOUS_QUEUE for row in rows if is_ambiguous and not row.has_chosen_queue}
         rows = [row for row in rows if row not in outcomes]
         try:
+            # `old_since` is a row's creation time, and is only set if that is over a day ago. No retention is shorter.
             removed_until = await self._removed_until() if any(row.old_since for row in rows) else None
         except OrbitError as error:
             try_later = classify_answer(error, is_only_task=False)._replace(state=RowState.WAITING)
@@ -136,7 +140,9 @@ class Sender:
                 result, is_only_task=len(tasks) == 1, has_derived_key=is_derived(row.key), digest=digest
             )
             if digest is None and task.handler == DJANGO_TASK:
-                # Orbit has also compared the times in the payload, and these always differ in a replay.
+                # `other_payload` would warn an operator that a replay of results has sent this task again with other
+                # arguments. But without a digest of the arguments, Orbit has compared the whole payload. That of a
+                # Django task has times, which always differ in a replay.
                 outcomes[row] = outcomes[row]._replace(other_payload=False)
         return outcomes
 

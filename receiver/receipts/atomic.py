@@ -1,7 +1,9 @@
 """The transaction in which `once` runs a function and stores its receipt, on Django's connection.
 
-It is Django's own `atomic`. But `call.py` must tell an error of the function from one of the COMMIT, so `atomic` is
-entered and left by separate methods instead of a `with` statement.
+A receipt is the row by which a later attempt of the task knows that the function has committed, and skips it.
+
+The transaction is Django's own `atomic`. But `call.py` must tell an error of the function from one of the COMMIT, so
+`atomic` is entered and left by separate methods instead of a `with` statement.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from receiver.django.installed import configured_database_name, database_alias, 
 from receiver.outbox import outages
 from receiver.outbox.tenants import qualify_tables
 
+# By MySQL's error number: 1142 is a missing privilege, and 1146 a missing table.
 _ADVICE: Final = {
     1142: "once needs SELECT, INSERT and UPDATE on receiver_receipts",
     1146: "once needs the table receiver_receipts; run `python manage.py migrate`",
@@ -27,12 +30,14 @@ _ADVICE: Final = {
 class AtomicTransaction:
     """Implements `receiver.receipts.transaction.Transaction`. The methods raise Django's errors."""
 
+    # What the error messages of `once` tell the user if `is_open`, or `is_broken`, is true.
     advice_if_open = "remove the outer atomic"
     advice_if_broken = (
         "it must not close the connection, nor catch a deadlock, nor catch another database error without an inner"
         " atomic"
     )
     sleep_on_loop: Callable[[float], None] | None = None
+    """How to wait without blocking an event loop. Django's transactions never run on one, so they need no such way."""
 
     def __init__(self, connection: Any = None) -> None:
         self.connection = connection or connections[database_alias()]
@@ -72,7 +77,8 @@ class AtomicTransaction:
     def call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Call the function in the open transaction, and set `wants_rollback` if it calls `set_rollback(True)`.
 
-        That needs a wrapper, because Django has one flag for that request and for a caught error, as of `bulk_create`.
+        Django's flag `needs_rollback` cannot tell, because it is also set when the function catches a database error,
+        such as one of `bulk_create`. So the connection's `set_rollback` is wrapped during the call.
         """
         connection, set_rollback = self.connection, self.connection.set_rollback
 
@@ -120,6 +126,8 @@ class AtomicTransaction:
         """
         hooks, self.connection.run_on_commit, self._hooks = self.connection.run_on_commit, [], []
         for savepoints, callback, robust in hooks:
+            # Celery's extension recognises the callback of `delay_on_commit`. An error of a `robust` callback must not
+            # fail the transaction, so such a callback always waits for the COMMIT.
             if not robust and any(extension.only_sends_task(callback) for extension in EXTENSIONS):
                 callback()
             else:

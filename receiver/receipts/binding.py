@@ -1,8 +1,12 @@
 """Makes the application's SQLAlchemy sessions use the connection of `once` while its function runs.
 
 The function's rows must commit in the same transaction as its receipt, the row by which a later attempt skips it. A
-session that uses this connection is called covered. The listeners at the end of this module apply to all sessions and
-engines, and do nothing outside of `once`.
+session that uses this connection is called covered. Importing this module registers the listeners at its end for all
+sessions and engines. They do nothing outside of `once`.
+
+The *guard* (see `guarded`) holds the connection, and keeps the function from ending the real transaction: a COMMIT only
+sets a savepoint, and a ROLLBACK returns to the last such savepoint. It is *broken* once MySQL has rolled the real
+transaction back, as after a deadlock.
 
 The connection takes the place of its engine after a session has chosen that engine. So `get_bind` can be anything, and
 a scoped session stays covered when `remove()` or another app context of Flask replaces it.
@@ -36,7 +40,7 @@ _CURRENT_BINDING: Final[ContextVar[Binding | None]] = ContextVar("receiver_once_
 class Binding:
     """Binds sessions to the guard's connection for one call of the function.
 
-    `stale` has the ORM instances that earlier calls have added before they were rolled back.
+    `once` can call the function again after a rollback. `stale` has the ORM instances that such earlier calls added.
     """
 
     def __init__(self, guard: CommitGuard, stale: WeakSet[InstanceState[Any]]) -> None:
@@ -47,7 +51,7 @@ class Binding:
         self._other_connections: WeakSet[Connection] = WeakSet()
         """The connections that covered sessions have to other engines."""
         self._read_only_outer: set[SessionTransaction] = set()
-        """The transactions of sessions that were the outermost on the connection, with no write pending there."""
+        """The transactions of sessions that began when the connection had no open savepoint and no pending write."""
         self._added: WeakSet[InstanceState[Any]] = WeakSet()
         self._stale = stale
 
@@ -66,7 +70,8 @@ class Binding:
             for session in reversed(self._sessions):
                 with suppress(SQLAlchemyError):
                     session.rollback()
-            # The connection still writes the deferred tasks, perhaps inside an outer call.
+            # The tasks that the function has sent are written on this connection afterwards. If this call is inside
+            # another `once`, its `check_statement` must not take those writes for the writes of a second session.
             SESSION_CONNECTIONS.discard(self.guard.connection)
 
     def can_cover(self, session: Session, engine: object) -> bool:
@@ -75,7 +80,7 @@ class Binding:
         return is_free and engine is self._engine and _thread_and_task() == self._owner
 
     def cover(self, session: Session, source: object) -> None:
-        """Let a session use the connection, and also its successors if its source is a scoped session."""
+        """Let a session use the connection. If it comes from a scoped session, `source`, cover later ones of it too."""
         if session not in self._sessions:
             self._sessions.append(session)
         if isinstance(source, scoped_session):
@@ -106,7 +111,11 @@ class Binding:
     def connect(
         self, transaction: SessionTransaction, default_connect: Callable[..., Any], bind: Any, options: Any
     ) -> Any:
-        """Return the connection that a session's transaction uses for an engine."""
+        """Return the connection that a session's transaction uses for an engine.
+
+        `_on_begin` puts this method in the place of SQLAlchemy's own, which is `default_connect`. A covered session
+        joins the guard's connection with a savepoint, so that its commit or rollback does not end the real transaction.
+        """
         session, connection = transaction.session, self.guard.connection
         if not self.is_active:
             return default_connect(bind, options)
@@ -118,6 +127,7 @@ class Binding:
                 self._other_connections.add(other)
             return other
         self.guard.require_intact()
+        # WRITING_TRANSACTIONS has the transactions that have written or locked rows since the guard's last savepoint.
         has_only_read = (
             not connection.in_nested_transaction() and connection.get_transaction() not in WRITING_TRANSACTIONS
         )
@@ -131,16 +141,21 @@ class Binding:
         return connection
 
     def on_transaction_end(self, transaction: SessionTransaction) -> None:
-        """Protect the writes so far when a transaction in `_read_only_outer` ends.
+        """When a transaction in `_read_only_outer` ends, keep later rollbacks from undoing what is written so far.
 
-        An outer session that has only read is often closed without a commit, which must not undo an inner one.
+        For example, an outer session reads, an inner one writes and commits, and the outer one is then closed without
+        a commit. That is common, and must not undo the inner session's rows.
         """
         if transaction in self._read_only_outer and not self.guard.is_broken:
             self._read_only_outer.remove(transaction)
             self.guard.set_savepoint()
 
     def check_statement(self, connection: Connection, sql: str, context: object) -> None:
-        """Refuse a write of a session that has another connection, even if it has got that before the call."""
+        """Raise an error if a session writes on another connection, because that would commit without the receipt.
+
+        SESSION_CONNECTIONS has all connections that sessions have taken from their engines, even before this call. It
+        lacks those of `engine.begin()`, with which the application may write outside of `once` on purpose.
+        """
         if connection is self.guard.connection:
             return
         is_second_session = connection.engine is self._engine and connection in SESSION_CONNECTIONS
@@ -189,7 +204,8 @@ def _on_end(_session: Session, transaction: SessionTransaction) -> None:
 
 @event.listens_for(Session, "after_commit")
 def _on_commit(session: Session) -> None:
-    # The end of `begin_nested()` has this event too.
+    # Tell the user that the function's own `commit()` has only set a savepoint. The end of `begin_nested()` sends this
+    # event too, but needs no warning.
     if (binding := current_binding()) and not session.in_nested_transaction() and binding.covers(session):
         warn_about_commit()
 

@@ -3,12 +3,15 @@
 A receipt is the row by which `once` and `first_time` know that a call has committed. Its note is a second row, with the
 digest of the call's content and, for a call without a key, the name of the function.
 
-A task has one receipt without a key, whichever function takes it, because a deploy can rename or replace the function.
-But a helper that records a failure must not take it from the work that has failed. So the receipt notes its function,
-and a second function gets a receipt of its own in two cases:
+Normally, all calls without a key share the task's one receipt, whatever their function. If a deploy renames the
+function between two attempts, the second attempt must still skip it.
+
+But two functions can also be different work. Suppose that `charge()` fails and is rolled back, and the task then
+commits `record_failure()`. With a shared receipt, a retry would skip `charge()`. So the note names the function, and
+another function gets a receipt of its own in two cases:
 
 - one of the two calls has followed a failure: it was in an `except` block, or another function had been rolled back;
-- the task has asked for a retry, or an operator has, and the application still has both functions.
+- the task or an operator has asked for a retry, and the application still has both functions, so neither was renamed.
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ class Note(NamedTuple):
     follows_failure: bool | None = None
     """Whether the call was made in an `except` block, or after another function had been rolled back."""
     content: str | None = None
-    """The digest of the call's `content`."""
+    """The digest of the argument `content`, by which a later attempt notices that the same key now means other data."""
 
     @classmethod
     def parse(cls, text: str | None) -> Note:
@@ -41,7 +44,7 @@ class Note(NamedTuple):
         return cls._make(map(members.get, cls._fields))
 
     def columns(self, step: str) -> dict[str, str]:
-        """Return the values that the INSERT needs for the note of this step's receipt."""
+        """Return the INSERT's values for the note, or none if it is empty. `step` is the receipt's id in its task."""
         members = {name: value for name, value in self._asdict().items() if value}
         return {"note_step": note_step_of(step), "note": json.dumps(members)} if members else {}
 

@@ -5,8 +5,9 @@ together with its retries, which share their receipts. It is identified by the i
 operator's retry has that key too. A Celery task that is retried or sent again has a *successor* with a derived key,
 whose message in the outbox names the first key as its `lineage`.
 
-A history can have any number of receipts. So a page has a fixed size, and the next page skips the remaining receipts of
-its last task. The functions raise NotCommitted, and are safe to cancel.
+A history can have any number of receipts, so no query may read them all. A page reads at most PAGE_SIZE rows, and
+groups them by task or key. The next page begins `$after` the last task or key, and skips its remaining receipts,
+because one is enough to know that it has any. The functions raise NotCommitted, and are safe to cancel.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -35,7 +36,8 @@ WRITERS: Final = sql(
     f" written_at {_BY_TASK} AND task_id > $after AND task_id < $before_id ORDER BY task_id LIMIT {PAGE_SIZE}) AS page"
     " GROUP BY task_id, task_key ORDER BY task_id"
 )
-"""The tasks that have written receipts. An id begins with its time, so the oldest come first."""
+"""A page of the tasks that have written receipts, as `ReceiptWriter` rows. A task's id begins with its creation time,
+so the oldest come first, and `$before_id` leaves out those that are too young for retention."""
 _KEYS_WITH_RECEIPTS: Final = sql(
     f"SELECT DISTINCT task_key FROM (SELECT task_key {_BY_KEY} AND task_key IN ($keys) AND task_key > $after"
     f" ORDER BY task_key LIMIT {PAGE_SIZE}) AS page ORDER BY task_key"
@@ -43,6 +45,7 @@ _KEYS_WITH_RECEIPTS: Final = sql(
 COUNT: Final = sql(
     f"SELECT COUNT(*) FROM (SELECT 1 {_BY_KEY} AND task_key = $task_key AND {IS_RECEIPT} LIMIT $most) AS counted"
 )
+"""Count a history's receipts, up to `$most`. IS_RECEIPT leaves out the rows that only hold a note about a receipt."""
 SIZES: Final = sql(
     f"SELECT task_key, queue_id, step, task_id, COALESCE(LENGTH(value), 0) {_BY_TASK} AND task_id IN ($task_ids)"
     f" ORDER BY task_id LIMIT {PAGE_SIZE}"
@@ -52,9 +55,11 @@ DELETE: Final = sql(
     "DELETE FROM receiver_receipts"
     " WHERE task_key = $task_key AND queue_id = $queue_id AND step = $step AND task_id = $task_id"
 )
-"""With the task's id, a slow worker cannot delete the receipt of a new task that has the same key."""
+"""Delete one receipt. `task_id` is not in the primary key, but is compared too. Otherwise, a slow process could delete
+the receipt of a new task that has used the same key since SIZES was read."""
 
 _IN_OUTBOX: Final = "FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE queue_id IN ($queue_id, '')"
+# LOCATE saves parsing the requests that have no lineage, and JSON_VALID keeps a damaged one from failing the query.
 _LINEAGES: Final = sql(
     f"SELECT operation_key, JSON_VALUE(IF(JSON_VALID({REQUEST_TEXT}), {REQUEST_TEXT}, NULL), '$.payload.lineage')"
     f""" {_IN_OUTBOX} AND operation_key IN ($keys) AND LOCATE('"lineage"', request)"""

@@ -3,6 +3,9 @@
 Users create tables from `metadata`, so it is complete, down to the column comments, which are in Chinese in the
 database too. A test compares it with the SQL in a real database. A new table needs a `Table` here, a file in
 `migrations/`, and a migration in `receiver/django/migrations/`.
+
+A table's comment, "Result Inbox, version N", names the migration that has added it. `consumer_name` is the receiver's
+name, and `queue_id` is its queue in Orbit, so several receivers can share the tables.
 """
 
 from __future__ import annotations
@@ -19,9 +22,10 @@ from receiver.records.messages import KEY_CHARACTERS, SOURCE_CHARACTERS
 
 CONSUMER_NAME_LENGTH: Final = 64
 
-# An SQL expression for the task id in an event's JSON. Its keys are sorted, so the event's own `task_id` is the last in
-# the text. Bytes are searched from the end, so the size of the result hardly matters. Unlike MySQL's JSON functions,
-# this cannot fail an INSERT.
+# An SQL expression for the task id in an event's JSON, for the inbox's index `by_task`. It takes the quoted text after
+# the last `"task_id":`. The keys are sorted, so that is the event's own id, even if the task's result has such a key
+# too. Bytes are searched from the end, so the size of the result hardly matters. Unlike MySQL's JSON functions, this
+# cannot fail an INSERT.
 TASK_OF_EVENT: Final = (
     "LEFT(SUBSTRING_INDEX(SUBSTRING_INDEX(SUBSTRING_INDEX("
     """CAST(event AS BINARY), _utf8mb4'"task_id":', -1), _utf8mb4'"', 2), _utf8mb4'"', -1), 32)"""
@@ -148,7 +152,8 @@ receiver_outbox: Final = Table(
     **_OPTIONS,
 )
 
-# A time that only goes back in a restore from a backup. The name sorts first, so a dump replaces this table first.
+# The fence, by which a running receiver notices that a backup is being restored: it keeps raising `raised_at`, so only
+# a restore can lower that. A dump restores tables in the order of their names, and the "0_" puts this one first.
 receiver_fence: Final = Table(
     "0_receiver_fence",
     metadata,
@@ -363,6 +368,7 @@ def include_name_embedded(name: str | None, type_: str, _parent_names: object = 
 
     This is a second function, because an application with a separate Orbit may have such tables of its own.
     """
+    # Orbit has two fence tables, whose names make them the first and the last table of a dump.
     is_orbit_table = type_ == "table" and str(name).startswith(("orbit_", "0_orbit_fence", "zzz_orbit_fence"))
     return not is_orbit_table and include_name(name, type_)
 

@@ -1,9 +1,13 @@
 """After a replay, make sure that the tasks which the handler has submitted again do not run twice.
 
-A replay calls the handler again for results that a restore has lost. The handler then also submits its follow-up tasks,
-the *derived* tasks, a second time. Their outbox rows are written in the state `refused`, so that nothing sends them;
-see `receiver.records.outbox.replayed`. This module compares these rows with Orbit. If Orbit has a task with the row's
-key, the row becomes `submitted`, and nothing is sent. Any other row is left to an operator.
+The handler is the application's function for the results of tasks. A replay calls it again for results that a restore
+from a backup has lost. The handler then also submits its follow-up tasks, the *derived* tasks, a second time. Their
+rows in the outbox are written in the state `refused`, so that nothing sends them, and their `reason` marks them as
+*unchecked*; see `receiver.records.outbox.replayed`.
+
+This module compares these rows with Orbit. If Orbit has a task with the row's idempotency key, the row becomes
+`submitted`, and nothing is sent. If that task has other arguments, an operator is warned, because its result is for the
+first ones. Any other row is left to an operator, because the first call may have sent its work under another key.
 
 Celery chords need more, because Celery generates a new id for a chord's group in each call. The members' keys are the
 same, so they are not sent again, and they report to the first id. The chord with the new id would wait for ever, so it
@@ -79,6 +83,7 @@ async def compare_derived_tasks(client: OrbitClient, lanes: LanePool) -> Compari
             entry.key for entry in page if is_unchecked(entry.reason) and entry.queue_id in {own_queue_id, NO_QUEUE}
         ]
         for start in range(0, len(keys), BATCH_SIZE):
+            # All rows of a page have the same `queue_id`: either the client's, or NO_QUEUE.
             counts = await _compare_batch(client, lanes, page[0].queue_id, keys[start : start + BATCH_SIZE])
             held, changed_count = held + counts.held, changed_count + counts.changed
     return ComparisonCounts(held, changed_count)
@@ -99,7 +104,7 @@ async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, ke
     for key, request in requests:
         groups |= groups_only_in(request, bytes(known[key].payload))
     if groups:
-        # This comes first, because the rows are not compared again once they are recorded.
+        # Discard the doubled chords before `record`. After a crash between the two, the rows are then compared again.
         await if_migrated(lanes.run_again(partial(discard_chords, groups), budget_s=CALL_TIMEOUT_S))
 
     async def record(transaction: Transaction) -> None:
@@ -109,6 +114,7 @@ async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, ke
             )
         if known:
             known_rows = {"queue_id": queue_id, "keys": list(known)}
+            # A row that names no queue records that its task is in ours. So MARK_SUBMITTED needs no `chosen` queue.
             await transaction.execute(CHOOSE_QUEUE, {**known_rows, "own": own_queue_id})
             await transaction.execute(
                 MARK_SUBMITTED, {**known_rows, "chosen": None, "task_ids": [task.task_id for task in known.values()]}
@@ -156,6 +162,7 @@ def groups_only_in(replayed: bytes, original: bytes) -> set[str]:
 
 async def discard_chords(groups: Collection[str], tx: Transaction) -> None:
     """Discard the chords of these groups, if a replay has written them. Safe to cancel and to repeat."""
+    # A chord's join is the row that counts its members. It names the outbox row that waits to run the callback.
     for join in await changes.lock(tx, [chord_join_id(group_id) for group_id in groups]):
         row = {"key": join.key, "queue_id": join.queue_id, "reason": SUPERSEDED, "unchecked": UNCHECKED}
         if join.state in OPEN_JOIN_STATES and (await tx.execute(DISCARD_SUPERSEDED, row)).rowcount:

@@ -1,8 +1,10 @@
 """Find events that the receiver has acknowledged to Orbit, but that are not in its inbox, as after a restore.
 
-A stored *checkpoint* says that everything acknowledged before it was found in the inbox. So each check only compares
-the events that were acknowledged since. The checkpoint commits in the same transaction that has seen those rows. If the
-database is restored to an earlier state, the checkpoint moves back with it, and the events are compared again.
+The inbox is the table of stored events. Orbit lists the ids of acknowledged events in pages, each with a new position.
+The stored position, the *checkpoint*, says that everything acknowledged before it was found in the inbox. So each check
+only compares the events that were acknowledged since. The checkpoint commits in the same transaction that has seen
+those rows. If the database is restored to an earlier state, the checkpoint moves back with it, and the events are
+compared again.
 """
 
 from __future__ import annotations
@@ -39,9 +41,9 @@ class NodeTooOld(Exception):
 class _Progress(msgspec.Struct, frozen=True):
     """The stored progress of the check.
 
-    `newest` has the time and id of an inbox row of the last page that had any. If that row is gone, the inbox was
-    restored without `receiver_state`, and the checkpoint is void. The order of the pages decides, not the rows' times,
-    because the database's clock can step back.
+    It is kept in the table `receiver_state`. If somebody restores the inbox without that table, the checkpoint is void.
+    To notice that, `newest` names one inbox row that must still exist, as "<time> <event id>". It is the newest row of
+    the last page that had any. Times are not compared across pages, because the database's clock can step back.
     """
 
     checkpoint: Checkpoint = Checkpoint()
@@ -64,6 +66,7 @@ class LossCheck:
         self._subscription_id = subscription_id
         self._name = f"checked:{subscription_id}"
         self.permanent_losses = PermanentLosses(client, lanes, scope, subscription_id)
+        """Finds the lost events that cannot be replayed, because Orbit has deleted them too."""
         self.went_back = False
         """Whether the last call of `find_missing` found the stored checkpoint moved back, as after a restore."""
         self.found_all = False
@@ -73,9 +76,10 @@ class LossCheck:
     async def find_missing(self, *, advance: bool = False) -> list[str]:
         """Return the missing events of the first page that has any.
 
-        With `advance`, store the new checkpoint, and stop after the first page of recently acknowledged events. The
-        next call compares the rest. Raises NodeTooOld, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel
-        and to repeat.
+        With `advance`, store the new checkpoint, and stop after the first page of recently acknowledged events. Orbit's
+        checkpoint does not move past those yet, because other acknowledgements may still commit between them. The next
+        call compares the rest. Raises NodeTooOld, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to
+        repeat.
         """
         while True:
             progress = await if_migrated(self._lanes.read(self._load_progress, budget_s=CALL_S)) or _Progress()
@@ -87,19 +91,24 @@ class LossCheck:
                 continue
 
     async def find_exempt(self, event_ids: list[str]) -> set[str]:
-        """Return those of these events that are pruned, discarded, or stored under any name of the receiver."""
+        """Return those of these events that are not lost, although the inbox lacks them under this receiver's name.
+
+        They are stored under an earlier name of the receiver, an operator has discarded them, or they were deleted for
+        their age.
+        """
         if not event_ids:
             return set()
         names = await read_names(self._lanes, self._scope, await self._client.get_subscription(self._subscription_id))
         exemptions = await read_exemptions(self._lanes, self._scope, names.others, event_ids)
         exempt = exemptions.stored | exemptions.discarded
+        # Events up to the time `pruned_until` were deleted on purpose. Only Orbit still knows when the others occurred.
         rest = [event_id for event_id in event_ids if event_id not in exempt] if exemptions.pruned_until else []
         async for event in fetch_events(self._client, self._subscription_id, rest):
             if exemptions.reason_for(event.event_id, event.occurred_at):
                 exempt.add(event.event_id)
         if exemptions.removed_until and (rest := [event_id for event_id in event_ids if event_id not in exempt]):
-            # Retention has removed these from both sides since they were listed. If they were lost before,
-            # `permanent_losses` finds that.
+            # `removed_until` is set if retention has deleted rows. An event that Orbit has just listed, but does not
+            # have any more, was then removed from both sides. If it was lost before, `permanent_losses` finds that.
             exempt |= set(rest) - await events_in_orbit(self._client, self._subscription_id, rest)
         return exempt
 
@@ -107,8 +116,10 @@ class LossCheck:
         checkpoint = progress.checkpoint
         while True:
             page = await self._fetch_page(checkpoint)
+            # The page's checkpoint may only be stored if the page continues from the stored one, and moves it forward.
             save = advance and checkpoint == progress.checkpoint and page.checkpoint != checkpoint
             missing, progress = await self._compare_page(progress, page, save=save)
+            # Compare the page again without the exempt events, so that they do not hold the checkpoint back.
             if exempt := await self.find_exempt(missing):
                 page = msgspec.structs.replace(
                     page, event_ids=[event_id for event_id in page.event_ids if event_id not in exempt]
@@ -122,7 +133,7 @@ class LossCheck:
     async def _fetch_page(self, since: Checkpoint) -> AcknowledgedPage:
         if page := await none_if_unsupported(self._client.list_acknowledged(self._subscription_id, since)):
             return page
-        await self._client.get_subscription(self._subscription_id)  # raises if this is what was not found
+        await self._client.get_subscription(self._subscription_id)  # raises if the subscription is what is missing
         raise NodeTooOld("Orbit's node is too old to list what was acknowledged")
 
     async def _compare_page(

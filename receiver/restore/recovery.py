@@ -1,7 +1,13 @@
 """What a running receiver does around each periodic check for lost events; see `receiver.restore.watch`.
 
-Before the check, it raises the *fence*, a row whose time only gets lower if a backup is being restored. If the check
-finds that acknowledged events are missing, it replays them from Orbit, unless the restore is still running.
+An event is lost if the receiver has acknowledged it to Orbit, but the database does not have it, as after a restore
+from a backup. The receiver can then *replay* it: fetch it from Orbit again, and store it. That must wait until the
+restore is over, because a dump replaces one table after the other.
+
+The *fence* reveals a restore. It is a row with a time that receivers keep raising, in the table that a dump replaces
+first. If the time has gone back, a backup is being loaded. A receiver with a handler (the application's function for
+results) then pauses until an operator says that the restore is over, because the handler's rows could be doubled or
+lost. One without a handler goes on.
 """
 
 from __future__ import annotations
@@ -33,7 +39,8 @@ class Recovery:
     """The callbacks that `LossWatch` runs before a check and after a loss. The methods are safe to cancel.
 
     `admission` checks whether this receiver may store events, and raises Refusal if not. Reporting that to `health`
-    pauses the receiver. `consistent` returns whether the inbox and the views agree.
+    pauses the receiver. `lanes` is the pool of database connections. `consistent` returns whether the stored events
+    (the inbox) agree with the stored state of each task (the views).
     """
 
     client: OrbitClient
@@ -51,19 +58,22 @@ class Recovery:
         """
         with self._pausing_on_refusal():
             await self.fence.advance(self.lanes)
+            # This refuses if the subscription now belongs to a receiver with another name, or if another instance has a
+            # handler and this one has none. Receivers record both facts as "notes" in `receiver_state`.
             await self.lanes.read(self.admission.check_notes, budget_s=CALL_TIMEOUT_S)
 
     async def check_loss(self) -> None:
-        """Pause the receiver if only a restore can explain that events are missing."""
+        """After a check has found events missing, pause the receiver if the fence says that a restore is the cause."""
         with self._pausing_on_refusal():
             await self.fence.check_loss(self.lanes)
 
     async def replay_missing(self, take_deliveries: Callable[[], object]) -> None:
         """Replay all events that were acknowledged and are not stored, unless a restore is still running.
 
-        A receiver that is starting takes no deliveries until this method calls `take_deliveries`, or returns.
+        A receiver that is starting takes no new events from Orbit until this method calls `take_deliveries`, or
+        returns. So a handler gets the replayed results before newer ones.
         """
-        if self.settings.handler is None:  # only a handler can depend on getting the older results first
+        if self.settings.handler is None:  # without a handler, the order does not matter
             take_deliveries()
         # The subscription may have been bound to another receiver since the start.
         await check_binding(self.client, self.lanes, self.settings)
@@ -75,8 +85,9 @@ class Recovery:
                 todo = "if it is over, run `receiver rebuild-view`, and then `receiver replay --missing`"
                 _log.warning("replay waits for a restore", todo=todo)
                 return
-            await self.fence.resume(self.lanes)
+            await self.fence.resume(self.lanes)  # declares the restore over, also for the other instances
         async with open_replay(self.client, self.settings, self.admission) as replay:
+            # The default selection is all acknowledged events. `run` gets their first page, and fetches the others.
             await replay.run(ReplaySelection(), await replay.page(ReplaySelection()), dry_run=False)
 
     @contextmanager

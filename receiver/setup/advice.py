@@ -38,6 +38,8 @@ def for_problem(problem: Problem) -> str:
 
 def for_subscription(error: Exception) -> str:
     """Return what to do if the subscription cannot be read, or is not suitable."""
+    # An embedded Orbit runs in the application's database, and its server (the "node") is a child process. So the
+    # advice below, about an operator, a credential or a URL, would not apply.
     if advice.embedded and isinstance(error, HTTPError | TransportError):
         return "unset ORBIT_SUBSCRIPTION_ID if it is set; otherwise check the database, and the node's log on stderr"
     if isinstance(error, HTTPError) and error.code in _CREDENTIAL_ADVICE:

@@ -30,7 +30,8 @@ SETTINGS: Final = (
 _NAME: Final = re.compile(r"(?:CELERY_|DJANGO_)?(ORBIT_RECEIVER|ORBIT|RECEIVER)_(.+)")
 _ENDING: Final = re.compile(r"(?:ION|ED|S)$")
 _SHORT_WORD: Final = 4
-"""One other letter in so short a word usually makes another word, as in RECEIVER_HTTPS or RECEIVER_AGE."""
+"""If the part of a name after its prefix is at most this long, it must match exactly. One other letter would usually
+make another word, as in RECEIVER_HTTPS or RECEIVER_AGE."""
 
 
 def similar_setting(name: str) -> str | None:
@@ -42,9 +43,12 @@ def similar_setting(name: str) -> str | None:
         return None
     similar = [setting for setting in SETTINGS if _resembles(rest, _split_prefix(setting)[1])]
     same_prefix = [setting for setting in similar if _split_prefix(setting)[0] == prefix]
-    # Our prefixes are easy to confuse. But RECEIVER_URL or RECEIVER_QUEUE_ID may well be the application's own name.
+    # Our prefixes are easy to confuse, so ORBIT_AUTO_REPLAY counts as a misspelling of RECEIVER_AUTO_REPLAY. But a name
+    # with another prefix only counts if it is unlikely to be the application's own. One with a single word, such as
+    # RECEIVER_URL, or one with a common ending, such as RECEIVER_QUEUE_ID, may well be.
     is_distinctive = prefix == "ORBIT_RECEIVER" or ("_" in rest and not rest.endswith(("_ID", "_FILE")))
-    return max(same_prefix or (similar if is_distinctive else ()), default=None)  # RECEIVER_ wins over ORBIT_
+    # If two settings fit, `max` takes the later in the alphabet, so RECEIVER_ wins over ORBIT_.
+    return max(same_prefix or (similar if is_distinctive else ()), default=None)
 
 
 def similar_option(name: str, options: Iterable[str]) -> str | None:

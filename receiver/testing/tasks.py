@@ -1,7 +1,10 @@
 """Test helpers that run an application's tasks without Orbit: `run_tasks_sync(app)`.
 
 They take the tasks that the application has committed into the outbox, run each as a worker would, and store its result
-as a receiver would.
+as a receiver would. The outbox is the table from which a loop of the receiver, the relay, would submit them to Orbit.
+
+The function of an `exactly_once` task, its *body*, is not called by the worker, but while the task's result is stored.
+So its retries happen in `_store_with_retries`, and those of any other task in `_run_with_retries`.
 """
 
 from __future__ import annotations
@@ -83,7 +86,7 @@ async def run_tasks(
     and ends as it would in Orbit, so that `on_failure` is called. The default of `dsn` is Django's test database or
     Celery's `receiver_database_url`, and never the environment's. Safe to cancel, but a task's thread goes on.
     """
-    separate_loops()
+    separate_loops()  # under gevent, other greenlets must not see this event loop, or Django would refuse their queries
     app = as_handler(app)
     app.discover()
     dsn = dsn or _dsn_in_celery(app) or await get_test_dsn_async()
@@ -121,6 +124,7 @@ def _dsn_in_celery(app: App) -> str | None:
 
 async def _is_revoked(app: App, revoked: RevocationReader, task: SubmitTask, key: str) -> bool:
     payload = strict.parse(bytes(task.payload), max_bytes=_LIMITS.payload_bytes)
+    # Ask as a worker does before it starts a task. The App's "gate" knows under which ids the task can be cancelled.
     lookup = gate_of(app).lookup_for(key, task.payload_version, payload)
     return lookup is not None and await revoked.find(lookup) is not None
 
@@ -131,6 +135,7 @@ async def _store_with_retries(lane: Lane, event: Event, store: Callable[[], Awai
     If the body gives up, write the task that reports its failure to Celery.
     """
     for attempt in range(1, _MAX_DELIVERIES + 1):
+        # This tells the body which attempt it is, as Orbit's count of deliveries does in production.
         token = ATTEMPTS.set({event.event_id: attempt})
         try:
             await store()
@@ -210,8 +215,11 @@ async def _run_with_retries(
             return {"state": "CANCELLED", "error_code": report.error_code, "result": result}
         if raise_errors:
             if errors and isinstance(errors[0], Exception):  # any other would end the test run
+                # DeclaredFailure wraps an exception that the task's `retry_on` names. The test gets the original.
                 raise errors[0].error if isinstance(errors[0], DeclaredFailure) else errors[0]
             raise TaskFailed(f"{task.handler} ended with {report.error_code}: {report.result}")
+        # An outcome is unknown if the task may have done a part of its work. It is then only repeated if it is
+        # idempotent, and needs an operator's review unless a later attempt succeeds.
         unknown = report.outcome is Outcome.UNKNOWN
         uncertain = uncertain or unknown
         if not (task.recovery_safety is RecoverySafety.IDEMPOTENT if unknown else report.retryable):
@@ -243,4 +251,7 @@ async def _run_attempt(
         await ended.wait()
     finally:
         threads.close()
+    # `call.word` says how the function has ended, and `judge` turns that into a worker's report. `Withdrew` means that
+    # it has raised WorkerCancelled, and `asks` that the worker would then ask Orbit to cancel the task. Here, that
+    # request counts as granted. The None says that nobody has told the attempt to stop.
     return judge(call.word, None, asked=isinstance(call.word, Withdrew) and call.word.asks), errors

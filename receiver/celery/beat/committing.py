@@ -76,9 +76,13 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
     """How long the row of an entry is kept after the entry was removed from the schedule."""
 
     _reserved_run: DueRun | None = None
+    """The run that `reserve` has advanced in memory, and that is not committed yet."""
     _postponed_event: Any = None
+    """The top of Celery's heap, if `is_due` has found an obstacle for it in this tick."""
     _is_sending = False
+    """Whether tasks are being sent in the transaction of a run."""
     _send_error: BaseException | None = None
+    """Why the run's task was not sent. `apply_async` keeps this, because Celery's `apply_entry` swallows the error."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._obstacles: dict[str, str | None] = {}
@@ -106,7 +110,8 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         pause_s = super().tick(*arguments, **options)
         postponed, self._postponed_event = self._postponed_event, None
         if postponed is not None and self._heap and self._heap[0] is postponed:
-            # Before 5.7, Celery leaves an entry that is not due at the top, where it hides all others.
+            # Before 5.7, Celery leaves an entry that is not due at the top of its heap, where it hides all others. So
+            # move it RECHECK_S into the future. If that brings another entry to the top, tick again at once.
             heapq.heapreplace(self._heap, postponed._replace(time=self._when(postponed.entry, RECHECK_S)))
             pause_s = min(pause_s, RECHECK_S) if self._heap[0].entry is postponed.entry else 0
         self.turn.on_tick(max(pause_s or 0, 0))
@@ -202,6 +207,7 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         result = None
         try:
             with self._checking_lease(self._transaction_of(run)) as writer:
+                # `capture_writes` collects the outbox rows of the tasks that are sent, instead of committing them.
                 with self._sending(), writing.capture_writes() as task_writes:
                     result = send()
                 for row, companion_writes in task_writes:
@@ -211,7 +217,8 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
             if is_transient(error) or is_transient(self._send_error):
                 self.turn.end(f"the database has not confirmed a run: {class_name(error)}")
             self._send_error = self._send_error or error
-            # Had the first transaction committed after all, this one would find another number of runs.
+            # Record the run without its task. If the first transaction has committed after all, `_transaction_of` finds
+            # a higher number of runs than it expects, and ends the turn, so the run is not recorded twice.
             with self._checking_lease(self._transaction_of(run)) as writer:
                 self._record_run(writer, run)
         failure, self._send_error = self._send_error, None

@@ -1,8 +1,10 @@
 """Make django-celery-beat's `DatabaseScheduler` send each due run exactly once under `receiver work --beat`.
 
-`committing.CommittingScheduler` has the general mechanism. Here, a run commits on Django's connection, together with
-the entry's row in django-celery-beat's own table (`PeriodicTask`). Our table `receiver_beat` only has a copy of the
-entries, for `receiver status` and the dashboard.
+The workers elect a *leader*, which holds a *lease* and runs the scheduler in a child process. A *run* is one due
+sending of an entry's task. `committing.CommittingScheduler` commits each run in one transaction, which writes the task
+into the outbox, and checks that the worker still has the lease. Here, that transaction is on Django's connection, and
+also updates the entry's row in django-celery-beat's own table (`PeriodicTask`). Our table `receiver_beat` only has a
+copy of the entries, for `receiver status` and the dashboard.
 
 The application can edit those rows at any time. Waiting for one of its locks would stop every entry, so the scheduler
 checks for a lock before it writes a row, and postpones only that entry.
@@ -65,8 +67,10 @@ class _DjangoWriter:
 def is_locked(queryset: Any) -> bool:
     """Whether another transaction has locked the single row of a QuerySet. This does not wait.
 
-    A lock that is taken just after this check still blocks the scheduler, until its process is killed for being late.
-    The next process sees that lock.
+    SKIP LOCKED hides a locked row, so the row is locked if only the plain query finds it.
+
+    A lock that is taken just after this check still blocks the scheduler. A watchdog then kills the scheduler's process
+    because its tick takes too long, and the next process sees that lock.
     """
     with transaction.atomic(queryset.db):
         return not queryset.select_for_update(skip_locked=True).exists() and bool(queryset.exists())
@@ -97,6 +101,7 @@ class DjangoTableScheduler(CommittingScheduler):
     """The mixin for `django_celery_beat.schedulers.DatabaseScheduler` and its subclasses."""
 
     keep_removed_s = 0
+    """The row of a removed entry in `receiver_beat` can go at once, because here it is only a copy."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._entries_alias = router.db_for_write(self.Model)
@@ -181,8 +186,8 @@ class DjangoTableScheduler(CommittingScheduler):
     def populate_heap(self, *arguments: Any, **options: Any) -> None:
         """Bring the loaded entries up to date with their models, and then build the heap of upcoming runs.
 
-        A run only advances the model and the heap. If the table changes in the tick that sends a run, the scheduler
-        builds its heap again without reloading the entries.
+        A run updates the entry's model and the heap, but not the entry object in `_schedule`. If the table changes in
+        the tick that sends a run, the base class builds its heap again from those outdated objects.
         """
         for entry in (self._schedule or {}).values():
             entry.last_run_at = entry.model.last_run_at or entry.last_run_at
@@ -199,6 +204,8 @@ class DjangoTableScheduler(CommittingScheduler):
         if self._is_sending:
             return
         loaded = self._schedule or {}
+        # `_dirty` is the base class's set of the entries that have run since the last `sync`. It is emptied before the
+        # base class's method is called, so that this does not save them itself.
         models = [loaded[name].model for name in sorted(self._dirty) if name in loaded]
         self._dirty.clear()
         super().sync()

@@ -35,6 +35,7 @@ class EagerTransaction:
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
+        # With "rollback_only", the session's `commit()` only flushes, so that `open_transaction` alone commits.
         self.session = _SavepointSession(connection, join_transaction_mode="rollback_only", expire_on_commit=False)
 
     def execute(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> int:
@@ -50,7 +51,11 @@ class EagerTransaction:
 
 class _SavepointSession(Session):
     def begin(self, nested: bool = False) -> Any:
-        """As in a worker, set a savepoint at once, so that it also covers `execute`."""
+        """Begin a savepoint, whatever `nested` says, because the transaction is already open. A worker does the same.
+
+        SQLAlchemy would only send the SAVEPOINT with the session's next statement. Asking for the connection sends it
+        now, so that a rollback also undoes what the task writes with `tx.execute`.
+        """
         savepoint = super().begin(nested=True)
         self.connection()
         return savepoint
@@ -60,7 +65,8 @@ class _SavepointSession(Session):
 def open_transaction() -> Iterator[EagerTransaction | SyncTransaction | None]:
     """Yield a transaction, and commit it unless the block raises. Yield None in tests that have no MySQL.
 
-    Inside another eager call or a result function, this is a savepoint in the transaction that is already open.
+    Inside another eager call, this is a savepoint in the transaction that is already open. The same goes for a result
+    function (`CURRENT_CALL`), the application's code in the transaction that stores a result.
     """
     call = CURRENT_CALL.get()
     if outer := _OPEN_TRANSACTION.get() or (call.sync_transaction if call else None):
@@ -79,6 +85,7 @@ def open_transaction() -> Iterator[EagerTransaction | SyncTransaction | None]:
 
 
 def _own_engine() -> Engine | None:
+    """Return an engine for the database to which Celery's tasks are sent, or None if no setting names one."""
     try:
         connect = get_pool()._connect  # noqa: SLF001 - a connection that never joins the pool
     except SettingsError:

@@ -1,8 +1,11 @@
 """Warn if a Celery task with `exactly_once=True` leaves unflushed changes in a session of the application's own.
 
 Some applications commit their SQLAlchemy session in a hook such as `after_return`, which Celery calls in the task's
-thread. With `exactly_once`, hooks run in a later task and find another session, so those changes would be lost
-silently. `body` runs the task's function inside `watching`, and then asks for a report.
+thread. With `exactly_once`, the task's function runs in the transaction that stores its result, and its hooks run in a
+later task. They find another session there, so those changes would be lost silently.
+
+The module `body` runs the function inside `watching`, calls `note_return` when it returns, and `report_unwritten` after
+the signal `task_postrun`. Importing this module registers two listeners for all sessions, which only act in `watching`.
 """
 
 from __future__ import annotations
@@ -41,21 +44,24 @@ class SessionTracker:
     def note_return(self) -> None:
         """Note which sessions have changes when the task's function returns.
 
-        Later is too late: `task_postrun` is sent without a state, for which a receiver may discard the changes.
+        This cannot wait. `task_postrun` is sent next, without a state, and a listener that sees no success may discard
+        the changes.
         """
         if self._sessions_with_changes():
-            # No hook could commit a session that the task has dropped, but a reference cycle keeps it alive.
+            # A session that the task has dropped needs no warning, because no hook could have committed it. But a
+            # reference cycle keeps it in `used` until the garbage is collected.
             gc.collect()
             self.unwritten = self._sessions_with_changes()
 
     def report_unwritten(self, task: Any, *, has_hooks: bool) -> None:
-        """Log a warning about the changes. If a hook of the task might have committed them, also report a mistake.
+        """Log a warning about the changes, and report a `Mistake` if a hook of the task might have committed them.
 
-        That mistake is a write outside of the receiver's transaction. The task commits anyway, because its hook may
-        just as well have discarded the changes.
+        A mistake is more than a line in the log: the receiver stores it, so that an operator sees it. It counts as a
+        write outside of the task's transaction, which the user can allow with RECEIVER_ACCEPT_OUTSIDE_WRITES. The task
+        commits anyway, because its hook may just as well have discarded the changes.
 
-        Receivers of `task_postrun` have already been called in this thread. Whether they would have committed after a
-        success cannot be known, and most only clean up or trace. So they are only a reason to warn.
+        Listeners of `task_postrun` only justify the warning. They have already been called in this thread, and most
+        only clean up or trace. Whether one would have committed after a success cannot be known.
         """
         if self.unwritten:
             _standard_log.warning("%s %s", task.name, _ADVICE)
@@ -69,7 +75,8 @@ class SessionTracker:
         call = CURRENT_CALL.get()
         changed = set()
         for session in self.used:
-            is_flushed_by_receiver = call is not None and getattr(session, "dbapi", None) is call.dbapi  # `tx.session`
+            # The task's argument `tx.session` is on the connection of the receiver's transaction, which flushes it.
+            is_flushed_by_receiver = call is not None and getattr(session, "dbapi", None) is call.dbapi
             if _has_changes(session) and not is_flushed_by_receiver:
                 changed.add(session)
         return changed

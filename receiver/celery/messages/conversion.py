@@ -7,8 +7,14 @@ Orbit routes a task by a *handler* name and a *version*, and each worker asks fo
 is normally the name of the Celery task. The constants below are the handlers that many tasks share, and their version
 names the Celery queue.
 
+A *step* is a task that a message names to run after it: the rest of its chain, a callback, or the body of its chord.
+Its idempotency key is *derived* from the task before it, so a step that is sent twice runs once; see `steps`.
+
+A worker does not run a task with `exactly_once=True`. It *hands the message back* as the task's result, and the
+receiver runs the task's function in the transaction that stores this result.
+
 An *announcement* is an internal task that runs Celery's hooks, signals and next steps for an outcome which Celery's
-tracer has not seen, such as a cancellation or the commit of an `exactly_once` body. Its payload is the original message
+tracer has not seen, such as a cancellation or the commit of an `exactly_once` task. Its payload is the original message
 with one more field, `end`, which describes that outcome.
 
 Tasks that are already queued have these formats, so fields may be added, but not changed or removed.
@@ -88,7 +94,7 @@ class Submission(NamedTuple):
 
 
 def routed_queue_of(celery: Any, name: str) -> str:
-    """Return the queue that a task has by its option or its route. A router function is not asked without a call."""
+    """Return the queue of a task by its option or its route. Router functions need a call, and are skipped."""
     routes = [route for route in celery.amqp.routes if isinstance(route, MapRoute)]
     queue_option = getattr(celery.tasks.get(name), "queue", None)
     with suppress(QueueNotFound):
@@ -169,6 +175,8 @@ def build_submission(celery: Any, message: Message) -> Submission:
     runs_exactly_once = find_exactly_once_task(celery, message) is not None
     if runs_exactly_once:
         options |= exactly_once.DEFAULT_OPTIONS
+    # There is a tracker while a worker runs a task. It has a key for this message if that is a step, a retry or a
+    # replacement of the running task. A retry or a replacement also inherits the fields from which such keys derive.
     tracker = steps.CURRENT_TRACKER.get()
     if tracker:
         message = message | tracker.inherited_fields(headers)
@@ -178,7 +186,8 @@ def build_submission(celery: Any, message: Message) -> Submission:
         if (concurrency_key := concurrency_key_of(celery, message)) is not None:
             options["concurrency_key"] = concurrency_key
     except InvalidRequest:
-        # The task before a step has done its work, and must not fail. The step's own worker finds the error again.
+        # If the message is a step, this error would fail the sending task, which has already done its work. So the step
+        # is sent without a concurrency key, and its own worker finds the error again.
         if step_key is None:
             raise
     shared_handler = None if queue == routed_queue_of(celery, headers["task"]) else OTHER_QUEUE_HANDLER
@@ -199,9 +208,11 @@ def _is_safe_to_repeat(celery: Any, message: Message) -> bool:
 def _compressed_if_long(step: Submission, message: Message) -> Submission:
     """Compress the message of a canvas step if many steps follow it.
 
-    Each step of a chain carries all later ones, and six tables have its payload. Nothing else of the task changes, so a
-    replay recognises it in either form. That is why a large message stays as it is, with its `LARGE_HANDLER`. So does
-    an encrypted one, whose length would otherwise tell something of its content.
+    Each step of a chain carries all later ones, and six tables store its payload, so a long chain takes much space.
+
+    Only the payload may change, so that a step which is sent again is recognised, whether it is compressed or not. A
+    message that is too large for a payload is therefore left alone: compressed, it might not get `LARGE_HANDLER`. An
+    encrypted message is left alone too, because its compressed length would tell something of its content.
     """
     if ENCRYPTED in message or len(step.payload) > _MAX_PAYLOAD_BYTES:
         return step
@@ -216,7 +227,7 @@ def _compressed_if_long(step: Submission, message: Message) -> Submission:
 
 
 def concurrency_key_of(celery: Any, message: Message) -> str | None:
-    """Return the key that a message needs. The option of the call overrides that of the task. Raises InvalidRequest."""
+    """Return a message's concurrency key, or None. The call's option overrides the task's. Raises InvalidRequest."""
     name, call_option = message["headers"]["task"], message["properties"].get(concurrency.OPTION)
     if call_option is not None:
         key = concurrency.key_from_call_option(celery, _called_task_name(message), call_option)
@@ -233,7 +244,7 @@ def concurrency_key_of(celery: Any, message: Message) -> str | None:
 def hand_back_versions(message: Message, *, commits_outcome: bool) -> str:
     """Return the format tag of the result with which a worker hands an `exactly_once` message to the receiver.
 
-    `commits_outcome` says that the task's state and next steps will commit with its body.
+    `commits_outcome` says that the task's state and next steps will commit together with the rows of its function.
     """
     if commits_outcome:
         return exactly_once.CELERY_WITH_END
@@ -252,7 +263,8 @@ def _body_if_it_may_have_signatures(celery: Any, message: Message) -> object:
 def _uses_our_backend(celery: Any) -> bool:
     """Whether the app's settings name our result backend.
 
-    A sender only needs this for the length of `hand_back_versions`, so the name is enough.
+    Comparing the name is only a guess. It is good enough, because a sender uses it only to choose the format tag with
+    which it checks that the message will fit into a result.
     """
     return "receiver.celery" in str(celery.backend_cls or celery.conf.result_backend)
 
@@ -292,7 +304,11 @@ def build_discard_announcement(payload: bytes, event_id: str, end: Mapping[str, 
 
 
 def _build_announcement(message: Message, end: Mapping[str, object], key: str) -> Submission:
-    """Add `end` to a message, but leave its other fields as stored, because a replay may compare whole payloads."""
+    """Add `end` to a message, and give it the highest priority.
+
+    The other fields stay as they were stored. When results are replayed after a restore, the announcement is built
+    again, and its whole payload may be compared with that of the first one.
+    """
     name = LARGE_ANNOUNCE_HANDLER if REFERENCE_FIELD in message else ANNOUNCE_HANDLER
     return _to_submission(name, message | {"end": end}, exactly_once.DEFAULT_OPTIONS | {"priority": 9}, key)
 
@@ -336,8 +352,9 @@ def to_kombu_message(message: Message, accept: Iterable[str], *, redelivered: bo
 def _to_submission(shared_handler: str | None, message: Message, options: Options, key: str) -> Submission:
     """Add the labels and options that all tasks have, and encrypt the message if it is marked for that.
 
-    Orbit gets no timeouts, because our worker enforces Celery's time limits. Unless `options` has `idempotent`, the
-    further attempts are only used for a task that has not begun.
+    `shared_handler` is None if the task is routed by its own name. Orbit gets no timeouts, because our worker enforces
+    Celery's time limits. Unless `options` has `idempotent`, Orbit only uses a further attempt if the task did not begin
+    in the one before.
     """
     name = name_of(message["headers"]["task"])
     labels = {"id": id_label_of(message)}
@@ -345,6 +362,8 @@ def _to_submission(shared_handler: str | None, message: Message, options: Option
     if shared_handler:
         labels[TASK_LABEL] = name
     if isinstance(key, DerivedKey):
+        # A derived key can be sent again, and this label then shows whether the arguments are the same. An encrypted
+        # message gets digests that need an encryption key, because anybody could test guesses against a plain SHA-256.
         stable_content = _stable_content(message).encode()
         is_secret = message.get(ENCRYPTED) is True
         labels[DIGEST_LABEL] = (
@@ -368,10 +387,15 @@ def _stable_content(message: Message) -> str:
     """
     end = message.get("end")
     if message["headers"]["task"] == steps.CHORD_UNLOCK or (end and end.keys() & {"error", "chord", ENCRYPTED}):
-        return ""  # a task that waits for a chord only has ids, and an error only says that the task is given up
-    if end:  # the second encoding of a value says nothing new, and a pickle can differ between two runs
+        # Nothing is compared: a task that waits for a chord only has ids, and an error only says that the task is given
+        # up. The ciphertext of an outcome cannot be compared.
+        return ""
+    if end:
+        # EXACT_FIELD has the return value in a second encoding. That says nothing new, and a pickle can differ between
+        # two runs.
         end = {name: value for name, value in end.items() if name != values.EXACT_FIELD}
-        # A key names the task, whose message a restore may have removed since. Ciphertext hides the arguments.
+        # Only `end` is compared if it names the task by its key, because a restore may have removed the task's message
+        # since. The same goes for an encrypted message, whose arguments cannot be read here.
         if "key" in end or find_ciphertext(message):
             return _MEMORY_ADDRESS.sub(">", ascii(end))
     arguments = message[REFERENCE_FIELD]["key"] if REFERENCE_FIELD in message else _decode_body(message)[:_EMBED]

@@ -6,8 +6,9 @@ the last rule, workers wrap each task in `track_run`, which notes in an `Encrypt
 In memory, such a message is complete, and is only marked with `"encrypted": true`. What is stored is its *outline*: the
 names, ids and times in plaintext, and the ciphertext of the whole message in the field `encrypted`.
 
-An announcement is a message with a further field `end`, which describes the task's outcome; see `conversion`. That
-field is encrypted separately, so that a failure can be announced without the encryption key of its message.
+An *announcement* is an internal task that runs Celery's hooks for a task that has ended. It has that task's message,
+with the outcome in a further field `end`; see `conversion`. That field is encrypted separately, so that a failure can
+be announced without the encryption key of its message.
 
 Tasks that are already queued have this format, so fields may be added, but not changed or removed.
 """
@@ -44,6 +45,8 @@ _ENTRY_NAME_HEADER: Final = "periodic_task_name"
 """django-celery-beat names a run's entry in this header, and its older releases in this property."""
 
 _CURRENT_RUN: Final[ContextVar[EncryptionScope | None]] = ContextVar("receiver_celery_encrypted", default=None)
+"""The scope of the message that a worker runs here. Only `track_run` sets this, whereas ENCRYPTION_SCOPE is also set
+for an eager call, and for a result function (the application's code in the transaction that stores a result)."""
 _RUNS_OF_PROCESS: Final[set[EncryptionScope]] = set()
 """The runs in all threads, for a thread that a task has started and that so lacks its context."""
 
@@ -51,9 +54,10 @@ _RUNS_OF_PROCESS: Final[set[EncryptionScope]] = set()
 @contextmanager
 def track_run(message: Message) -> Iterator[None]:
     """Surround the run of a message. If the message is encrypted, so is all that the task stores and sends."""
-    # An `exactly_once` body shares the state of its call, whose hooks run after this block.
-    call_secrecy = ENCRYPTION_SCOPE.get() if CURRENT_CALL.get() is not None else None
-    run = call_secrecy or EncryptionScope()
+    # The function of an `exactly_once` task runs as a result function, so CURRENT_CALL is set. It must mark that call's
+    # scope instead of a new one, because the call's commit hooks run after this block, and may send tasks too.
+    scope_of_call = ENCRYPTION_SCOPE.get() if CURRENT_CALL.get() is not None else None
+    run = scope_of_call or EncryptionScope()
     run.is_encrypted |= ENCRYPTED in message
     token = _CURRENT_RUN.set(run)
     _RUNS_OF_PROCESS.add(run)
@@ -67,9 +71,9 @@ def track_run(message: Message) -> Iterator[None]:
 
 @contextmanager
 def track_eager_call(celery: Any, task_name: str, call_option: object, signatures: object) -> Iterator[None]:
-    """Like `running`, for an eager call. It is encrypted if its message would be. Raises InvalidConfiguration.
+    """Like `track_run`, for an eager call. It is encrypted if its message would be. Raises InvalidConfiguration.
 
-    Threads do not inherit that, because in a web process the other threads serve other requests.
+    The call is not added to `_RUNS_OF_PROCESS`, because in a web process the other threads serve other requests.
     """
     run = EncryptionScope(needs_encryption(celery, task_name, call_option, lambda: signatures))
     try:
@@ -77,13 +81,15 @@ def track_eager_call(celery: Any, task_name: str, call_option: object, signature
             yield
     finally:
         if run.is_encrypted and ENCRYPTION_SCOPE.get() is not None and configured_keys():
-            note_decrypted()  # the task that has made this call gets its value or its exception
+            # The calling task gets this call's value or exception, so it counts as encrypted from now on too.
+            note_decrypted()
 
 
 def is_encrypted_run() -> bool:
     """Whether an encrypted task runs here, or a result function or a hook on its behalf.
 
-    A thread that a task starts does not know its task. Unless it runs a result function, it may be that of any.
+    A thread that a task has started has no scope, and cannot tell to which task it belongs. To be safe, it counts as
+    encrypted while any task of the process is, unless it is running a result function.
     """
     if (run := ENCRYPTION_SCOPE.get()) is not None:
         return run.is_encrypted
@@ -91,12 +97,15 @@ def is_encrypted_run() -> bool:
 
 
 def is_state_encrypted() -> bool:
-    """Whether a state that goes to the result backend now must be encrypted, also outside of any task."""
+    """Whether a state that goes to the result backend now must be encrypted.
+
+    In a worker's run of a message, that run decides. Elsewhere, as in a view, the setting for all tasks also applies.
+    """
     return is_encrypted_run() or (_CURRENT_RUN.get() is None and encrypts_all())
 
 
 def mark_if_task_is_encrypted(celery: Any, message: Message) -> Message:
-    """Mark a plain message if its task is encrypted. A sender that only has its name cannot know that."""
+    """Mark a plain message if its task is encrypted. Its sender may have known only the name, and not that option."""
     name = message["headers"]["task"]
     lacks_mark = ENCRYPTED not in message and option_of(celery.tasks.get(name)) is True
     return message | {ENCRYPTED: True} if lacks_mark and configured_keys() else message
@@ -201,7 +210,9 @@ def to_stored_form(message: Message) -> Message:
     headers = {name: message["headers"][name] for name in _PLAINTEXT_HEADERS if name in message["headers"]}
     whole = {name: value for name, value in message.items() if name != "end"}
     outline: Message = {name: message[name] for name in _PLAINTEXT_FIELDS if name in message}
+    # `argsrepr` would show the arguments, so it gets the word "encrypted" instead.
     outline |= {"headers": headers | {"argsrepr": ENCRYPTED}, ENCRYPTED: _ciphertext_of(whole)}
+    # Without the key, nobody could see that no chain, callback or chord follows the task, so the outline says it.
     if not envelope.may_have_steps(message):
         outline[envelope.NO_STEPS_FIELD] = True
     if "end" in message:

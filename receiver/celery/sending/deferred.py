@@ -1,5 +1,7 @@
 """Decide when a task that is sent inside `with joining(session):` is written to the outbox table.
 
+Such a *block* makes Celery's `.delay()` part of the transaction of a SQLAlchemy session or connection.
+
 - A sync session or connection writes it at once, in its transaction.
 - An async session keeps it until the event `before_commit`, because `.delay()` cannot await. Listeners run in
   SQLAlchemy's greenlet, in which a statement does not block the event loop.
@@ -65,6 +67,7 @@ class _TransactionState:
         self.ended_by: object = None
         """The greenlet that runs the listeners for the end of this transaction."""
         self.is_savepoint_ending = False
+        """Whether the listeners for the release or the rollback of a savepoint are running."""
         self.is_writing = False
         self.failed_depth: int | None = None
         """The depth at which a write has failed, until that is rolled back."""
@@ -97,14 +100,17 @@ _BY_CONNECTION: Final[WeakKeyDictionary[Connection, ref[_TransactionState]]] = W
 def send(
     session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite], task: blocks.SentTask | None
 ) -> None:
-    """Write the statements in `before` and a task's outbox `row`, or keep them for the commit.
+    """Write a task through the session, now or at its commit. Raises what the session raises.
 
-    `task` is only for the warning if it is never committed. Raises what the session raises.
+    `row` is the task's row for the outbox. `before` has statements that must commit with it, such as those that store
+    a large message. If `row` is None, only they are executed. `task` names the task in the warning that `uncommitted`
+    logs if the session is closed without a commit.
     """
     if isinstance(session, AsyncSession):
         _defer(session.sync_session, row, before, task)
     elif CURRENT_CALL.get() is not None:
-        # The caller is a result function, whose transaction the receiver commits without any event of SQLAlchemy.
+        # The caller is a result function, the application's code in the transaction that stores a task's result. The
+        # receiver commits that transaction without any event of SQLAlchemy, so there is no event to wait for.
         sessions.write(session, row, before)
     elif _is_ending(session):
         _defer(session, row, before, task)
@@ -166,7 +172,10 @@ def _write_waiting(session: Session, state: _TransactionState) -> None:
 
 
 def _commit_late_tasks(session: Session, state: _TransactionState) -> None:
-    """Commit what concurrent code has sent while the transaction ended. An error must not look like a failed COMMIT."""
+    """Commit the tasks that other coroutines have sent after `before_commit`, too late for the session's transaction.
+
+    An error is only logged. If it were raised, the application would believe that its own COMMIT had failed.
+    """
     while entries := list(state.waiting):
         try:
             sessions.commit_after_transaction(
@@ -192,7 +201,11 @@ def _tasks_in(entries: Iterable[_DeferredTask]) -> list[blocks.SentTask]:
 
 
 def listen() -> None:
-    """Follow all sessions, because a block can begin in the middle of a transaction, or in a listener."""
+    """Subscribe to the events of all sessions.
+
+    Subscribing when a `joining` block begins would be too late, because that can be in the middle of a transaction, or
+    in a listener.
+    """
     for name, listener in (
         ("after_begin", _after_begin),
         ("before_commit", _before_commit),
@@ -225,6 +238,7 @@ def _after_commit(session: Session) -> None:
         return
     state.ended_by = getcurrent()
     if (block := blocks.current_block()) is not None:
+        # `uncommitted` always warns of a task that this block sends from now on and then loses.
         block.has_committed = True
 
 
@@ -244,6 +258,7 @@ def _after_transaction_end(session: Session, transaction: SessionTransaction) ->
         return
     try:
         if transaction.nested:
+            # After a release or a rollback, no task is left at this depth. So these were dropped by `close()`.
             uncommitted.warn_of(_tasks_in(state.roll_back(_depth_of(transaction))))
         elif state.ended_by is not None:
             _commit_late_tasks(session, state)

@@ -26,10 +26,11 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _MAX_PAUSE_PER_ATTEMPT_S: Final = 300
-"""For how long one attempt to write can pause a task's time limits. The application's own connection may have no
-timeout."""
+"""The longest time for which one try of a write pauses the task's time limits. There must be a maximum, because the
+write may use the application's own connection, which may have no timeout, and so hang for ever."""
 _PAUSE_LIMITS_AFTER_S: Final = 0.5
-"""So much of a first attempt counts as ordinary work. Otherwise, a task that writes in a loop would have no limit."""
+"""The first try of a write only pauses the time limits once it has taken this long. If every write paused them at once,
+a task that writes in a loop would never reach its limit."""
 
 
 def wait_during_task(context: TaskContext) -> AbstractContextManager[None]:
@@ -42,6 +43,8 @@ def wait_during_task(context: TaskContext) -> AbstractContextManager[None]:
     def around_try(has_failed: bool) -> AbstractContextManager[None]:
         return time_limits_paused(_MAX_PAUSE_PER_ATTEMPT_S, after_s=0 if has_failed else _PAUSE_LIMITS_AFTER_S)
 
+    # The first argument sleeps between two tries, and returns true to give up. The second surrounds each try, and is
+    # told whether an earlier one has failed.
     return waiting_out_outages(OutageWaiter(context.cancelled.wait, around_try))
 
 
@@ -50,7 +53,8 @@ def call_with_retries(function: Callable[..., T], *arguments: object) -> T:
 
     The task keeps its idempotency key, so a second write cannot duplicate it.
     """
-    # Beat never sends a failed message again, so it waits without end. A signal still stops it.
+    # Beat never sends a failed message again, so it sleeps on an event that nobody sets, and never gives up. A signal
+    # still stops it. A task has its waiter from `wait_during_task`. Any other caller has none, and gets one try.
     with waiting_out_outages(OutageWaiter(Event().wait)) if is_in_beat() else nullcontext():
         return retry_during_outage(partial(function, *arguments), _is_retryable)
 

@@ -4,7 +4,13 @@ A task that is sent inside `with joining(session):` is a row in that session's t
 silently. `deferred` calls `watch` for each task that it writes, and the listeners here follow the transaction to its
 end. An explicit rollback is intended, and gets no warning.
 
-SQLAlchemy sends the event `rollback` for `close()` too. Only the events that follow it tell the two apart.
+A connection sends the event `rollback` both for `rollback()` and for `close()`. What follows tells the two apart:
+
+- A session's explicit rollback sends `after_rollback` next, and the tasks are forgotten.
+- A session's `close()` only sends `after_transaction_end`, which finds the tasks still there, and warns.
+- Without a session, the pool's event `reset` says whether `close()` has ended the transaction.
+
+Importing this module registers these three listeners for all sessions and pools.
 """
 
 from __future__ import annotations
@@ -40,8 +46,9 @@ _standard_log: Final = logging.getLogger("receiver.celery")  # a web process has
 def warn_of(tasks: Iterable[SentTask]) -> None:
     """Log the names of the tasks that `close()` has dropped.
 
-    After an exception, the rollback is what the application wants, so nothing is logged. But a task that was sent after
-    a commit may belong to the rows of that commit, and is always named.
+    If an exception is being raised, or has ended the task's `joining` block, the application wants the rollback, so the
+    task is not named. That does not go for a task that `follows_commit`, which was sent after the session had already
+    committed in that block. It may belong to the rows of that commit, which stay, so it is always named.
     """
     is_raising = sys.exception() is not None
     names = set()
@@ -100,6 +107,7 @@ def watch(joined: Session | Connection, connection: Connection, task: SentTask) 
         return  # the application sends its own BEGIN and COMMIT, of which SQLAlchemy knows nothing
     if connection not in _BY_CONNECTION:
         _BY_CONNECTION[connection] = _UncommittedTasks(connection)
+    # The listeners below only get the session or the pool's entry, so they find the tasks in the `info` of these.
     tasks = joined.info[_INFO_KEY] = connection.info[_INFO_KEY] = _BY_CONNECTION[connection]
     tasks.sent.append(task)
 

@@ -1,7 +1,10 @@
 """The errors for features that need a real broker or Celery's own worker. Each says what to use instead.
 
-The transport raises NotOffered for them in the process that sends. Most remote control commands ask for no reply, so a
-worker's refusal would go unnoticed. Tests that expect a broker in memory get advice from here too.
+Our Celery transport writes tasks into a MySQL table, the outbox, and `receiver work` runs them. It raises NotOffered
+for such a feature in the process that sends. Most remote control commands ask for no reply, so a worker's refusal would
+go unnoticed. Tests that expect a broker in memory get advice from here too.
+
+`as_typed` rewrites the commands in a message as the user must type them, such as with `manage.py` in front.
 """
 
 from collections.abc import Iterator
@@ -20,7 +23,8 @@ _QUEUES: Final = (
 )
 _EVENTS: Final = "there are no events; use the dashboard and the metrics"
 _GOSSIP: Final = "workers do not talk to each other"
-# An empty list would tell an application that its task is lost, or was not revoked.
+# These two queries are refused instead of answered with an empty list, from which an application would conclude that
+# its task is lost, or was not revoked.
 _SCHEDULED: Final = "tasks with an eta wait in Orbit, not in a worker; use `orbit task list --state waiting`"
 _REVOKED: Final = "revocations are kept in the database, not in a worker"
 
@@ -64,7 +68,8 @@ class Features(Implements):  # type: ignore[misc]  # - kombu ships no types
     def asynchronous(self) -> bool:
         """Raise NotOffered, because only Celery's own worker asks this, when it is made.
 
-        The fixture `celery_worker` then starts it in a thread, and would wait for ever after an error there.
+        The error must come this early. Celery's pytest fixture `celery_worker` makes the worker, and then starts it in
+        a thread. After an error in that thread, the test would wait for ever.
         """
         raise NotOffered(
             as_typed(f"Celery's own worker cannot read the outbox: run `receiver work`. {_advice_for_tests()}")

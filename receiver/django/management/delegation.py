@@ -35,11 +35,12 @@ class DelegatingCommand(BaseCommand):  # type: ignore[misc]  # - Django ships no
         parser.add_argument("--pythonpath")
         options, rest = parser.parse_known_args(argv[2:])
         django_options = [f"--{name}={value}" for name, value in vars(options).items() if value]
-        # Messages that suggest a command then print it in the form in which this one was typed.
+        # Messages that suggest a command then print it in the form in which this one was typed. The name is "receiver"
+        # for both commands, because `advice` derives the form of `orbit` from it.
         advice.program = shlex.join([*_launch_command(argv[0]), "receiver", *django_options])
         sys.argv = [f"{argv[0]} {self.name}", *rest]
-        # Only Django's settings may name the database. With --reload the variables stay, because the child runs this
-        # again, with settings that may read them.
+        # The program would also look for its database in these variables, but here only Django's settings may name it.
+        # With --reload they stay, because a child process loads the settings again, which may read them.
         if "--reload" not in rest:
             for name in _DSN_VARIABLES:
                 os.environ.pop(name, None)

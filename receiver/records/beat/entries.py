@@ -3,6 +3,9 @@
 The scheduler of `receiver work --beat` writes the rows, and `receiver status` and the dashboard read them with
 `read_entries`. No row has an entry's arguments, because they may be secrets. A `scope` has the `consumer_name` and
 `queue_id` of one receiver.
+
+The row of an entry that has left the schedule is first only marked as removed, and is deleted later. During a rolling
+deploy, a worker that lacks the entry can run the scheduler for a while, and the entry must not lose its last run.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -123,7 +126,10 @@ def _fit_column(text: str) -> str:
 
 
 async def read_entries(transaction: Transaction, scope: Mapping[str, str], most: int = MAX_ENTRIES) -> list[BeatEntry]:
-    """Return the first entries by name. Only call this if there is a lease, because the table may be missing."""
+    """Return the first entries by name. One that has never run has no `last_run_at`, although its row has a time.
+
+    Only call this if some worker has taken the lease for running the scheduler. Otherwise, the table may be missing.
+    """
     rows = await transaction.fetch(_READ_CURRENT_ENTRIES, {**scope, "most": most})
     return [
         BeatEntry(name, task, schedule, last_run_at.replace(tzinfo=UTC) if runs else None, runs, error)
@@ -158,7 +164,8 @@ def replace_all(
 ) -> None:
     """Update the table from the `stored` rows to the `current` ones, and mark all others as removed.
 
-    The error of an entry's last run is kept.
+    A stored error of an entry's last run is kept, unless the current row has an error. A stored reason why the entry
+    cannot run is dropped, because the current row would have it if it were still true.
     """
     remaining = dict(stored)
     for row in current:

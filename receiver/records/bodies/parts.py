@@ -1,7 +1,10 @@
 """The SQL that writes and reads a large Celery message, which is stored in numbered parts in `receiver_bodies`.
 
 A sender inserts the parts, and the worker reads them by the message's `sha256`. The statements work with any driver.
-`ahead_s` moves `written_at` into the future, which keeps pruning from a message whose task is only written later.
+
+Pruning deletes a message whose task is not in the outbox. Some tasks, such as the next step of a chain, are only
+written there some time after their message. Their sender passes `ahead_s`, which moves `written_at` that many seconds
+into the future, so that pruning leaves the message alone meanwhile. For all other messages, it is 0.
 """
 
 from typing import Final

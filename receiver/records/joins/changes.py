@@ -1,7 +1,12 @@
 """The SQL that locks and writes joins and their members, in the caller's transaction.
 
 A *join* is the row that counts the tasks, its *members*, for which a chord or a task with `after` waits.
-`receiver.flows` decides what to write. The functions are safe to cancel.
+That task is a blocked row of the outbox until it is *released*. `receiver.flows` decides what to write. The functions
+are safe to cancel.
+
+A join has `size` members, which `succeeded`, `failed` and `missing` (from the outbox) count. With `any_end`, a member
+that has failed counts like one that has succeeded. `run` grows each time that the join's id is used again, and only the
+members with the same `run` count. The state `unknown` means that members of a chord have ended before it was written.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -18,6 +23,8 @@ from receiver.records.joins.states import COLUMNS, Join, JoinState
 _LOCK: Final = sql(
     f"SELECT {COLUMNS} FROM receiver_joins FORCE INDEX (PRIMARY) WHERE join_id IN ($ids) ORDER BY join_id FOR UPDATE"
 )
+# The values are: no key yet, not `any_end`, run 1, no size yet, and three counts of 0. If the join exists, the UPDATE
+# changes nothing, but locks it.
 _CREATE_UNKNOWN: Final = RepeatedRow(
     sql(
         f"INSERT INTO receiver_joins ({COLUMNS}, changed_at)"
@@ -36,16 +43,20 @@ BEGIN_AFTER: Final = sql(
 )
 """Starts a run of the join for a task with `after`, with no member counted yet."""
 BEGIN_CHORDS: Final = RepeatedRow(pyformat_sql(chords.BEGIN))
+"""Starts the joins of chords. A `RepeatedRow` is an INSERT whose VALUES are repeated for any number of rows."""
 NOTE_RELEASE: Final = sql(
     "UPDATE receiver_joins SET blocked_at = $since, changed_at = UTC_TIMESTAMP(6) WHERE join_id = $id"
 )
-"""Keeps the time at which a released task was first submitted, which decides whether a cancellation applies."""
+"""Keeps `$since`, the time at which the application wrote a task that is now released. The release overwrites that
+time in the outbox, but a worker needs it, because a cancellation only applies to a task that was written before it."""
 DISMISS: Final = sql(
     "UPDATE receiver_joins FORCE INDEX (PRIMARY) SET state = 'closed', changed_at = UTC_TIMESTAMP(6)"
     " WHERE join_id IN ($ids) AND state = $state"
 )
+"""Closes the chords that an operator has dismissed, unless their state has changed from `$state` meanwhile."""
 SAVE_MEMBERS: Final = RepeatedRow(
     sql(
+        # `added` marks a member from Celery's `add_to_chord`. `position` is its place in the chord, or NULL if unknown.
         "INSERT INTO receiver_members (join_id, member_id, run, added, position, state)"
         " VALUES ($join_id, $member_id, $run, $added, $position, $state) AS new ON DUPLICATE KEY UPDATE run = new.run,"
         " added = new.added, position = COALESCE(new.position, receiver_members.position), state = new.state"
@@ -64,7 +75,10 @@ def lock_statements(ids: Collection[str]) -> list[BoundStatement]:
 
 
 async def lock_or_create(tx: Transaction, ids: Collection[str], queue_id: str) -> list[Join]:
-    """Lock these joins. A member can end before its chord is written, as in a replay, so missing ones are created."""
+    """Lock these joins, and create those that are missing.
+
+    A member can end before its chord is written, as when results are replayed after a restore from a backup.
+    """
     if ids:
         await tx.execute(create_statement(ids, queue_id))
     return await lock(tx, ids)

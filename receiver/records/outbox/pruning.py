@@ -3,6 +3,9 @@
 When the application submits a key that exists, it locks that row, and it does so in any order. If pruning held one row
 and waited for another, MySQL could abort the application's transaction as a deadlock. So a locked row is left for the
 next pass.
+
+The outbox has a row for each task that the application has committed, under the task's idempotency key. A `queue_id` of
+'' (NO_QUEUE) means that the application has named no queue, so queries for a queue include those rows.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -40,7 +43,9 @@ LOCK: Final = replace(
     sql(f"{_SELECT} {_JOIN_INDEX_ENTRY} {_WHERE_PRUNABLE} FOR UPDATE SKIP LOCKED"),
     oceanbase_text=f"{FIND.text} FOR UPDATE SKIP LOCKED",
 )
-"""A DELETE also needs the row's entry in `by_state`, which a search of the application can lock without the row."""
+"""Lock the prunable rows that nobody else has locked. A DELETE must also lock a row's entry in the index `by_state`,
+and a query of the application can hold that lock without the row's. So the table is joined to itself through that
+index, which makes SKIP LOCKED test both locks."""
 SIZES: Final = sql(
     "SELECT operation_key, request_bytes FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys)"
 )
@@ -49,7 +54,8 @@ WAITING_KEYS: Final = sql(
     "SELECT CAST(operation_key AS BINARY) FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE state = '{RowState.WAITING}' AND queue_id IN ($queue_id, '') AND created_at < $before LIMIT $most"
 )
-"""Find the keys of old rows that are still not marked as submitted. Orbit must not forget these keys."""
+"""Find the keys of old rows that are still not marked as submitted. Orbit may have such a task already, if its sender
+died before it could mark the row. Retention must keep the key in Orbit, or the next submission would run it again."""
 WITHOUT_SUCCESS: Final = sql(
     f"SELECT o.operation_key, o.request_bytes, o.state <> '{RowState.DISCARDED}'"
     " AND NOT EXISTS (SELECT 1 FROM receiver_task_views"
@@ -58,8 +64,11 @@ WITHOUT_SUCCESS: Final = sql(
     " WHERE o.operation_key > $after AND o.queue_id IN ($queue_id, '') ORDER BY o.operation_key LIMIT $most"
 )
 """Page through all rows, each with its size and with whether its task is neither discarded nor known to have succeeded.
-A task that succeeds after the search has `$begun` still counts as unsuccessful, because the search may already have
-passed the row of the task that follows it.
+
+`receiver.repair.prune.chords` searches the messages of those tasks, to find out whether any can still report to a
+chord. `$names` are the receiver's names, under which `receiver_task_views` has the state of each task. `$begun` is when
+the search began. A task that succeeds after that still counts as unsuccessful: its success writes the next task of its
+chain, whose row the search may already have passed.
 """
 
 
@@ -98,6 +107,7 @@ async def lock_submitted(
     def belongs_to_tasks(row: PrunableRow) -> bool:
         return row.state == RowState.SUBMITTED and row.queue_id in {queue_id, NO_QUEUE} and row.task_id in task_ids
 
+    # FIND takes no lock. So a row that only FIND returns is locked by another transaction.
     lock_answer, find_answer = await tx.together((LOCK, {"keys": keys}), (FIND, {"keys": keys}))
     locked = [row for row in map(PrunableRow._make, lock_answer.rows) if belongs_to_tasks(row)]
     existing = {row for row in map(PrunableRow._make, find_answer.rows) if belongs_to_tasks(row)}

@@ -4,7 +4,13 @@ The two exceptions are the INSERT of senders (`inserts`) and the clean-up of tes
 package's docstring has the table of state transitions, and names who makes each. `states` explains the columns.
 
 The *relay* is the loop that submits waiting rows to Orbit. A *blocked* row waits for other tasks, which its *join*
-counts, and a periodic *check* releases it. A *replay* delivers results again, as after a restore from a backup.
+counts, and a periodic *check* releases it. A *refused* row is set aside for an operator.
+
+A *replay* delivers results again, as after a restore from a backup, and so writes their follow-up tasks again. These
+may have run already. So their `reason` ends with the text `$unchecked`, and they are refused until they are compared
+with Orbit.
+
+A `queue_id` of '' means that the application has named no queue. `chosen_queue_id` then records where the task is sent.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -17,11 +23,14 @@ from receiver.records.outbox.states import CHECK_LONGEST_S, CHECK_SHORTEST_S, LE
 WHERE_KEYS: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
 BLOCKED_ROW: Final = f"WHERE operation_key = $key AND queue_id = $queue_id AND state = '{RowState.BLOCKED}'"
 RELEASABLE_ROW: Final = f"{BLOCKED_ROW} AND LENGTH(request) <= request_bytes"
-"""A row with awaited keys after its request has taken the key of a discarded row, and its own join is not made yet."""
+"""A new blocked row has the keys that it waits for appended to its `request`, until its join is made. Such a row must
+not be released: the join that names it is that of an earlier, discarded task with the same key."""
 
 _RECORD_QUEUE: Final = "chosen_queue_id = COALESCE(chosen_queue_id, $chosen)"
 """A row that names no queue records the one that it is sent to. With a `$chosen` of NULL, nothing changes."""
 _PLACE_IN_LINE: Final = "SUBDATE(UTC_TIMESTAMP(6), INTERVAL $head_start_s SECOND)"
+"""The `due_at` of a new waiting row. The relay sends rows in the order of that column, so an urgent task gets a head
+start by a time further in the past; see `order`."""
 
 # The relay records Orbit's answer. These two test no state: `claims.record_outcomes` locks and reads the rows first.
 # A replay (`restore.derived_tasks`) and an application's tests (`testing.tasks`) use MARK_SUBMITTED without that lock.
@@ -29,6 +38,7 @@ MARK_SUBMITTED: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE}, state = '{RowState.SUBMITTED}',"
     f" task_id = ELT(FIELD(operation_key, $keys), $task_ids), reason = NULL, due_at = UTC_TIMESTAMP(6) {WHERE_KEYS}"
 )
+"""`$keys` and `$task_ids` are parallel lists, and ELT with FIELD gives each row the id that belongs to its key."""
 MARK_FAILED: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE}, state = $state, reason = $reason,"
     f" due_at = UTC_TIMESTAMP(6) {WHERE_KEYS}"
@@ -68,9 +78,10 @@ WRITE_STEPS: Final = RepeatedRow(
         " AS new ON DUPLICATE KEY UPDATE operation_key = new.operation_key"
     )
 )
-"""Insert the tasks that follow from a stored result, such as the next step of a chain. The first task with a key
-counts, as for every derived key. The steps of an old result get its time `$at` as their `created_at`. So if Orbit's
-retention may have removed a step that a replay writes again, the relay leaves it to an operator.
+"""Insert the tasks that follow from a stored result, such as the next step of a chain. If a key exists, its row stays.
+
+`$at` is the time of the result. If that is over a day ago, as in a replay, it becomes the rows' `created_at`. The relay
+then sees that Orbit may have run such a step and deleted it since, and leaves the row to an operator.
 """
 RELEASE: Final = sql(
     "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET state = $state, reason = $reason,"
@@ -104,9 +115,10 @@ POINT_TO_TASK_TEXT: Final = (
     " AND (%(is_final)s OR task_id IS NULL OR LEFT(task_id, 12) <= LEFT(%(task_id)s, 12))"
 )
 POINT_TO_TASK: Final = pyformat_sql(POINT_TO_TASK_TEXT)
-"""Give a key's row the id of the task that now stands for it; see `successors`. Only a success `is_final`. Any other
-outcome does not replace a newer task, because a replay delivers results in any order. A task id begins with its
-creation time, so the ids can be compared.
+"""Give a key's row the id of the task that now stands for it, such as an operator's retry; see `successors`.
+
+`is_final` is true if that task has succeeded, and its id is then always written. Otherwise, it does not replace the id
+of a newer task, because a replay delivers results in any order. The first 12 digits of an id are its creation time.
 """
 
 # Pruning removes a row that it has locked.
@@ -123,19 +135,22 @@ CLAIM: Final = sql(
 CLAIM_IN_PLACE: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE}, reason = $reason {WHERE_KEYS}"
 )
-"""The claim for when the application holds a lock on the index `by_state`; see `claims.InPlaceClaim`."""
+"""Like CLAIM, but the rows stay due. Changing `due_at` would have to wait while the application holds a lock on the
+index `by_state`; see `claims.InPlaceClaim`."""
 CHOOSE_QUEUE: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET chosen_queue_id = $own {WHERE_KEYS} AND queue_id = ''"
 )
+"""Record that a replay has found the tasks of these rows in its own queue, `$own`."""
 LEAVE_TO_OPERATOR: Final = sql(
     "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET reason = REPLACE(reason, $unchecked, $why)"
     f" {WHERE_KEYS} AND state = '{RowState.REFUSED}'"
 )
-"""Replace the reason of a row that a replay could not find in Orbit; see `replayed`."""
+"""Say `$why` a replay has not found a row's task in Orbit. The row stays refused, and is not compared again."""
 NOTE_RESULT_DISCARDED: Final = sql(
     "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET reason = $reason WHERE operation_key = $key"
     f" AND queue_id IN ($queue_id, '') AND state = '{RowState.SUBMITTED}' AND task_id = $task_id"
 )
+"""Record that an operator has discarded a task's result, so that tasks which wait for it do not wait for ever."""
 REMOVE_AFTER_KEYS: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET request = {REQUEST_TEXT} {BLOCKED_ROW}"
 )
@@ -145,7 +160,8 @@ POSTPONE_CHECK: Final = sql(
     f" INTERVAL GREATEST({CHECK_SHORTEST_S}, LEAST({CHECK_LONGEST_S},"
     f" COALESCE(TIMESTAMPDIFF(SECOND, created_at, UTC_TIMESTAMP(6)), 0))) SECOND) {WHERE_KEYS}"
 )
-"""The next check comes after the row's age, within limits. IGNORE and COALESCE are for a row with an invalid date."""
+"""Exponential backoff: a row that is a minute old is checked again in a minute, within the two limits. IGNORE and
+COALESCE are for a row with an invalid date, such as 0000-00-00."""
 CHECK_NOW: Final = sql(
     "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = LEAST(due_at, UTC_TIMESTAMP(6))"
     f" WHERE operation_key IN ($keys) AND queue_id IN ($queue_id, '') AND state = '{RowState.BLOCKED}'"

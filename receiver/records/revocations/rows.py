@@ -11,8 +11,8 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 TargetKind: TypeAlias = Literal["key", "id", "stamp", "terminate id", "terminate stamp"]
 """What a target's text is: the idempotency key of an App's task, or a Celery task's id or stamped header.
-`revoke(terminate=True)` also writes a row of one of the last two kinds, so that a later plain revocation neither
-undoes nor renews the termination."""
+`revoke(terminate=True)` also writes a second row, of the kind "terminate id" or "terminate stamp". A later plain
+`revoke()` overwrites the signal and the time of the first row, but must neither undo nor repeat the termination."""
 
 REVOKED: Final = "REVOKED"
 """The error code of a task that a revocation has kept from running, or has stopped."""
@@ -40,7 +40,11 @@ class Revocation(NamedTuple):
     terminate_signal: str | None
 
     def covers(self, sent_at: datetime | None, reach_s: float) -> bool:
-        """Whether this applies to a task. One that was sent over `reach_s` later only reuses the id or the key."""
+        """Whether this applies to a task that was sent at `sent_at`. It does if that time is unknown.
+
+        A revocation also applies to a task that is sent up to `reach_s` seconds after it. A task that is sent later
+        than that is a new one, which only reuses the id or the key.
+        """
         return sent_at is None or (sent_at - self.revoked_at).total_seconds() <= reach_s
 
 

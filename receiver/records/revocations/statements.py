@@ -1,10 +1,14 @@
 """The SQL with which the receiver reads, renews and prunes the table `receiver_revocations`.
 
-A worker calls `find_revocations` or `find_revocations_and_awaited` before it runs a task. The sender's INSERT is in
-`rows`.
+A *revocation* is a row which says that the application has cancelled a task. Its *target* names the task, by its
+idempotency key or by Celery's id or stamp. A worker calls `find_revocations` or `find_revocations_and_awaited` before
+it runs a task. The sender's INSERT is in `rows`. A `queue_id` of '' means that the sender has named no queue.
+
+A key can be used again, so a revocation only applies to a task that was written before it. `find_written_at` returns
+that time of a task.
 
 A task that was submitted with `after` is *blocked*: it stays in the outbox until other tasks have ended, which a row of
-`receiver_joins` tracks. Its *release* renews its revocation, with `TRY_LOCK_OF_TASK` and `RENEW`.
+`receiver_joins`, its *join*, tracks. Its *release* then gives its outbox row a new time.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -30,12 +34,15 @@ FIND_WITH_AWAITED: Final = sql(f"{_FIND} UNION ALL (SELECT '{AWAITED}', result_i
 
 _REVOCATIONS: Final = "receiver_revocations FORCE INDEX (PRIMARY)"
 _WHERE_TASK_KEY: Final = "WHERE kind = 'key' AND target = $key"
+# A release gives the task's revocations a new time too, so that they are not older than its row, nor pruned before it.
+# `$since` is when the application wrote the task. A revocation from before that was meant for an earlier task.
 TRY_LOCK_OF_TASK: Final = sql(
     f"SELECT queue_id FROM {_REVOCATIONS} {_WHERE_TASK_KEY} AND revoked_at >= $since FOR UPDATE SKIP LOCKED"
 )
 RENEW: Final = sql(
     f"UPDATE {_REVOCATIONS} SET revoked_at = UTC_TIMESTAMP(6) {_WHERE_TASK_KEY} AND queue_id = $queue_id"
 )
+# Pruning finds, locks and deletes the old revocations with these three.
 OLDEST: Final = sql(
     "SELECT revoked_at FROM receiver_revocations WHERE queue_id IN ($queues) ORDER BY revoked_at LIMIT 1"
 )
@@ -68,7 +75,8 @@ async def find_revocations_and_awaited(
 ) -> tuple[list[tuple[Target, Revocation]] | None, list[str]]:
     """Like `find_revocations`, but also return those of `result_ids` for which a caller of `get()` waits.
 
-    One query finds both; see `receiver.records.results.awaited`.
+    The worker does not hold the results of those tasks back for a batch. The two questions share a query only to save
+    a round trip; see `receiver.records.results.awaited`.
     """
     if targets and result_ids:
         try:

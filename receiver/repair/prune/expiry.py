@@ -43,11 +43,16 @@ PROGRESS_RECHECK_S: Final = 3600
 
 
 async def remove_expired(lane: Lane | LanePool, commit: Commit) -> None:
-    """Process all rows that are due, if the table exists. Raises DatabaseError. Safe to cancel and to repeat."""
+    """Process all rows that are due, if the table exists. Raises DatabaseError. Safe to cancel and to repeat.
+
+    `lane` is the connection for reading. `commit` runs a function in a transaction of an account that may delete, and
+    `run_paced` pauses after each, so that a busy database gets less work.
+    """
     rows = RowReader(lane, {}, CALL_TIMEOUT_S)
     fetch = partial(rows.fetch_if_migrated, statements.DUE_PAGE, now=await rows.now(), most=PAGE_SIZE)
     async for page in keyset_pages(fetch, at=LONG_AGO, id="", part=""):
-        sizes = [((part, result_id), 2 * size) for _, result_id, part, size in page]  # an UPDATE logs the row twice
+        # A batch is limited by the bytes that it writes to the binary log, where an UPDATE has its row twice.
+        sizes = [((part, result_id), 2 * size) for _, result_id, part, size in page]
         for batch in split_into_batches(sizes):
             # If this is interrupted, the remaining pieces are deleted when they are due themselves.
             for result_id, piece in await run_paced(commit(partial(_process_batch, batch))):
@@ -80,9 +85,8 @@ async def _delete_or_postpone(ids: list[str], part: str, tx: Transaction) -> lis
             writes.append((statements.POSTPONE, {**primary_key, "seconds": needed[result_id]}))
         else:
             writes.append((statements.DELETE, primary_key))
-            if not part.startswith(
-                CHORD_COPY_PREFIX
-            ):  # a copy shares its pieces with the task's state, which may stay longer
+            # A chord's copy shares its pieces with the task's state, which may stay longer.
+            if not part.startswith(CHORD_COPY_PREFIX):
                 pieces += [(result_id, piece) for piece in referenced_parts(content)]
     if writes:
         await tx.together(*writes)
@@ -101,6 +105,7 @@ async def _find_needed(tx: Transaction, ids: list[str], part: str) -> dict[str, 
     if _is_outcome(part):
         return {result_id: CHORD_RECHECK_S for (result_id,) in await tx.fetch(lookups.MEMBERS_OF_CHORDS, {"ids": ids})}
     return {
+        # The rows are pieces. Each stays while the content of another row with its id refers to it.
         result_id: PROGRESS_RECHECK_S if is_progress else UNUSED_PIECES_S
         for result_id, content, is_progress in await tx.fetch(statements.REFERENCES, {"ids": ids})
         if part in referenced_parts(content)

@@ -1,5 +1,7 @@
 """The work of `receiver prune`: strip the results from old events, or delete all rows of old tasks.
 
+An *event* is a stored result of a task, in the inbox table. A task's *view* is the row with its latest state.
+
 Receivers can write to the same tables meanwhile. So the work is split into small transactions, which lock rows in the
 order of their keys, as receivers do. Each is followed by a pause as long as it took, which leaves receivers at least
 half of the database's time. If the process dies, what was committed is done, and the next run does the rest.
@@ -90,7 +92,10 @@ class Pruner:
         await asyncio.gather(self._lane.close(), self._state_lane.close())
 
     async def cutoff(self, older_than: timedelta, horizon: datetime | None) -> datetime:
-        """Return the cutoff: the database's time minus `older_than`, or `horizon` if that is earlier. Both are UTC."""
+        """Return the cutoff: the database's time minus `older_than`, or `horizon` if that is earlier. Both are UTC.
+
+        `horizon` is the time of the oldest event that Orbit can still deliver, so later events must stay.
+        """
         cutoff = await self._rows.now() - older_than
         return cutoff if horizon is None else min(cutoff, horizon.replace(tzinfo=None))
 
@@ -128,6 +133,7 @@ class Pruner:
         only the first pass is counted.
         """
         pruned = PruneCounts()
+        # SIZES has a row for each table with events that exists. The next line checks that `receiver_state` is usable.
         self._has_quarantine = any(row[0] == "receiver_quarantine" for row in await self._rows.fetch(SIZES))
         self._has_state = await retry_transient(partial(state.why_unusable, self._state_lane), _TRIES) is None
         while True:
@@ -147,7 +153,8 @@ class Pruner:
         )
         if not dry_run:
             if newest is not None and self._has_state:
-                # The time of the prune commits first, so a replay never takes the removed events for lost ones.
+                # `newest` is the time of the newest event that is deleted now. It is committed first, on the other
+                # connection, so that the check for lost events never takes these for lost, and replays them.
                 note = partial(state.advance_pruned_until, scope=self._scope, until=newest)
                 await self._state_lane.run(note, budget_s=_TIMES.statement_s)
             await delete_rows(tx, self._scope, removal, has_quarantine=self._has_quarantine)
@@ -162,6 +169,7 @@ class Pruner:
         on.
         """
         async for rows in self._rows.pages(event_sql.PRUNABLE_PAGE, PAGE_SIZE, before=before, all=whole_tasks):
+            # The query returns every event, and gives a size only to those that can be pruned.
             sizes = {event_id: size for event_id, size in rows if size is not None and event_id not in without}
             if whole_tasks:  # the view is deleted too, and has the result even if the event was stripped
                 events = await describe_events(self._rows, list(sizes), has_quarantine=self._has_quarantine)

@@ -1,7 +1,8 @@
 """The rules by which `receiver verify` checks one row of the inbox, and the problems that it can report. No I/O.
 
 A row has the text of a result event and the digest of that text. It is *applied* if it has updated its task's *view*,
-the row with the task's latest state, and not applied if it arrived after a newer event.
+the row with the task's latest state, and not applied if it arrived after a newer event. An event that the receiver has
+*refused* to store is in the *quarantine*, the dead-letter table.
 """
 
 from __future__ import annotations
@@ -145,7 +146,8 @@ class InboxRow(NamedTuple):
 class Fault(NamedTuple):
     """One problem and where it is. `detail` never contains the content of an event.
 
-    The repair uses `stored`, `view`, and `counted`, which is the number of applied events that the view should have.
+    `key` is the task's idempotency key, if it is known. `receiver rebuild-view` uses the inbox row `stored`, the `view`
+    as it was read, and `counted`. That is the number to which it sets the view's `applied_events` for COUNT_WRONG.
     """
 
     problem: Problem
@@ -207,6 +209,7 @@ def is_contested(fault: Fault, refused: Iterable[QuarantinedIds]) -> bool:
         (fault.task_id is not None and fault.task_id == refusal.task_id)
         or (fault.event_id is not None and fault.event_id in {refusal.event_id, refusal.recorded_event_id})
         for refusal in refused
+        # An event for which only the application's handler has failed contradicts nothing.
         if refusal.reason != Outcome.HANDLER_FAILED
     )
 
@@ -229,6 +232,7 @@ def check_row(stored: InboxRow, views: Mapping[str, View]) -> Fault | None:
     difference = _compare_with_view(stored, content, view)
     if difference is None:
         return None
+    # `counted` only matters for COUNT_WRONG. This row and the view's last event prove that at least two were applied.
     return Fault(*difference, task_id=content.task_id, event_id=stored.event_id, stored=stored, view=view, counted=2)
 
 
