@@ -6,7 +6,9 @@ so the backlog would pile up at the receiver.
 
 So a task keeps its worker slot, and its report to Orbit waits, while the receiver of this process has two *rounds* of
 work: one that runs, and one that is ready. In a round, each of the receiver's transactions runs one slow body, or a
-batch of short ones. Two sets of bodies can each reach that limit:
+batch of short ones that together take `GROUP_TARGET_S`, the time that the receiver aims at for a transaction. So a body
+counts with its mean duration, but at most with that time. Two sets of bodies are counted separately, and a task waits
+if either has reached the limit:
 
 - Those that this worker has sent. It is never told about one that another receiver gets, so each only counts for as
   long as two rounds would take here. A worker therefore adds about as much work as its own receiver can do.
@@ -117,6 +119,7 @@ class BackPressure:
         return GROUP_TARGET_S if self._is_overdue(body, now) else min(self._duration_s(body), GROUP_TARGET_S)
 
     def _is_overdue(self, body: _PendingBody, now: float) -> bool:
+        """Whether a body has been pending for longer than two rounds should take."""
         return now - body.since > _ROUNDS * max(self._duration_s(body), GROUP_TARGET_S)
 
     def _duration_s(self, body: _PendingBody) -> float:

@@ -48,10 +48,12 @@ async def ensure_subscription(app: App, settings: ConsumeSettings) -> ConsumeSet
     needed: list[Permission] = list(_REQUIRED_PERMISSIONS)
     if needs_subscription:
         needed.append(Permission.EVENTS_MANAGE)
+    # An extension, such as the one for Celery, can need permissions of its own.
     for extension in EXTENSIONS:
         needed += extension.permissions(app)
     if any(task.schedule for task in app.tasks):
         needed.append(Permission.SCHEDULES_MANAGE)
+    # `with_option` names a permission together with the option of `orbit-admin` that grants it.
     if missing := [with_option(permission) for permission in needed if permission not in granted]:
         raise InvalidConfiguration(
             f"the credential lacks {', '.join(missing)}; make a new one with `orbit-admin credentials create`, and add"
@@ -76,6 +78,7 @@ async def declare_schedules(app: App, settings: ConsumeSettings) -> None:
     wanted = {task.name: task.schedule for task in app.tasks if task.schedule}
     switched_off = {task.name for task in app.tasks if task.ends_schedule}
     async with OrbitClient(settings.url, settings.credentials) as client:
+        # An app without schedules need not have this permission, and then cannot look for old ones either.
         if not wanted and Permission.SCHEDULES_MANAGE not in await _read_permissions(client, if_unknown=frozenset()):
             return
         existing = await _list_schedules(client)

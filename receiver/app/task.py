@@ -3,6 +3,9 @@
 An application uses it to submit the task through the outbox, to read its result, to cancel it, and to register its
 *result functions*, which run in the transaction that stores a result. The App takes `handler` from it, which is the
 function in the form that a worker calls. With `exactly_once`, it also takes `body`, which the receiver calls instead.
+
+A task's *key* is its idempotency key, by which the application also finds it later. (Only `for_key` is about an
+encryption key.) To *revoke* a task is to write the row that a worker checks before it starts one.
 """
 
 from __future__ import annotations
@@ -109,6 +112,7 @@ class Task(Generic[T, R, F]):
         """Whether the function runs in the transaction that stores the task's result, and not in a worker."""
         if self.exactly_once not in (True, False):
             raise InvalidConfiguration(f"task {name}: exactly_once must be True or False")
+        # The receiver passes the parameter `tx` to an `exactly_once` function, so it is no part of the payload's type.
         visible_function = exactly_once.without_tx(function) if self.exactly_once else function
         base_handler = make_handler(
             visible_function, name, options.get("version", "v1"), options.get("payload_version", "v1")
@@ -124,6 +128,7 @@ class Task(Generic[T, R, F]):
         if self._encrypted is not None:
             should_encrypt(name, self._encrypted)  # only to raise for an invalid value
         self._schedule = build_schedule(name, self._base_handler, options)
+        # A schedule with `payload=None` needs the same label as such a submission; see `_prepare_submission`.
         if self._schedule and options.get("payload", UNSET) is None:
             self._schedule |= label_explicit_none(self._base_handler, cast("Options", self._schedule))
         self.ends_schedule = switches_schedule_off(options)
@@ -140,14 +145,20 @@ class Task(Generic[T, R, F]):
         self._schedule = arguments
 
     def for_key(self, key_id: str) -> tuple[RegisteredHandler, UserFunction | None]:
-        """Return `handler` and `body` for the calls that this key has encrypted. Not for applications."""
+        """Return `handler` and `body` for the tasks whose payloads this encryption key has encrypted.
+
+        Not for applications. Such tasks have a handler version that names the key, so only a worker with that key gets
+        them.
+        """
         handler, body = self._build_handler_and_body(encrypted.handler_for_key(self._base_handler, key_id))
         return (handler if self.exactly_once else encrypted.with_decryption(handler)), body
 
     def _build_handler_and_body(self, base_handler: RegisteredHandler) -> tuple[RegisteredHandler, UserFunction | None]:
         if self.exactly_once:
+            # The worker only returns the payload as the task's result, and the receiver calls the function with it.
             handler = exactly_once.make_worker_handler(base_handler)
             return handler, exactly_once.as_result_function(self._function, base_handler)
+        # The worker checks that the return value survives being decoded into the types that its readers declare.
         handler = with_result_check(base_handler, cache(self._result_readers))
         return with_retry_on(handler, self._retry_on), None
 
@@ -170,6 +181,7 @@ class Task(Generic[T, R, F]):
         Raises InvalidRequest, also if the worker would refuse the payload.
         """
         payload, key, options = self._prepare_submission(payload, key, options)
+        # If the key exists already, only the payloads are compared, because a deploy may have changed the options.
         row = with_payload_comparison(build_row(self.name, payload, key, options), key)
         from receiver.outbox.statement import build_insert  # a process that submits with Django needs no SQLAlchemy
 
@@ -237,6 +249,8 @@ class Task(Generic[T, R, F]):
         """Check a submission, and return its payload as it is stored, its key, and all its options."""
         # The options are checked first, because a common mistake is to pass a payload's fields as options.
         options = merge_options(self._defaults, overrides)
+        # Both no payload and None are stored as null. A label marks the explicit None, so that the function gets None
+        # and not its parameter's default.
         if payload is None:
             options = label_explicit_none(self._base_handler, options)
         elif payload is UNSET:
@@ -292,6 +306,7 @@ class Task(Generic[T, R, F]):
         return execute(PROGRESS, parameters)
 
     def _decode(self, event: Event) -> R:
+        # `strip_outcome` takes the task's own value out of a result that is wrapped or encrypted.
         return self._decoder(strip_outcome(event).result)
 
     @cached_property

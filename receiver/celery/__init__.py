@@ -29,7 +29,10 @@ from typing import TYPE_CHECKING
 from orbit.runtime.exports import lazy_exports
 from receiver.celery.running import eager_hook as _eager_hook
 
-_eager_hook.install()  # `import receiver` comes here, while `task.apply()` itself imports nothing of ours in time
+# Patch Celery's `Task.apply`, so that an eager call, as in tests, awaits an async task. This must happen at import,
+# because `apply` loads neither our transport nor our backend before it calls the task. Every `import receiver` runs
+# this line. It does not import Celery: if that is not loaded yet, an import hook applies the patch later.
+_eager_hook.install()
 
 __all__ = ["Backend", "Transport", "app_of", "joining", "on_failure", "on_success"]
 

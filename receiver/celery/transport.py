@@ -40,6 +40,8 @@ _NO_REDIS_CLIENT: Final = (
 )
 _CANNOT_PURGE: Final = "the outbox cannot purge a queue: use `orbit task cancel --all --state waiting`"
 
+# Celery imports this module before it sends through it. Patch kombu's pools now, so that they grow for our transport: a
+# sender that waited for a free producer while it holds a lock in MySQL could deadlock.
 pools.grow_on_demand()
 
 
@@ -78,9 +80,11 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         queues = self._lookup(exchange, routing_key)
         if not queues:
             raise NotOffered(f"{name}: no queue in task_queues is bound to {exchange!r} with {routing_key!r}")
+        # These fields say when the work was first sent, because a revocation only applies to what was sent before it.
         first_sent_fields = first_sent.fields_for_new_message(message["headers"], step_id_of(message))
         for queue in sorted(queues):
             writing.publish(celery, message | {"queue": queue, **first_sent_fields})
+        # The sender is a separate `celery beat`. If a worker with `--beat` has the same entry, the task is sent twice.
         if outages.is_in_beat():
             from receiver.celery.beat import separate
 
@@ -93,9 +97,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         return super().encode_body(body, "base64")
 
     def queue_declare(self, queue: str | None = None, passive: bool = False, **_: object) -> Any:
-        """Accept any queue. Its messages are counted when the caller asks, or at once for a passive declaration.
+        """Accept any queue, and return its number of waiting tasks as `message_count`.
 
-        A passive declaration is only ever made to get that count.
+        Celery declares a queue before it sends, and must not pay for a count. So `Declared` only counts when that
+        attribute is read. A passive declaration is only ever made to get the number, and counts at once.
         """
         if queue and queue.endswith(_MAILBOX_SUFFIX) and ".reply." not in queue:  # `celery worker` declares its mailbox
             raise NotOffered(as_typed(_CANNOT_CONSUME))
@@ -142,6 +147,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
 
 
 def _unsupported_error(problem: str, queue: str) -> NotOffered:
+    """Return the error for `problem`, with its commands in the form that works here, such as `manage.py receiver`."""
     problem = as_typed(problem)
     return NotOffered(problem if queue.endswith(_MAILBOX_SUFFIX) else own_queues.with_advice(problem, queue))
 

@@ -29,7 +29,11 @@ _log: Final = get_logger(__name__)
 
 
 def consume_command(http: Address | None, page: Address | None, *, wait: bool) -> None:
-    """Consume with the settings of the environment."""
+    """Consume with the settings of the environment.
+
+    `http` is the address for health checks and metrics, and `page` that for the diagnostic web pages. With `wait`, the
+    command first waits until MySQL and Orbit are available.
+    """
     serve_page = make_page_server(page)
     if wait:
         wait_for_services(http)
@@ -50,6 +54,7 @@ def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page:
     async def consume_until_signal() -> bool:
         with shutdown_signals(DRAIN_S, _report_incomplete_drain) as shutdown:
             try:
+                # Look the subscription up unless it is configured. `unless` returns false if a signal comes first.
                 if settings.subscription_id or await shutdown.unless(find_subscription()):
                     await consume(
                         settings, shutdown, http=http, page=page, while_ready=lambda _: systemd.watched(shutdown.drain)
@@ -66,7 +71,8 @@ def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page:
 def _report_incomplete_drain(signals: int) -> int:
     """Log that the process ends before its drain is complete. Return the exit code for this number of signals.
 
-    No result is lost, because Orbit sends unacknowledged deliveries again.
+    After one signal, the drain has only run out of time, which is still an orderly stop. After two, somebody has forced
+    the stop. No result is lost either way, because Orbit sends unacknowledged deliveries again.
     """
     _log.warning("stopped before the drain was complete", signals=signals)
     return 0 if signals == 1 else EXIT_FAILURE

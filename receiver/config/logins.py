@@ -38,7 +38,8 @@ def has_login_backend(variables: Mapping[str, str]) -> bool:
 def time_zone_after(init_command: str) -> str:
     """Return the session time zone of an application's connection that has run this `init_command`.
 
-    Neither Django nor SQLAlchemy sets one for MySQL, so it is the server's unless the command sets it.
+    Neither Django nor SQLAlchemy sets one for MySQL, so it is the server's unless the command sets it. A DSN that is
+    built from the application's settings gets this zone, so that our connections read times as the application's do.
     """
     match = _SET_TIME_ZONE.search(init_command)
     return match[1] if match else SERVER_ZONE
@@ -55,7 +56,9 @@ def load_dsn(variables: Mapping[str, str]) -> DSN:
             f" ({PREFIXED_URL_SETTING}), and name the app with -A before the command",
         )
     if has_login_backend(variables):
+        # `following` returns a DSN whose connections call this function for their credentials.
         return DSN.parse(dsn_text, source=DSN_VARIABLE).following(
             _login_backends[variables[DSN_VARIABLE]], BACKEND_DESCRIPTION
         )
+    # If the DSN is from a file, `again` reads that file anew, so that connections get a password that has changed.
     return DSN.parse(dsn_text, source=DSN_VARIABLE, again=environment.again(DSN_VARIABLE))

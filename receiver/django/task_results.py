@@ -54,7 +54,8 @@ class TaskCall(msgspec.Struct, kw_only=True):
 class AttemptOutcome(msgspec.Struct, kw_only=True, omit_defaults=True):
     """The result of an attempt. `error` has the fields of Django's TaskError.
 
-    `exception` and `line` are the cause by which Orbit counts failed tasks.
+    `exception` is the name of the exception's class, and `line` is where it was raised. Orbit groups failed tasks by
+    these two.
     """
 
     attempt: int
@@ -137,13 +138,17 @@ def read_result(api: TasksApi, result_id: str) -> TaskResult:
     Raises TaskResultDoesNotExist, and what `import_task` and `decrypt_payload` raise.
     """
     key = str(result_id)
+    # The result's id is the task's key in the outbox. The query reads that row, and the stored result event if there is
+    # one. Of several rows with the key, one that was submitted is preferred.
     task_progress = progress.furthest_progress(read_progress(_RESULT_QUERY, DJANGO_TASK_HANDLER, key))
     if task_progress is None:
         raise api.TaskResultDoesNotExist(result_id)
+    # The empty text is the queue's id, which does not matter here, because only the payload is needed.
     request = decode_request(task_progress.request or "", "")
     call = msgspec.json.decode(decrypt_payload(request.handler_version, bytes(request.payload)), type=TaskCall)
     result = ready_result(api, key, call)
     if (event := task_progress.event) is not None:
+        # `strip_outcome` has nothing to do with AttemptOutcome: it unwraps and decrypts a result that needs it.
         return finished_result(api, result, _decode_outcome(strip_outcome(event)))
     if task_progress.is_set_aside:  # refused or discarded, so it will not run
         error = error_fields(

@@ -6,6 +6,9 @@ tasks for which a chord or a task with `after` waits; see `joins`.
 
 The store calls `FlowCommitHook` for each batch, which registers one `_PendingWrites.write` before the COMMIT. That runs
 after all result functions have returned, so it holds its locks only briefly.
+
+A waiting task is a blocked row of the outbox, and to *release* it is to unblock that row. `replayed` says that the
+results were handled once before, and are being stored again after a restore from a backup.
 """
 
 from __future__ import annotations
@@ -102,6 +105,8 @@ class _PendingWrites:
         queue_id = first_event.queue_id
         after_updates, repoint_statements = await self._find_awaited_results(queue_id)
         chord_updates = _chord_member_updates(outcomes)
+        # A chord is `closed` by the outcome that sends its callback, and `begun` by the outcome of the task that has
+        # started it.
         closed = {chord_join_id(chord_id) for _, outcome in outcomes for chord_id in outcome.closed}
         begun = {chord_join_id(chord.id) for _, outcome in outcomes for chord in outcome.chords}
         chord_join_ids = await self._chords_to_lock(outcomes, chord_updates.keys(), closed)
@@ -123,10 +128,13 @@ class _PendingWrites:
         for join in locked:
             if join.id in closed:
                 await changes.close(self._tx, join)
-            # A replay can close a chord before it has released or even written its row. Orbit knows that row's key.
+            # A replay stores results in any order, so it can close a chord before the chord's blocked row was released,
+            # or even before it was written. That row must not stay blocked for ever. Releasing it repeats nothing,
+            # because Orbit already knows its idempotency key.
             if join.id in closed or (join.id in begun and join.state == JoinState.CLOSED):
                 await joins.release(self._tx, join, may_be_replay=self.replayed)
         if locked or any(outcome.steps for _, outcome in outcomes):
+            # There may be new rows in the outbox, so wake the relay, which submits them to Orbit.
             self._tx.when_over(lambda _: note_write())
 
     async def _chords_to_lock(
@@ -151,11 +159,13 @@ class _PendingWrites:
         """Find the joins with `after` that wait for these events.
 
         Return the updates by join and member, and the statements that point outbox rows at the events' tasks. A row
-        needs that if an operator's retry or resubmission has taken over its key.
+        needs that if an operator has retried or resubmitted its task. Orbit then has a new task, whose result must
+        count for the old key. A retry has the same key, and a resubmission has the old one in a label.
         """
         events: dict[str, Event] = {}
         for event in self.awaitable_events:
             for key in (event.key, event.labels.get(successors.RESUBMITTED_KEY_LABEL)):
+                # Of several events for one key, the last one counts, except that nothing replaces a success.
                 if key and (key not in events or should_update_member(events[key].state, event.state)):
                     events[key] = event
         keys_to_repoint = set()
@@ -168,8 +178,9 @@ class _PendingWrites:
         values: dict[str, Any] = {"keys": sorted(events), "queue_id": queue_id}
         rows = await self._tx.fetch(lookups.JOINS_WAITING_FOR, values) if events else []
         for join_id, key, row_state, reason in rows:
+            # A row that is "set aside" was refused or discarded, and so was never submitted.
             if Progress(row_state, reason, None, None, None, None).is_set_aside:
-                continue  # the result is that of another task with the same key
+                continue  # so the result is that of another task with the same key
             updates[join_id][key] = joins.MemberUpdate(events[key].state)
             if row_state == RowState.WAITING:
                 # The result came before the relay has written the task's id into its row, which `task.result` needs.
@@ -186,7 +197,8 @@ def _repoint_statement(key: str, event: Event) -> BoundStatement:
 def _state_statements(outcomes: Sequence[tuple[Event, TaskOutcome]]) -> Iterator[BoundStatement]:
     """Yield the statements for the rows of the result backend, with the rows in the order of their keys.
 
-    The state of a chord's member is also copied for that chord, which needs it for another time than `result_expires`.
+    The state of a chord's member is also copied for that chord, which needs it until it ends, whatever `result_expires`
+    says. `secondhand` states, which are not from the task's own run, have a statement that never replaces a success.
     """
     states: dict[bool, list[dict[str, Any]]] = defaultdict(list)
     for event, outcome in outcomes:

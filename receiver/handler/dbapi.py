@@ -4,6 +4,9 @@ It has no socket of its own, but runs statements in the transaction that stores 
 values into a statement, and `send` passes the text to that transaction, from the event loop or from any thread. `send`
 first lets `StatementGuard` refuse a statement that could commit. So there is no way around the guard, whichever object
 made the statement.
+
+The *handler* is the function that the receiver calls for a task's result, an *event*. Several events can share one
+transaction, which only the receiver may commit. An async handler runs on the event loop, and a plain one in a thread.
 """
 
 from __future__ import annotations
@@ -37,7 +40,10 @@ if TYPE_CHECKING:
 _ROLLED_BACK: Final = "the handler went on after a rollback or a failed flush: put what may fail into begin_nested()"
 
 OPEN_SAVEPOINTS: Final[ContextVar[tuple[Savepoint, ...]]] = ContextVar("receiver_savepoints", default=())
-"""The open savepoints that the running code has set, or has inherited from the code that started it."""
+"""The open savepoints that the running code has set, or has inherited from the code that started it.
+
+Several tasks or threads can share the connection, so the guard gets the sender's own savepoints with each statement.
+"""
 
 _column_type_cache: Final[WeakKeyDictionary[Transaction, dict[frozenset[str], timestamps.Tables]]] = WeakKeyDictionary()
 """A cache of column types. It lasts one transaction, so that a migration of the user's tables needs no restart."""
@@ -74,7 +80,8 @@ class GuardedConnection(PoolProxiedConnection):
     - `failure` is the first error that keeps the event from being stored, even if the handler has caught that error.
     - `on_late` is called for each statement that comes after `end`.
     - `is_used_by_thread` is true once a plain function has used its SyncTransaction in a thread.
-    - If `undoable` is true, a savepoint precedes the first statement, so that the call can be undone and repeated.
+    - If `undoable` is true, a savepoint precedes the first statement, so that the call can be undone and repeated. That
+      is needed if a function turns out to belong on the event loop instead of in a thread, or the reverse.
     - `is_reporting_outcome` is true once the real transaction has ended, and SQLAlchemy and Django are being told so.
       `commit` is then accepted.
     """
@@ -115,7 +122,12 @@ class GuardedConnection(PoolProxiedConnection):
         return Cursor(self)
 
     def escape(self, value: object) -> str:
-        """Return a value as an SQL literal. A datetime with a zone may get a marker; see `timestamps`."""
+        """Return a value as an SQL literal.
+
+        A literal has no zone, and MySQL reads it in the session's. So unless both zones are UTC, a datetime with a zone
+        gets a *marker*, an SQL comment with its UTC time. `_convert_timestamps` uses that if the value turns out to go
+        into a TIMESTAMP column, which must keep the instant.
+        """
         if isinstance(value, values.ExpandedList):
             return ", ".join(map(self.escape, value.values)) or values.EMPTY_LIST_SQL
         literal: str = converters.escape_item(value, "utf8mb4", self._encoders)
@@ -136,7 +148,9 @@ class GuardedConnection(PoolProxiedConnection):
                 try:
                     sent = await_only(self._send(sql))
                 except MissingGreenlet as error:
-                    if self.is_used_by_thread:  # an async function was given the blocking session, and may catch this
+                    # Code on the event loop has used a blocking session, which a plain function has passed to it from
+                    # its thread. The statement is not sent. That code may catch the error, so record it too.
+                    if self.is_used_by_thread:
                         self.fail(error)
                     raise
             else:
@@ -147,6 +161,7 @@ class GuardedConnection(PoolProxiedConnection):
                     still_open = [outer for outer in OPEN_SAVEPOINTS.get() if not outer.released]
                     OPEN_SAVEPOINTS.set((*still_open, savepoint))
                 return result
+        # The call had ended, either before this statement or while it was waiting for its turn.
         self.on_late()
         raise NotAllowed("the transaction was used after its handler had returned or run out of time")
 
@@ -251,7 +266,11 @@ class GuardedConnection(PoolProxiedConnection):
             await asyncio.wait(self._thread_tasks)
 
     async def undo(self) -> None:
-        """Take back all that an ended call has sent. Raises NeedsSavepoint unless it is `undoable`. Safe to cancel."""
+        """Take back all that an ended call has sent. Safe to cancel.
+
+        Unless the call is `undoable`, this raises NeedsSavepoint, and the receiver repeats the whole transaction with
+        savepoints.
+        """
         if self._has_sent_sql:
             if not self.undoable:
                 raise NeedsSavepoint

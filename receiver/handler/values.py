@@ -55,9 +55,11 @@ def adapt_parameter(statement: str | Executable, name: str, value: object) -> ob
 
 
 def _takes_list(statement: str | Executable, name: str) -> bool:
-    """Whether we must expand a list for this parameter, which is so in SQL text if SQLAlchemy has no type for it.
+    """Whether a list for this parameter must become an `ExpandedList`.
 
-    With `IN :ids`, the encoder writes the list, with its parentheses. Raises NotAllowed for `= :name`.
+    That is so in SQL text such as `IN (:ids)`, unless the user has given the parameter a type or made it `expanding`,
+    in which case SQLAlchemy handles it. `IN :ids` needs no expansion either, because `encoders` writes a list with its
+    parentheses. Raises NotAllowed for `= :name` in a plain string, where a list cannot be meant as several values.
     """
     clause = text_clause(statement) if isinstance(statement, str) else statement
     if not isinstance(clause, TextClause) or re.search(rf"\bIN\s*:{re.escape(name)}\b", clause.text, re.IGNORECASE):
@@ -71,7 +73,10 @@ def _takes_list(statement: str | Executable, name: str) -> bool:
 
 @cache
 def encoders(*, backslashes: bool) -> dict[type, Callable[..., str]]:
-    """Return the driver's encoders, with quotes that fit the SQL mode. Unknown types are written like `str`."""
+    """Return the driver's encoders, with quotes that fit the SQL mode. Unknown types are written like `str`.
+
+    `backslashes` is false under NO_BACKSLASH_ESCAPES, where a quote in a string is doubled instead of escaped.
+    """
 
     def string(value: object, _: object = None) -> str:
         plain = value if isinstance(value, str) else str(value)

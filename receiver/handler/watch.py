@@ -1,8 +1,10 @@
 """Detects that the user's handler writes through another connection than that of its event's transaction.
 
-Such a write does not commit with the event, so it can be doubled or lost. Hooks in SQLAlchemy and Django therefore see
-each statement. `install_hooks` also installs those of `awaits` and `background_work`. All are installed once for the
-process, and do nothing for code that does not belong to a call of a handler.
+The *handler* is the function that the receiver calls for a task's result, an *event*. Such a write does not commit with
+the event, so it can be doubled or lost. Hooks in SQLAlchemy and Django therefore see each statement. `install_hooks`
+also installs those of `awaits`, which detects a forgotten `await`, and of `background_work`, which traces the work of
+other threads back to the handler's call that started it. All are installed once for the process, and do nothing for
+code that does not belong to a call of a handler.
 """
 
 from __future__ import annotations
@@ -82,8 +84,14 @@ def _install_django_hook() -> None:
 def _check_outside_write(cursor: Any, sql: str) -> None:
     """Report a mistake if a handler is about to write to the receiver's database through another connection.
 
-    In a strict call, raise NotAllowed instead, unless it is too late to keep the event from being stored.
+    A reported `Mistake` is logged and shown by `receiver status`, but the write and the event go ahead. The user can
+    switch these reports off with RECEIVER_ACCEPT_OUTSIDE_WRITES.
+
+    A call is `strict` if it goes through a Router or an App, and not straight to a single function. The write then
+    raises NotAllowed and fails the event, whatever that setting says, unless it is too late to keep the event from
+    being stored.
     """
+    # `work` stays None in the handler's own context. It is set in a thread to which the handler has passed work.
     call, work = CURRENT_CALL.get(), None
     if call is None and (work := BACKGROUND_WORK.get()) is not None:
         call = work.call
@@ -111,7 +119,9 @@ def _check_outside_write(cursor: Any, sql: str) -> None:
     # This is another thread, so the call can end at any moment.
     if call.strict and not call.dbapi.ended:
         call.dbapi.fail(refusal := NotAllowed(_OUTSIDE_WRITE_MESSAGE))
-        if not call.dbapi.ended:  # else the event may have been stored meanwhile, and the write would be lost
+        # If the call has ended just now, its event may be stored in spite of the failure. No retry would then repeat a
+        # refused write, so it is let through and only reported.
+        if not call.dbapi.ended:
             raise refusal
     call.report(Mistake(MistakeKind.OUTSIDE_WRITE, _find_user_line(call, work.lines)))
 

@@ -1,7 +1,8 @@
 """Writes and parses the cause of a failed delivery, which is the text that Orbit keeps about why an event has failed.
 
-The format is `OUTCOME`, or `handler_failed: CLASS[ with MySQL error NUMBER] at FILE:LINE`. Receivers of other releases
-read it, and users' scripts pass it to `--cause`. So it must stay as it is, and is not a message that can be reworded.
+The format is `OUTCOME`, the receiver's verdict such as `version_conflict`. If the user's handler has raised an
+exception, it is `handler_failed: CLASS[ with MySQL error NUMBER] at FILE:LINE`. Receivers of other releases read it,
+and users' scripts pass it to `--cause`. So it must stay as it is, and is not a message that can be reworded.
 """
 
 from __future__ import annotations
@@ -13,14 +14,20 @@ _ERRNO: Final = " with MySQL error "
 
 
 class Cause(NamedTuple):
-    """The fields of a cause. Another kind of consumer can have stored any text, so `outcome` need not be an Outcome."""
+    """The verdict at the start of a cause, and MySQL's error number if it names one.
+
+    A program other than our receiver can consume a subscription and store any text, so `outcome` is a plain string.
+    """
 
     outcome: str
     errno: int | None
 
 
 class HasSubject(Exception):
-    """An exception of ours that a cause names as `CLASS(SUBJECT)`, so that no application's class is taken for it."""
+    """The base of our exceptions that a cause names with a detail, as in `KeyMissing(<the id of the key>)`.
+
+    The parentheses also keep an application's class of the same name from being taken for ours.
+    """
 
     subject: str = ""
 

@@ -46,6 +46,7 @@ def parse_after(key: str, option: object, any_end: object) -> After | None:
         raise InvalidRequest("after_any_end: must be True or False")
     if option is None:
         return None
+    # A single key is iterable too. `plain` unwraps an object that stands for a text, such as a lazy string of Django.
     if isinstance(plain(option), str | bytes) or not isinstance(option, Iterable):
         raise InvalidRequest(f"after: must be a list of keys, as in after=[key], not a {type(option).__name__}")
     try:
@@ -73,9 +74,10 @@ def as_blocked_row(row: dict[str, Any], after: After) -> dict[str, Any]:
 def required_keys(row: Mapping[str, Any]) -> Sequence[str]:
     """Return the keys that this row waits for, which must be in the outbox before it is written.
 
-    During a replay of stored results, none are required. A restore from a backup may have removed their rows, and that
-    must not keep a result from being stored.
+    During a replay, which calls the handler again for old results and sets `REPLAYED_TASK`, none are required. A
+    restore from a backup may have removed their rows, and that must not keep a result from being stored.
     """
+    # The JSON of `After` follows the request, which has two hexadecimal digits for each of its bytes.
     after_hex = row["request_hex"][2 * row["request_bytes"] :]
     return decode_after(bytes.fromhex(after_hex)).keys if after_hex and REPLAYED_TASK.get() is None else ()
 

@@ -35,7 +35,10 @@ class DSNConnections(OwnConnections):
         self.database = Environment(variables).secret(DSN_VARIABLE)
 
     def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[CompanionWrite] = ()) -> None:
-        """Like `commit`, but raise `failure` after any database error, and wake the relays of this process."""
+        """Commit the statements in `before`, and then the outbox row unless it is None. Raise `failure` if MySQL fails.
+
+        This also wakes this process's relays, which submit the outbox's rows to Orbit.
+        """
         try:
             self.commit(row, before)
         except pymysql.MySQLError as error:
@@ -56,7 +59,9 @@ class DSNConnections(OwnConnections):
 
 
 def _open(dsn: DSN, *, autocommit: bool, lock_s: int, answer_s: int) -> Any:
-    # Connecting runs an event loop, which other greenlets must not see. It is brief, so it may also block them.
+    # `connect` briefly runs an event loop. Under gevent, all greenlets would see that loop and seem to be async code,
+    # which `separate_loops` prevents. It raises if gevent is patched in such a way that a loop blocks the other
+    # greenlets. That is harmless for so short a time.
     with suppress(InvalidConfiguration):
         separate_loops()
     return connect(dsn, autocommit=autocommit, row_lock_s=lock_s, metadata_lock_s=lock_s, answer_s=answer_s)
@@ -64,7 +69,10 @@ def _open(dsn: DSN, *, autocommit: bool, lock_s: int, answer_s: int) -> Any:
 
 @contextmanager
 def single_connection(dsn: DSN, *, autocommit: bool, lock_s: int, answer_s: int) -> Iterator[Any]:
-    """Connect for one block, which has its own deadlines or must not be repeated. Raises the driver's errors."""
+    """Connect for one block, which has its own deadlines or must not be repeated. Raises the driver's errors.
+
+    `lock_s` limits each wait for a row lock or a metadata lock, and `answer_s` the wait for the server's answer.
+    """
     connection = _open(dsn, autocommit=autocommit, lock_s=lock_s, answer_s=answer_s)
     try:
         yield connection

@@ -10,11 +10,13 @@ There are two triggers:
 Notifications are only a hint. If a timed poll finds a row first, the relay goes back to the timer until a notified poll
 finds one.
 
-While another relay is the leader, this one only polls for rows that the leader has left, and for those that its own
-process has written.
+Each worker process has a relay, and they elect a *leader*, which sends most rows. Any other relay is on *standby*. It
+only polls for rows that the leader has left, and for those that its own process has written.
 
-While the worker of this process has a backlog, a new task would only wait in Orbit. So the pauses grow, by the rule of
-`Load`, and the commits of an embedded Orbit do not cut them short. A worker with a free slot has its own relay.
+While the worker of this process has a backlog, a new task would only wait in Orbit, so it is cheaper to send more rows
+at a time. Each pause then begins with an extra wait, which grows with the time that the backlog has lasted (`Load`
+computes it). No COMMIT ends that wait, because an Orbit in the same database commits all the time. This does not starve
+an idle worker in another process, which has a relay of its own.
 """
 
 from __future__ import annotations
@@ -39,7 +41,8 @@ DEBOUNCE_S: Final = 0.03
 BACKLOG_PAUSE_S: Final = 0.25
 """The longest extra pause while the worker of this process has a backlog."""
 STANDBY_PAUSE_S: Final = 2 * GROUP_S
-"""The pause while another relay is the leader. The leader marks its rows as submitted in batches, every GROUP_S."""
+"""The pause on standby. The leader marks its rows as submitted in batches, every GROUP_S, and this leaves it the time.
+"""
 WATCHING_PAUSE_S: Final = 5.0
 """The pause while the commit watch works. A row can also become due without a COMMIT, when its claim expires."""
 
@@ -132,17 +135,23 @@ class PollTimer:
             _listeners.discard(listener)
 
     async def pause(self) -> None:
-        """Wait until the next poll. Safe to cancel."""
+        """Wait until the next poll. Safe to cancel.
+
+        After a notified poll, the watch is still *held*: `notify_commit` has not returned, so no new notification can
+        come. This first lets a short debounce time pass, and then either makes a *follow-up* poll or releases the
+        watch.
+        """
         started_at = time.monotonic()
         await self._wait_during_backlog(started_at)
         has_found_rows, self._has_found_rows = self._has_found_rows, False
         was_follow_up, self._is_follow_up = self._is_follow_up, False
         if self._watch_released is not None and not self._has_new_commit:
-            # The poll for the last notification is done, and the watch is held until it may wait for a COMMIT again.
+            # The poll for the last notification is done. An empty follow-up poll needs no debounce time, because one
+            # has passed just before it.
             if has_found_rows or not was_follow_up:
                 await self._wait(started_at, self._debounce_s)
             if has_found_rows and not self._watch_missed_rows:
-                # These rows cause commits of our own, so the watch would return at once. Just poll again.
+                # Sending these rows causes commits of our own, so the watch would return at once. Just poll again.
                 self._is_follow_up = True
                 return
             self.release_watch()
@@ -173,6 +182,7 @@ class PollTimer:
             return min(DEBOUNCE_S, _idle_pause_s(started_at - max(self._found_at, self._written_at)) / 4)
         # A relay that has never had a row may have no use for the outbox, so it does not keep up with a busy server.
         debounce_s = DEBOUNCE_S if self._found_at else MAX_PAUSE_S
+        # If this process has written a row that no poll has found yet, its COMMIT is near, so the time is shorter.
         was_write_found = self._written_at < self._found_at
         return debounce_s if was_write_found else min(debounce_s, _idle_pause_s(started_at - self._written_at))
 

@@ -1,7 +1,8 @@
 """Track the outbox rows that the leading relay has sent to Orbit without claiming them first.
 
-A relay normally *claims* rows, which is a committed UPDATE that keeps other relays away from them. The leader saves
-that commit. Its rows then stay in the state `waiting` until their outcomes are recorded, which happens in batches.
+A *relay* is the loop that submits the outbox's rows to Orbit. It normally *claims* rows, which is a committed UPDATE
+that keeps other relays away from them. The elected leader among the relays saves that commit. Its rows then stay in the
+state `waiting` until their outcomes are recorded, which happens in batches.
 
 Until then, only this object keeps the relay from sending them again. If the process dies, they are sent again, and
 Orbit recognises their idempotency keys.
@@ -96,5 +97,6 @@ class UnclaimedRows:
                 for row in outcomes.keys() - to_retry.keys():
                     del self._sent_at[queue_id, row]
         if to_retry:
+            # Retry with the next batch, and not at once, while the lock is probably still held.
             self._throttle.hold(queue_id)
             self.add(queue_id, to_retry)

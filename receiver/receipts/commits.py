@@ -50,9 +50,12 @@ def warn_about_commit() -> None:
     if (name, definition) in _WARNED:
         return
     user_frames = []
-    for frame in dropwhile(is_ours, _caller_frames()):  # the first ones are the hook's
+    # From the inside out, the stack has our hook, then SQLAlchemy and the user's code, and then our code that has
+    # called the function. Collect the middle part.
+    for frame in dropwhile(is_ours, _caller_frames()):
         if is_ours(frame):
-            if frame.f_globals["__name__"] in _OUR_COMMITTING_MODULES:  # as at the end of an inner call of `once`
+            # Our own code has made this commit, as at the end of an inner call of `once`, so the user is not to blame.
+            if frame.f_globals["__name__"] in _OUR_COMMITTING_MODULES:
                 return
             break
         user_frames.append(frame)

@@ -2,7 +2,9 @@
 
 A later attempt of the task skips the function and gets the stored value, so `values` only accepts a form that gives the
 same value back. A record here is an instance of a dataclass, an attrs class, a Struct or a Pydantic model. A `Place` is
-a position inside a value, with its path and its type annotations.
+a position inside a value, with its path, such as `$.items[0]`, and the types that its annotation allows (`hints`).
+`place.declares(value)` says that these name the value's exact class, and `place.is_open()` that they allow anything.
+`place.converted` is true inside a record, whose class converts its fields when it is read.
 
 `==` cannot tell: a class can leave fields out of it, NaN differs from itself, and a float equals a Decimal. So the two
 values are compared part by part. This is stricter than for a task's result, for which a list counts as a tuple.
@@ -63,6 +65,8 @@ def as_base(value: Any) -> Any:
             return value if type(value) is base else base(value)
     if isinstance(value, UUID):
         return value if type(value) is UUID else UUID(int=value.int)
+    # `plain` converts a subclass of `str` or `int`, a lazy text and the like. Its answer only counts if it is the
+    # value's base class or equals the value.
     plain_value = plain(value)
     return (
         plain_value if plain_value is value or isinstance(value, type(plain_value)) or plain_value == value else value
@@ -70,10 +74,13 @@ def as_base(value: Any) -> Any:
 
 
 def _compare(original: Any, loaded: Any, place: Place) -> Iterator[Change]:
+    """Yield the differences at one place and below it."""
     if is_record(original):
         yield from _compare_records(original, loaded, place)
         return
     if type(original) is not type(loaded):
+        # A subclass that comes back as its base class is a conversion, and the comparison goes on with the contents.
+        # That does not hold for a NamedTuple that the annotation names, which must come back as itself.
         needs_own_class = isinstance(original, tuple) and place.declares(original)  # a NamedTuple
         if needs_own_class or type(base := as_base(original)) is not type(loaded):
             yield _class_change(original, loaded, place, is_conversion=_is_declared_conversion(original, loaded, place))
@@ -113,9 +120,12 @@ def _compare_records(original: Any, loaded: Any, place: Place) -> Iterator[Chang
     cls = type(loaded)
     if type(original) is not cls:
         if not is_record(loaded):
+            # The record has come back as plain JSON, which is only in order if the annotation names no record class.
             needs_record = any(isinstance(hint, type) and fields_of(hint) is not None for hint in place.hints)
             yield _class_change(original, loaded, place, is_conversion=not needs_record)
             return
+        # It has come back as another record class. Only for a base class, where the annotation does not ask for the
+        # original's own, does the comparison go on with the fields.
         if place.declares(original) or not isinstance(original, cls):
             yield _class_change(original, loaded, place, is_conversion=_is_declared_conversion(original, loaded, place))
             return
@@ -133,7 +143,11 @@ def _compare_records(original: Any, loaded: Any, place: Place) -> Iterator[Chang
 
 
 def _is_declared_conversion(original: Any, loaded: Any, place: Place) -> bool:
-    """Whether a record has got the class that its annotation names, or a field has, and nothing is lost by that."""
+    """Whether a value has only changed its class because the annotation asks for that, and has lost nothing.
+
+    An example is an `int` in a record's field of type `float`. This only applies to a record or to a value inside of
+    one. `first_change` is the more lenient comparison for a task's result, and returns None if it finds no loss.
+    """
     if not (place.converted or is_record(original)) or place.is_open() or place.declares(original):
         return False
     return all(first_change(original, loaded, hint, name_keys=False) is None for hint in place.hints)

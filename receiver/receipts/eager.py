@@ -1,7 +1,9 @@
 """Checks the return value of a function of `once` in an eager task of Celery, as tests run them.
 
-A worker stores that value in a receipt, and can convert or refuse it. An eager task has no receipt, and just gets the
-original. So that a test still shows the difference, this module warns about it.
+In a worker, `once` commits a *receipt* with the function's writes: a row that proves the call and stores its return
+value for later attempts. Storing can convert the value, as from a subclass to its base, or refuse it. An eager task
+runs in its caller's process without a receipt, and just gets the original. So that a test still shows the difference,
+this module warns about it.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ _OUTER_REQUEST: Final[ContextVar[object]] = ContextVar("receiver_eager_once", de
 
 
 def is_outermost_call() -> bool:
-    """Whether the caller is an eager task, and a worker would give this call a receipt."""
+    """Whether the caller is in an eager task, and in no other `once` of that task. Only such a call gets a receipt."""
     request = _eager_request()
     return request is not None and request is not _OUTER_REQUEST.get()
 
@@ -41,6 +43,7 @@ def call_and_check_value(call: Callable[[], Any], function: Callable[..., Any]) 
         try:
             warn(f"once: {name_of(function)} works in this eager task, but a worker would {difference}")
         except RuntimeWarning as warning:  # a filter has made it an error
+            # Only show it. Raising would fail a call whose writes have already committed.
             warnings.showwarning(warning, RuntimeWarning, __file__, 0)
     return value
 

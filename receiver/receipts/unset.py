@@ -1,9 +1,11 @@
 """Records which fields of the Pydantic models in a return value of `once` were never set. No I/O.
 
-`values` stores this beside the value, and applies it when it reads the value back.
+`once` stores a function's return value as JSON, and gives it to a later attempt of the task instead of calling the
+function again. The module `values` stores the result of `unset_fields` beside it, and calls `mark_unset` after reading.
 
-A model that is read from its whole JSON takes every field as set, so `exclude_unset` would keep the defaults. JSON
-without those fields would not do, because a default can be another one in the next attempt.
+Pydantic takes every field that is in the JSON as set. So without this record, `model_dump(exclude_unset=True)` would
+omit the defaults in the first attempt, but include them in a later one. Leaving these fields out of the JSON would not
+do, because a default can have another value in the next attempt.
 """
 
 from __future__ import annotations
@@ -14,7 +16,10 @@ from orbit.protocol.json.hints import is_model
 from receiver.receipts.comparison import parts_of
 
 Tree: TypeAlias = dict[str, Any]
-"""The names of a model's unset fields under `_OWN_FIELDS`, and a subtree for each part that has any, under its path."""
+"""The unset fields of a value and of its parts, such as `{"": ["note"], ".address": {"": ["zip"]}}`.
+
+The key `_OWN_FIELDS` has the value's own unset fields. Each other key is the path of a part that has any.
+"""
 _OWN_FIELDS: Final = ""
 
 

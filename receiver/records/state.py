@@ -1,8 +1,9 @@
 """Read and write `receiver_state`, a key-value store for the receiver's own bookkeeping.
 
-Each value has a name and a `scope`, which is a `consumer_name` (the receiver's name) and a `queue_id`. A value is
-missing, set, or empty. An empty value counts as deleted, because the account has no DELETE privilege. The module that
-writes a value defines its name and its encoding.
+Each value has a name and a `scope`, which is a `consumer_name` (the receiver's name) and a `queue_id`. In the SQL,
+`$scope` stands for the condition on these two columns. A value is missing, set, or empty. An empty value counts as
+deleted, because a receiver's account need not have the privilege DELETE. The module that writes a value defines its
+name and its encoding.
 
 The calls run in the caller's transaction, so a value commits together with the rows that it describes. The caller also
 decides the order of the locks. A transaction that stores events reads its values without a lock.
@@ -34,9 +35,11 @@ SHARED_OWNER: Final = ""
 DATABASE_ID: Final = "database_id"
 """Each receiver writes this value at its first start, so its rows also tell who uses the database."""
 _PRUNED_UNTIL: Final = "pruned_until"
+"""The name of the time up to which old events were deleted from the inbox on purpose; see `pruned_until`."""
 TASKS_PRUNED_UNTIL: Final = "tasks_pruned_until"
-"""The name of a copy of `pruned_until` that only a removal of tasks writes. `pruned_until` itself does not prove a
-prune: `receiver bind` of 0.2.0 also wrote it, although older events could still arrive.
+"""The name of a second copy of that time, for a reader that must be sure that events were really deleted.
+
+The first copy does not prove that, because `receiver bind` of release 0.2.0 also wrote it, without deleting anything.
 """
 _REMOVED_UNTIL: Final = "removed_until"
 _WHOLE_DATABASE: Final = {"consumer_name": SHARED_OWNER, "queue_id": ""}
@@ -61,14 +64,17 @@ RECEIVED_QUEUES: Final = sql(f"SELECT DISTINCT queue_id FROM receiver_state WHER
 QUEUE_OF_EACH_RECEIVER: Final = sql(f"SELECT queue_id FROM receiver_state WHERE name = '{DATABASE_ID}' LIMIT 1000")
 """Like RECEIVED_QUEUES, but a queue appears once for each name under which a receiver of it has started."""
 FORGET_OTHER_QUEUES: Final = sql(f"DELETE FROM receiver_state WHERE name = '{DATABASE_ID}' AND queue_id <> $queue_id")
+"""Forget that other queues have had receivers here. The installation of an embedded Orbit runs this."""
 OF_OWNERS: Final = sql(
     "SELECT consumer_name, name, value FROM receiver_state"
     " WHERE consumer_name IN ($owners) AND queue_id = $queue_id AND name IN ($names)"
 )
+"""The values with the names `$names` that belong to the receiver names in `$owners`."""
 OF_OTHER_RECEIVERS: Final = sql(
     "SELECT consumer_name, value FROM receiver_state WHERE queue_id = $queue_id AND name = $name"
     " AND consumer_name NOT IN ($names) ORDER BY updated_at DESC LIMIT 100"
 )
+"""The value `$name` of each of a queue's receivers, except those whose receiver names are in `$names`."""
 _PRIVILEGES: Final = sql(
     "SELECT PRIVILEGES FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE()"
     " AND TABLE_NAME = 'receiver_state' AND COLUMN_NAME = 'value'"
@@ -76,7 +82,7 @@ _PRIVILEGES: Final = sql(
 
 
 class Note(NamedTuple):
-    """A value that is set."""
+    """A row of `receiver_state` whose value is not empty."""
 
     name: str
     value: str
@@ -129,9 +135,11 @@ async def advance_pruned_until(transaction: Transaction, scope: Mapping[str, str
 
 
 async def removed_until(transaction: Transaction, scope: Mapping[str, str]) -> datetime | None:
-    """Return the `occurred_at` up to which retention has removed events that Orbit had removed before, or None.
+    """Return up to which `occurred_at` Orbit had deleted its tasks when retention last deleted rows here, or None.
 
-    It can be later than `pruned_until`, and says nothing about an event that Orbit still has.
+    Retention is the periodic job that deletes old tasks, first in Orbit and then here. So this time explains why an
+    event is in neither place. Unlike `pruned_until`, which can be earlier, it is no reason to skip an event that Orbit
+    still has.
     """
     text = await read(transaction, scope, _REMOVED_UNTIL)
     return parse_time(text, _REMOVED_UNTIL) if text else None
@@ -170,4 +178,5 @@ async def find_obstacle(transaction: Transaction) -> str | None:
         return "the table receiver_state is missing, or the account has no privilege on it"
     if missing := {"SELECT", "INSERT", "UPDATE"} - set(row[0].upper().split(",")):
         return f"the account lacks {', '.join(sorted(missing))} on receiver_state"
+    # Finally, check that the table's structure does not differ from ours in a way that breaks the statements.
     return await breaking_differences(transaction, receiver_state)

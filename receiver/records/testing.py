@@ -36,3 +36,4 @@ DELETE_ALL: Final = {
         "receiver_messages",
     )
 }
+"""For each table that sending or running a task writes to, the statement that empties it."""

@@ -1,6 +1,7 @@
 """Find the events that need not be stored again: those that are already stored, discarded or pruned.
 
-A replay skips these events, and the checks for lost events do not report them.
+An *event* is a task's result, and the *inbox* is the table of stored events. A *replay*, which fetches from Orbit the
+events that the inbox lacks, skips these events, and the checks for lost events do not report them.
 """
 
 from __future__ import annotations
@@ -25,8 +26,9 @@ class Exemptions(NamedTuple):
     """What the receiver's database knows about some events, under the receiver's current name and its earlier ones.
 
     `stored` and `discarded` have event ids. `pruned_until` is the time up to which events were deleted from the inbox
-    on purpose. `removed_until` is the time up to which Orbit had deleted tasks when the receiver's retention last
-    deleted rows.
+    on purpose. `removed_until` comes from retention, the periodic job that deletes old tasks first in Orbit and then
+    here: Orbit had deleted its tasks up to that time. It only explains an event that neither side has. If Orbit still
+    has an older event, that one is not exempt.
     """
 
     stored: set[str]

@@ -8,6 +8,11 @@ finds the rest.
 
 Orbit lists events in the order in which it made their deliveries. A handler can depend on that order, as when one
 result creates the row that the next one changes. So with a handler, there is one transaction at a time.
+
+An *event* is a task's result, and the *handler* is the user's function for it. Orbit makes a *delivery* for each event
+of a subscription, which the receiver *acknowledges* once it has stored the event. So the handler has already seen an
+acknowledged event, even if a restore has undone its writes. A replay can also ask for *earlier* events
+(`ReplaySource.EARLIER`), from before the subscription was created, which have no delivery.
 """
 
 from __future__ import annotations
@@ -78,6 +83,7 @@ class ReplaySelection(NamedTuple):
 class ReplayCounts:
     """What a replay has found and done. `missing` counts the events that were to be stored.
 
+    `applied` events became their task's newest state, and `stale` ones were stored although a newer one was known.
     `gone` counts those that Orbit deleted or discarded during the replay. Orbit's retention has deleted tasks that
     finished up to `removed_until`. Of the tasks that the handler has submitted again, `held_tasks` wait for an
     operator, and `changed_tasks` had other arguments than those in Orbit.
@@ -125,9 +131,10 @@ class ReplayHandler(Handler):
         self._positions = {event.event_id: position for position, event in enumerate(events)}
 
     def split(self, events: Sequence[Event]) -> list[list[Event]]:
-        """Put a transaction's events back in order, because the store has sorted them by their keys.
+        """Divide a transaction's events into calls, in the expected order. The store has sorted them by their keys.
 
-        A batch function only gets events together that follow each other, so that none overtakes another function's.
+        A batch function takes a list of events. Here it only gets events together that follow each other: if function A
+        is for events 1 and 3, and B for event 2, then one call of A would let event 3 overtake event 2.
         """
         calls = []
         for _, run in groupby(sorted(events, key=lambda event: self._positions[event.event_id]), self.function_for):
@@ -135,6 +142,7 @@ class ReplayHandler(Handler):
         return calls
 
     def _is_replay_of(self, events: Sequence[Event]) -> bool:
+        """Whether the handler has had any of these events before. The base class asks before it writes follow-ups."""
         return any(event.event_id in self._acknowledged for event in events)
 
     async def invoke(
@@ -142,7 +150,8 @@ class ReplayHandler(Handler):
     ) -> None:
         """Call the function. If it has had this result before, the tasks that it submits are not sent to Orbit.
 
-        `compare_derived_tasks` decides about them after the replay.
+        Orbit may have run them already. `REPLAYED_TASK` makes the outbox hold their rows back, and after the replay,
+        `compare_derived_tasks` looks for each in Orbit, and leaves those that it does not find to an operator.
         """
         token = REPLAYED_TASK.set(events[0].task_id if events[0].event_id in self._acknowledged else None)
         try:
@@ -223,8 +232,9 @@ class Replay:
             and selection.source is ReplaySource.EARLIER
             and await why_unusable(self._side_lanes) is not None
         ):
-            # These events have no delivery that keeps `prune --tasks` from removing them. Without the table, the prune
-            # could not record that, and the next replay would store them again.
+            # The table `receiver_state` is unusable. `prune --tasks` spares events that Orbit can still deliver, but
+            # these have no delivery, so it may delete them while Orbit still has them. Without the table, it could not
+            # record how far it has pruned, and the next replay would store them again.
             raise ReplayRefused(
                 "results from before the subscription need the table receiver_state: run `receiver migrate`, and let"
                 " the account use it. `receiver replay --missing` works without it"
@@ -264,10 +274,11 @@ class Replay:
                 _log.error("replayed tasks wait for a person", count=held, command="receiver status")
 
     async def note_earlier(self, selection: ReplaySelection) -> bool:
-        """Tell Orbit which events from before the subscription are stored, so that a restore cannot hide their loss.
+        """Have Orbit record the stored events from before the subscription as acknowledged.
 
-        Call this after the replay, because Orbit then lists these events as the subscription's own, and no longer as
-        earlier ones. Return false if Orbit is too old for this.
+        The check for lost events only knows acknowledged ones, so it would otherwise not notice if a restore lost
+        these. Call this after the replay, because Orbit then lists these events as the subscription's own, and no
+        longer as earlier ones. Return false if Orbit is too old for this.
         """
         after = None
         while True:
@@ -300,7 +311,8 @@ class Replay:
         """Return the texts of as many of the first entries as fit into one answer. A deleted event has None."""
         ids = [entry.event_id for entry in entries[: self._read_size]]
         answer = await patiently(partial(self._client.read_events, self._subscription_id, ids), RETRY_FOR_S)
-        # Orbit measures every event that it is asked for, so ask for not many more than fit into an answer.
+        # Orbit reads the size of every event that it is asked for, even of those that do not fit into its answer. So
+        # the next request asks for about twice as many as have fitted.
         received = len(answer.texts)
         was_cut_short = received < len(ids)
         next_size = 2 * received if was_cut_short else max(self._read_size, 2 * received)

@@ -2,6 +2,8 @@
 
 The tests leave the tables as they were. `rehearse` stores fake events and rolls back, and `prove_commit` commits a
 transaction whose two changes cancel each other out.
+
+An *event* is a task's result, the *inbox* is the table of stored events, and a `Lane` is one connection to MySQL.
 """
 
 from __future__ import annotations
@@ -70,7 +72,8 @@ class Probe:
         `in_doubt` is an event that the outage has interrupted. It is stored as the test of a COMMIT if no inbox row is
         available for `prove_commit`. `probes` is the number of tests so far, and is only logged.
         """
-        self.lane.admit_again()  # another database's dump may have been loaded meanwhile
+        # Check again that this is the right database, because another one's dump may have been loaded meanwhile.
+        self.lane.admit_again()
         try:
             await check_essentials(self.lane)
             await self.rehearse()
@@ -101,6 +104,8 @@ class Probe:
         )
 
         async def work(transaction: Transaction) -> None:
+            # None means that there is no handler to call. With `compare`, the store first reads the task's stored
+            # version, which it must for a stale event, one that is older than that version.
             await self.store.write([new], None, transaction, compare=False)
             await self.store.write([stale], None, transaction, compare=True)
             await self.store.write(batch, None, transaction, compare=False)
@@ -109,6 +114,8 @@ class Probe:
         try:
             await self.lane.read(work, budget_s=STORE_TIMEOUT_S)
         except (DuplicateKey, NotCommitted) as error:
+            # Both errors normally mean that an event, or a newer one of its task, is stored already. These ids are new,
+            # so here the cause must be something that was added to the tables.
             if error.errno not in {DUPLICATE_KEY, sql.NOT_NEWER}:
                 raise
             raise NotCommitted(error.errno, Kind.DATA, Stage.WORKING, "a key or a trigger refuses new events") from None
@@ -152,7 +159,7 @@ class Probe:
     async def other_names(self) -> list[str]:
         """Return the names of other receivers of this queue, if no event is stored under this store's own name.
 
-        Raises NotCommitted. Safe to cancel.
+        That is a sign of a mistyped RECEIVER_NAME. Raises NotCommitted. Safe to cancel.
         """
         rows = await self.lane.read(lambda tx: tx.fetch(SELECT_SCOPES), budget_s=STORE_TIMEOUT_S)
         names = {name for name, queue_id in rows if queue_id == self.store.scope["queue_id"]}

@@ -1,7 +1,8 @@
 """Make Celery's default beat scheduler keep its state in the table `receiver_beat` instead of a file.
 
 `receiver work --beat` uses this. An entry's time of last run can then commit together with its task, and any worker can
-take over as the leader. `committing.CommittingScheduler` has the general mechanism.
+take over as the *leader*, the one worker that runs the scheduler. `committing.CommittingScheduler` has the general
+mechanism.
 """
 
 from __future__ import annotations
@@ -53,6 +54,11 @@ class BeatTableScheduler(CommittingScheduler):
         return standalone_transaction()
 
     def _save_run(self, writer: BeatWriter, run: DueRun) -> EntryRow:
+        """Return the entry's row as it is after this run, for the base class to write.
+
+        If the stored run count is not the expected one, as when another scheduler has run the entry, this worker's
+        `turn` as the leader ends instead.
+        """
         row = _make_row(run.entry_after)
         self._require_run_count(run, entries.lock_run_count(writer, self.turn.scope, row.entry_id))
         return row

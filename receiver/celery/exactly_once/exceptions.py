@@ -31,8 +31,8 @@ _CHANGED_ARGUMENTS_MESSAGE: Final = (
 def translate_exception(error: Exception, task: Any, *, delivered: bool) -> Exception:
     """Return the exception to raise to the receiver. Call this while the task still has its request.
 
-    `delivered` is False if the body runs outside of a normal delivery, as in a replay. Only a delivery counts attempts,
-    so the result is then neither retried nor given up.
+    `delivered` is False if the body runs outside of a normal delivery, as when `receiver replay` fetches old results.
+    Only a delivery counts attempts, so the result is then neither retried nor given up.
     """
     if isinstance(error, Reject) and error.requeue and delivered:
         return Retrying(error, REQUEUE_PAUSE_S)
@@ -58,7 +58,11 @@ def _delay_s(when: float | datetime | None, task: Any) -> float:
 
 
 def _is_final(error: Exception, task: Any) -> bool:
-    """Whether an exception fails the task for good: its retries are used up, it rejects, or it expects this class."""
+    """Whether an exception fails the task for good.
+
+    That is so if the task's retries are used up, if it raises `Reject` without `requeue`, or if it lists the
+    exception's class in `throws` or `dont_autoretry_for`.
+    """
     # When no retries are left, `Task.retry` raises the body's own exception, so only the traceback tells. The name is
     # compared because it also raises for another task that the body has called as a function.
     from_retry = any(
@@ -68,5 +72,6 @@ def _is_final(error: Exception, task: Any) -> bool:
     if isinstance(error, Ignore):
         return False
     if isinstance(error, Reject):
-        return not (error.requeue or from_retry)  # `retry` raises it if it cannot send
+        # `Task.retry` raises Reject too if it cannot send the retry. That is not the task's decision to fail.
+        return not (error.requeue or from_retry)
     return from_retry or isinstance(error, (*task.throws, *getattr(task, "dont_autoretry_for", ())))

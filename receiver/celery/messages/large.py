@@ -2,10 +2,12 @@
 
 The sender writes the message in parts into the table `receiver_bodies`, and Orbit only gets a *reference* to these rows
 (the claim check pattern). A reference looks like a message without a body, so the dashboard can show its name and id.
-Its task has a handler that no worker of 0.5.0 asks for.
+Orbit gives a task only to workers that ask for its *handler* name and version. References have handler names of their
+own, so that a worker of release 0.5.0, which cannot read them, never gets one.
 
-If the message is an announcement (see `conversion`), it has a field `end` with the outcome of a task, of which the
-reference keeps a summary. Tasks that are already queued have this format, so it may only get further fields.
+An *announcement* is an internal task that runs Celery's hooks for a task that has ended without them, as by a
+cancellation. Its message has a field `end` with that outcome, of which the reference keeps a summary. Tasks that are
+already queued have this format, so it may only get further fields.
 """
 
 from __future__ import annotations
@@ -74,6 +76,7 @@ def to_reference(task: Submission) -> Submission:
         "queue": message["queue"],
         REFERENCE_FIELD: {"key": task.key, "sha256": digest_of(task.key, text), "bytes": len(text)},
     }
+    # Keep when the work was first sent, for revocations, and the key from which the keys of its next steps are derived.
     reference |= {
         name: message[name]
         for name in (first_sent.KEY_FIELD, first_sent.TIME_FIELD, steps.LINEAGE_FIELD)
@@ -84,6 +87,8 @@ def to_reference(task: Submission) -> Submission:
     labels = (task.options.get("labels") or {}) | {TASK_LABEL: name_of(headers["task"])}
     if (key_id := encrypted.key_id_for(message)) is not None:
         reference[encrypted.KEY_ID_FIELD] = key_id
+    # All references share a handler, so the version must route the task: it names the Celery queue, and the encryption
+    # key if there is one. A task that already had a shared handler has such a version.
     has_shared_handler = task.handler in {ANNOUNCE_HANDLER, OTHER_QUEUE_HANDLER}
     version = (
         task.options["version"] if has_shared_handler else version_with(key_id, version_for_queue(message["queue"]))
@@ -103,9 +108,10 @@ def insert_statements(task: Submission, queue_id: str) -> list[CompanionWrite]:
 
 
 def with_delayed_pruning(writes: list[CompanionWrite]) -> list[CompanionWrite]:
-    """Give a message's rows a time in the future, because its task is only written later, with an outcome.
+    """Date a message's rows `ahead_s` seconds into the future, because its outbox row is only written later.
 
-    Until then, pruning would take them for the rows of a task that is gone, and delete them.
+    That is so for the next step of a running task, whose row commits with that task's result. Until then, pruning would
+    take the message's rows for those of a task that is gone, and delete them.
     """
     return [
         (text, {**values, "ahead_s": UNUSED_PIECES_S} if text is INSERT_PART else values) for text, values in writes

@@ -42,17 +42,21 @@ def run_and_attach_outcome(
 ) -> object:
     """Call `work`, and return its value or raise its failure, with the collected outcome attached if there is one.
 
-    After an exception other than WorkerFailure or WorkerCancelled, the task needs a review, and nothing of its outcome
-    takes effect. A value that leaves no room for the outcome is left out, unless `keeps_value` says that an
-    `on_success` function needs it.
+    `work` runs the Celery task, whose message has these `headers`. After an exception other than WorkerFailure or
+    WorkerCancelled, the task needs a review, and nothing of its outcome takes effect.
+
+    The value and the outcome share the size limit of one result. Celery reads the value from the state in the outcome,
+    so a value that is unfit or needs more than a quarter of the room is left out of the result. `keeps_value` prevents
+    that, for a task whose `on_success` function needs the value.
     """
     try:
         with collecting.collect_into(collector):
             value = work()
     except (WorkerFailure, WorkerCancelled) as stop:
         if context.effect_uncertain and stop.code in NON_FINAL_CODES:
-            # Orbit would ask an operator about anything but a success. But the task allows further attempts, and its
-            # retry is one. So this is reported as a success that is marked as continued.
+            # For Celery, the task has not failed: it has retried, requeued or ignored itself. But Orbit would ask an
+            # operator about anything other than a success. The task allows further attempts, and its retry is just one
+            # more. So this is reported as a success that is marked as continued.
             return build_result(
                 _pack_and_write(collector, headers, packing.AVAILABLE_BYTES),
                 context.task_id,
@@ -61,13 +65,16 @@ def run_and_attach_outcome(
         if encrypted.is_encrypted_run() or not collector.is_empty:
             _attach_to_failure(stop, collector, headers, context)
         raise
+    # With no outcome to attach, the value is only wrapped if it must be encrypted. That excludes a "hand-back value":
+    # the payload of an `exactly_once` task, which the worker passes on unchanged for the receiver to run.
     if collector.is_empty and (is_hand_back_value(context.task_id, value) or not encrypted.is_encrypted_run()):
         return value
     try:  # checked inside a list, because the value will be nested one level deeper in the result
         value_json = (text_of([value], Limits()) or "")[1:-1].encode() if value is not None else b""
     except (TooLarge, Unfit):
         if keeps_value:
-            return [value]  # the runner refuses it, and says why
+            # Return what has just failed the check, so that Orbit's runner refuses it too, and reports the reason.
+            return [value]
         value_json = b""
     if len(value_json) > packing.AVAILABLE_BYTES // 4 and not keeps_value:
         value_json = b""
@@ -81,7 +88,11 @@ def run_and_attach_outcome(
 def _attach_to_failure(
     stop: WorkerFailure | WorkerCancelled, collector: OutcomeCollector, headers: Mapping[str, Any], context: TaskContext
 ) -> None:
-    """Put the outcome into the details of a failure, or send it in a task of its own if those would get lost."""
+    """Put the outcome into the details of a failure, or send it in a task of its own if those would get lost.
+
+    They get lost if the effect is uncertain: the task goes to NEEDS_REVIEW, and that event carries no details. A
+    *carrier* then brings the outcome. It is an internal task that does nothing but return it.
+    """
     outcome = _pack_and_write(collector, headers, packing.AVAILABLE_BYTES)
     if encrypted.is_encrypted_run():
         stop.details = encrypt_failure_details(stop.details)
@@ -89,7 +100,8 @@ def _attach_to_failure(
     if not context.effect_uncertain:
         stop.details = build_result(outcome, context.task_id, **stop.details or {})
     elif not (has_next_attempt or collector.is_empty):
-        # The task will need a review, whose event has no result. A further attempt may still succeed if we die now.
+        # The carrier commits before Orbit has heard of this failure. If this worker dies in between, a further attempt
+        # may still succeed. So the states are marked `secondhand`, which means that they never replace a success.
         states = [msgspec.structs.replace(state, secondhand=True) for state in outcome.states]
         writing.write(packing.make_carrier_task(msgspec.structs.replace(outcome, states=states), headers))
 
@@ -98,5 +110,7 @@ def _pack_and_write(collector: OutcomeCollector, headers: Mapping[str, Any], max
     """Fit the outcome into `max_bytes`, commit the large parts that it only refers to, and return it."""
     outcome, prior_writes = packing.pack(collector, headers, max_bytes)
     for writes in prior_writes:
+        # These are statements without an outbox row (None), and they commit at once. Nothing refers to their rows until
+        # the outcome commits, so pruning is told to leave them alone for now.
         writing.write_row(None, large.with_delayed_pruning(writes), transactional=False)
     return outcome

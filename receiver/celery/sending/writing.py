@@ -1,7 +1,9 @@
 """Write a Celery task into the outbox table, in the transaction that its sender has open, or else commit it at once.
 
-The transport calls `publish` for each message. A message that belongs to the outcome of the running task is not written
-here, but collected; see `collecting`. For all others, `write_row` takes the first of these that the caller has:
+The transport calls `publish` for each message. With our result backend, a message that follows from the running task,
+such as the next step of its chain, is part of that task's *outcome*. It is not written here, but goes to a *collector*,
+and commits later with the task's result; see `collecting`. For all others, `write_row` takes the first of these that
+the caller has:
 
 1. the session of a `with joining(session):` block;
 2. the transaction of a function with `@once(session=...)`;
@@ -83,6 +85,8 @@ def capture_writes() -> Iterator[Sequence[tuple[dict[str, Any] | None, Sequence[
 
 def publish(celery: Any, message: Message) -> None:
     """Write the task of a message as its option `transactional` says. Raises as `write` does."""
+    # A task of beat takes the options for encryption and concurrency from its entry in the schedule. A retry takes the
+    # concurrency option from the call that it retries.
     message = concurrency.with_inherited_option(celery, encrypted.mark_if_entry_is_encrypted(celery, message))
     headers = message["headers"]
     misspelt.warn_of_call_options(headers["task"], message["properties"])
@@ -98,7 +102,11 @@ def publish(celery: Any, message: Message) -> None:
 
 
 def collector_for(headers: Mapping[str, Any], *, transactional: bool) -> OutcomeCollector | None:
-    """Return the running task's collector if a message belongs to its outcome. `collecting` has the rule."""
+    """Return the running task's collector if a message belongs to its outcome, or else None.
+
+    It does if it continues the task (a next step, a retry or a replacement), or if a hook such as `on_success` sends it
+    after the task has ended and outside of any transaction.
+    """
     if (collector := collecting.current_collector()) is None:
         return None
     is_from_hook = collector.has_ended and transactional and not _has_transaction()
@@ -134,9 +142,10 @@ def _commit_at_once(celery: Any, message: Message) -> None:
     call = CURRENT_CALL.get()
     if call is not None and call.dbapi.on_loop:
         raise TypeError(_BLOCKS_LOOP_MESSAGE)  # all other results and leases would wait for the statement
-    # A task from a result function normally gets a key that is derived from `ORIGIN`. But the function can be rolled
-    # back and called again. With the same key, its second call would send nothing, although a plugin has taken a lock
-    # for that task. So this one gets a new key.
+    # Inside a result function (`call`), a task's idempotency key is normally derived from the event in `ORIGIN`, so a
+    # repeated call sends nothing new. But this task survives if the function is rolled back and called again. A plugin
+    # such as celery-singleton then takes its lock a second time, and no task would run to release it. So `ORIGIN` is
+    # hidden here, and the task gets a new key each time.
     token = ORIGIN.set(ORIGIN.get() if call is None else None)
     try:
         task = build_submission(celery, message)
@@ -156,6 +165,9 @@ def build_rows(task: Submission, *, by_reference: bool = False) -> OutboxRows:
     """Return the task's row for the outbox, and the statements that store its message if that is large.
 
     `by_reference` stores the message like a large one, whatever its size.
+
+    `with_payload_comparison` makes the INSERT accept an existing row with the same key and payload as the same task,
+    even if its options differ.
     """
     make_row: Callable[..., dict[str, Any]] = build_row
     if blocks.current_block() is None and is_django_app_configured():
@@ -179,7 +191,11 @@ def write(task: Submission, *, before: Sequence[CompanionWrite] = ()) -> None:
 def write_row(
     row: dict[str, Any] | None, before: Sequence[CompanionWrite], *, transactional: bool = True, name: str | None = None
 ) -> None:
-    """Like `write`, for a row of `build_rows` or for statements alone. `name` is for the warning of a lost task."""
+    """Like `write`, for a row of `build_rows`, or with `row=None` for the statements in `before` alone.
+
+    The branches follow the list in the module's docstring. `name` is the task's name, for the warning that is logged if
+    the session of a `joining` block never commits it.
+    """
     if (captured := _CAPTURED_WRITES.get()) is not None:
         captured.append((row, before))
         return
@@ -189,6 +205,7 @@ def write_row(
         block.has_sent = True
         deferred.send(find_session(), row, before, blocks.SentTask(name, block, block.has_committed) if name else None)
         return
+    # In a function with `@once(session=...)`, the task is kept, and written just before that function's COMMIT.
     if transactional and is_deferring_tasks():
         from receiver.celery.sending import sessions
 

@@ -51,6 +51,7 @@ def _call_errbacks(
     errbacks = [celery.signature(errback) for errback in request.errbacks]
     needs_own_task = [_needs_own_task(celery, errback) for errback in errbacks]
     is_eager = celery.conf.task_always_eager or getattr(request, "is_eager", False)
+    # `celery_apps` has the apps that use our transport. A task of any other app is left to Celery.
     if not any(needs_own_task) or is_eager or celery not in celery_apps():
         original(request, error, traceback)
         return
@@ -61,7 +62,8 @@ def _call_errbacks(
         for errback, is_sent in zip(errbacks, needs_own_task, strict=True)
     ]
     original(patched_request, error, traceback)
-    for errback in called_inline:  # only now, because Celery would swallow an error
+    # Send them only now. Celery just logs the exception of an inline errback, so a failed send would go unnoticed.
+    for errback in called_inline:
         _send_as_task(errback, request, error, traceback)
 
 
@@ -83,7 +85,11 @@ class _ErrbackProxy(TaskProxy):
 
     @property
     def __header__(self) -> object:
-        """Celery counts the parameters of this function to tell the two forms apart. `tx` must not count."""
+        """A function with the task's signature, less the parameter `tx`, which we pass to an `exactly_once` task.
+
+        Celery counts its parameters. It calls an errback with several inline, and sends one with a single parameter
+        (the failed task's id) as a task. For a task with `bind=True` it is a `partial`, and Celery sends that too.
+        """
         header = self._get_current_object().__header__
         return header if isinstance(header, partial) or not takes_tx(header) else without_tx(header)
 
@@ -118,7 +124,8 @@ def _send_as_task(errback: Any, request: Any, error: Exception, traceback: str |
         with suppress(EncodeError, InvalidRequest):
             send_with(all_fields, _serializable_attributes(vars(error)), serializer=serializer)
             return
-    # An exactly_once message has a lower size limit than that of the failed task. The errback must run all the same.
+    # No serializer could encode it, or it was too large: an exactly_once message has a lower size limit than that of
+    # the failed task. The errback must run all the same, so it gets only the fields that identify the request.
     send_with({name: fields.get(name) for name in ("id", "task", "root_id", "parent_id", "retries")}, {})
 
 

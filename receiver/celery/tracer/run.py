@@ -72,20 +72,26 @@ class TracedRun:
                 kombu_message, app=task.app, task=task, hostname=TracedRun.hostname, on_reject=self._on_reject
             )
         except Exception as error:
+            # A message with the field `end` is an announcement, whose failure must not become the state of its task.
             if "end" not in message and not task.ignore_result:
                 task.backend.mark_as_failure(message["headers"]["id"], error)
             raise WorkerFailure("INVALID_PAYLOAD", details={"exception": class_name(error)}) from error
         rename_task(task.name, self._request.id)
+        # The third item of a message's body has the task's canvas: its callbacks, errbacks, chain and chord.
         self._request_dict = self._request.request_dict | {"is_eager": False} | (kombu_message.payload[2] or {})
         self._hard_limit_s = parse_time_limit(
             self._request.time_limits[0] or task.time_limit or task.app.conf.task_time_limit
         )
         self._tracer_arguments = (self._request.id, self._request.args, self._request.kwargs, self._request_dict)
-        if task.__trace__ is None:  # only now, because Sentry replaces this function when a child starts
+        # Build the tracer at the task's first run and no earlier, because Sentry replaces `build_tracer` when a child
+        # process starts.
+        if task.__trace__ is None:
+            # The library celery-aio-pool replaces `build_tracer` too, but we need Celery's own.
             aio_pool.bypass_tracer()
             tracer = trace.build_tracer(
                 task.name, task, hostname=TracedRun.hostname, app=task.app, Info=FailureNotingTraceInfo
             )
+            # Let the tracer see a cancellation or a shutdown, even if the task has caught that exception.
             enforce_attempt_stops(tracer)
             task.__trace__ = tracer
 
@@ -93,7 +99,8 @@ class TracedRun:
         self._should_requeue = requeue
 
     def receive(self) -> None:
-        """Send `task_received`, as Celery's worker does. Raises Withdrawn instead if the message has expired."""
+        """Send `task_received`, as Celery's worker does. For an expired message, raise Withdrawn to cancel the task."""
+        # Celery treats an expired message as revoked, and adds its id to the set `revoked` of this process.
         if self._request.revoked():
             revoked.discard(self._request.id)  # the application may use the id again
             raise Withdrawn("EXPIRED")
@@ -102,16 +109,17 @@ class TracedRun:
     def _tracking_steps(self, key: str, task_id: str) -> AbstractContextManager[None]:
         """Return a context in which the task's next steps get the same idempotency keys in every attempt.
 
-        `key` is the idempotency key of the message's own task, and `task_id` is Orbit's id of the running one.
+        `key` is the idempotency key of the task that the message describes, and the steps' keys are derived from it.
+        `task_id` is Orbit's id of the task that is running now, which can be an announcement for that one.
         """
         lineage = steps.lineage_of(self._message, key)
         return steps.track_steps(self._request_dict, self._request.args, lineage=lineage, task_id=task_id)
 
     def _propagating_first_sent(self, key: str | None = None) -> AbstractContextManager[None]:
-        """Return a context in which retries and next steps inherit when this work was first sent, for revocations.
+        """Return a context in which retries and next steps inherit the time at which this work was first sent.
 
-        `key` is the idempotency key of the message's own task. A link that still lacks an id gets a random one, as in
-        Celery.
+        A revocation only applies to work that was sent before it, so they must not count as sent later. `key` is as in
+        `_tracking_steps`. A callback or errback that still lacks an id gets a random one, as in Celery.
         """
         step_ids = steps.collect_step_ids(self._request_dict, self._request.args, new_id())
         return first_sent.propagate(self._message, key, self._request_dict, step_ids)
@@ -170,7 +178,8 @@ def parse_time_limit(limit: float | str | None) -> float | None:
 def continuation_fields(stop: WorkerFailure | WorkerCancelled) -> dict[str, object]:
     """Return the fields of a result that reports one of `NON_FINAL_CODES` to Orbit as a success.
 
-    Such a result has no details. Without them, a requeue by the task's own Reject would look like a pause for a deploy,
-    so it is reported as a retry.
+    `continued_as` keeps the code for the task's history. REQUEUED has two causes, which only `stop.details` tells
+    apart: with details, the task has raised `Reject(requeue=True)`, and without, it has paused for a worker's shutdown.
+    A success has no details, so the first case is reported as a retry, or it would look like such a pause.
     """
     return {"continued": True, "continued_as": RETRIED if stop.code == REQUEUED and stop.details else stop.code}

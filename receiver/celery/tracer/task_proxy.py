@@ -26,4 +26,7 @@ class TaskProxy(Proxy):  # type: ignore[misc]  # - Celery ships no types
         return self.run(*args, **kwargs)
 
     def before_start(self, *_: object) -> None:
-        """Skip this hook. It belongs to the task's own function, so whoever runs that also calls the hook."""
+        """Do nothing when the tracer calls this hook, because the task's own function may not run at all.
+
+        If `function` does run it, then `function` calls the task's real `before_start` first.
+        """

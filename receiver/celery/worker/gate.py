@@ -6,6 +6,9 @@ A *gate* is the object that Orbit's runner consults about each task. It calls `c
 this subclass adds what Celery's worker does.
 
 A *slot* is the capacity for one running task.
+
+The runner keeps a task's own outcome in `call.word`, which is None while it runs. The outcomes are `Returned`,
+`Failed`, `Withdrew` (cancelled), `Crashed` (its effect is unknown) and `Uncalled` (its function never began).
 """
 
 from __future__ import annotations
@@ -97,10 +100,11 @@ class CeleryGate(AppGate):
         ]
 
     def lookup_for(self, key: str | None, payload_version: str, payload: Value) -> RevocationLookup | None:
-        """Return which revocations apply to a task, or None if it cannot be revoked.
+        """Return the query for the revocations that apply to a task, or None if it cannot be revoked.
 
-        As in Celery, an application can use a revoked id again after `REVOKE_EXPIRES`. `first_sent` has the time that
-        counts for this.
+        As in Celery, an application can use a revoked id again after `REVOKE_EXPIRES`. A retry or a later step counts
+        as sent when its first task was, whose key and time are in `origin`. With `result_id`, the same query also finds
+        out whether a caller of `get` is waiting for the task; see `_is_awaited`.
         """
         if not _is_celery_payload(payload_version):
             return super().lookup_for(key, payload_version, payload)
@@ -122,11 +126,13 @@ class CeleryGate(AppGate):
         A task that is too early either waits here, or goes back to Orbit as a retryable failure; see `rates`.
         """
         if self._is_late_revocation_notice(task):
+            # Report the internal task as done without running it, so that it does not store REVOKED.
             return Returned(None)
         if (limiter := self._rate_limiter_for(task)) is None:
             return None
         now = time.monotonic()
-        # By its third attempt, a task has been given a start time (a turn), if only by another worker.
+        # A postponed task is given a *turn*, the time at which it may come back and start. Its first attempt may only
+        # be told to ask again, but its second gets a turn. So by the third it has had one, if only from another worker.
         had_turn = limiter.arrive(task.task_id, now) or task.attempt_number >= 3
         if not self._may_keep_slot(task, limiter, now, had_turn=had_turn):
             delay_s = limiter.postpone(task.task_id, now, is_new=task.attempt_number == 1)
@@ -139,6 +145,7 @@ class CeleryGate(AppGate):
             await asyncio.sleep(wait_s)
         finally:
             self._waiting_in_slots -= 1
+        # The task may have been revoked during the wait.
         return await self.check(task)
 
     def began(self, task: AssignedTask, call: AnyCall) -> None:
@@ -159,16 +166,21 @@ class CeleryGate(AppGate):
         """
         running = self._running.pop(call, None)
         if running and isinstance(running.task.payload, dict) and envelope.may_have_steps(running.task.payload):
-            note_write()  # wake the outbox relay, which a child cannot tell that it has sent the next step
+            # A child process may have written the task's next step to the outbox. It cannot wake the relay of this
+            # process, which submits those rows to Orbit, so do that here.
+            note_write()
         if running and running.terminate_signal and isinstance(call.word, Crashed | Uncalled):
+            # With `asks`, the runner itself requests the cancellation from Orbit, which knows of none.
             return Withdrew(REVOKED, strict.canonical({"signal": running.terminate_signal}).decode(), asks=True)
         return call.word
 
     def may_wait(self, task: AssignedTask, result: str | None) -> bool:
         """Whether a task's success may be stored later, in a batch, because nothing is waiting for it.
 
-        No task can wait for a Celery task with `after`, so unlike the base class, this does not ask whether any task is
-        blocked. If several tasks share the handler, the functions of the task itself decide.
+        That is so if storing it runs no function and sends no next step (`_is_only_stored`), and no caller of `get`
+        waits. The base class also asks `has_blocked` whether any task waits for others with the option `after`. That
+        option cannot name a Celery task, so this does not. If `has_blocked` is None, the receiver of this process has
+        another handler than the App, which can do anything with a result, and the base class says no.
         """
         if self.has_blocked is None or not _is_celery_payload(task.payload_version):
             return super().may_wait(task, result)
@@ -176,6 +188,7 @@ class CeleryGate(AppGate):
             # An internal task reports an outcome that is already late. If that is a part of a large outcome, a chord
             # may need the states that it carries.
             return False
+        # Many tasks share these two handlers, and the label then has the task's own name.
         name = (
             task.labels.get("task", task.handler)
             if task.handler in {OTHER_QUEUE_HANDLER, LARGE_HANDLER}
@@ -228,7 +241,12 @@ class CeleryGate(AppGate):
         return self._rate_limiters[name]
 
     def _may_keep_slot(self, task: AssignedTask, limiter: RateLimiter, now: float, *, had_turn: bool) -> bool:
-        """Whether a task with a rate limit starts or waits here. Going back to Orbit uses one of its attempts."""
+        """Whether a task with a rate limit starts or waits here, instead of going back to Orbit.
+
+        Going back uses an attempt, so the last attempt stays. A task without a turn only stays if it can start now and
+        overtakes nobody. One that has had its turn may also wait for a time that is too short for Orbit to bring it
+        back (`ROUND_TRIP_S`), while fewer than half of the slots are used for waiting.
+        """
         if task.attempt_number >= task.max_attempts:
             return True
         wait_s = limiter.wait_s(now)

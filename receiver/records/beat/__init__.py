@@ -6,8 +6,9 @@ The leader's lease is unused, held, or vacant because it has expired or was rele
 is held, and `receiver dismiss` makes a vacant one unused. An entry of the schedule is current, or removed once the
 scheduler no longer has it. A removed entry is kept for a time, in case it comes back, and is then deleted.
 
-The transaction of a run locks its tasks' rows, then its entry, and last the lease, so the application's code never
-holds up a renewal. With django-celery-beat, the row of that library's own table comes first.
+When an entry is due, one transaction writes its tasks to the outbox, then updates the entry's row, and last locks the
+lease. The lease is thus locked only briefly, and the application's code never keeps the leader from renewing it. With
+django-celery-beat, the row of that library's own table comes first.
 
 lease     the leader's lease, in `receiver_state`
 entries   the rows of `receiver_beat`

@@ -5,6 +5,13 @@ row of the outbox. If its id is used again, its `run` grows, and only the member
 
 In the SQL, `j` is a join, `m` a member, `o` a row of the outbox, and `v` a task's view, which has its last stored
 state. An empty `queue_id` means that the sender has named no queue.
+
+A member's id is its task's idempotency key for `after`, and Celery's task id for a chord. The prefix of a join's id
+tells the two kinds apart. A member is PENDING until its task has ended, or MISSING if the outbox has no row for its
+key. A join is `waiting` for its members, `held` while a failed or missing one keeps it from going on, and `closed` once
+nobody needs its members. With `any_end`, a failure counts like a success.
+
+`$most` is a limit, and `$names` are the receiver names under which results are stored.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -57,10 +64,12 @@ NEWEST_IN_STATE: Final = sql(
     f" FROM (SELECT * FROM {_JOINS_IN_STATE} ORDER BY changed_at DESC LIMIT $most) AS j"
     f" LEFT JOIN {_BLOCKED_ROW_OF_JOIN} ORDER BY j.changed_at DESC"
 )
+"""The rows of `ListedJoin`."""
 OLDEST_IN_STATE: Final = sql(
     f"SELECT j.*, o.created_at FROM (SELECT {COLUMNS} FROM {_JOINS_IN_STATE} ORDER BY changed_at LIMIT $most) AS j"
     f" LEFT JOIN {_BLOCKED_ROW_OF_JOIN}"
 )
+"""The joins that have been unchanged for longest, each with the time at which its blocked row was written."""
 HELD_BY_FAILURE: Final = sql(
     "SELECT j.changed_at, j.join_id, j.run FROM receiver_joins AS j FORCE INDEX (by_state)"
     f" STRAIGHT_JOIN {_BLOCKED_ROW_OF_JOIN}"
@@ -68,7 +77,10 @@ HELD_BY_FAILURE: Final = sql(
     " AND ($at IS NULL OR j.changed_at > $at OR j.changed_at = $at AND j.join_id > $after)"
     " ORDER BY j.changed_at, j.join_id LIMIT $most"
 )
-"""A page of the joins with `after` that wait for the repair of a failed member."""
+"""A page of the joins with `after` that wait until an operator repairs a failed member.
+
+`$at` and `$after` are the `changed_at` and the id of the last join of the previous page.
+"""
 
 _MEMBERS_WITH_JOINS: Final = (
     "receiver_members AS m FORCE INDEX (by_member)"
@@ -103,8 +115,9 @@ FAILED_MEMBERS: Final = sql(
     f"SELECT member_id {_FROM_MEMBERS_OF_RUN} AND state NOT IN ('{PENDING}', '{MISSING}', '{SUCCEEDED}') LIMIT $most"
 )
 ANY_ADDED: Final = sql(f"SELECT 1 {_FROM_MEMBERS_OF_RUN} AND added AND state = $state LIMIT 1")
-"""Whether a member from Celery's `add_to_chord` has a state."""
+"""Whether any member that Celery's `add_to_chord` has added to a running chord is in the state `$state`."""
 HAS_POSITION: Final = sql(f"SELECT 1 {_FROM_MEMBERS_OF_RUN} AND position = $position LIMIT 1")
+"""Whether the member with this index in a chord's header has a row. The last index shows that all were sent."""
 HAS_ENDED: Final = sql(f"SELECT 1 {_FROM_MEMBERS_OF_RUN} AND member_id = $member AND state <> '{PENDING}'")
 
 OPEN_MEMBERS: Final = sql(
@@ -117,8 +130,11 @@ OPEN_MEMBERS: Final = sql(
     f" WHERE j.join_id IN ($ids) AND m.state <> '{SUCCEEDED}' AND (m.state <> '{PENDING}' OR v.state IS NOT NULL"
     f" OR o.state IS NULL OR o.state IN ('{RowState.REFUSED}', '{RowState.DISCARDED}') OR o.reason IS NOT NULL)"
 )
-"""The members that have not succeeded, with what the outbox and the views say of each. Pending members for which
-those have nothing new are left out."""
+"""The members that have not succeeded, each with the state of its outbox row and of its view, to update the joins.
+
+A pending member is only returned if there may be news: it has a stored result, or its outbox row is gone, refused or
+discarded, or has a `reason`.
+"""
 FIRST_PENDING_MEMBERS: Final = sql(
     "SELECT j.join_id, o.operation_key, o.task_id FROM receiver_joins AS j FORCE INDEX (PRIMARY)"
     " STRAIGHT_JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
@@ -130,8 +146,12 @@ FIRST_PENDING_MEMBERS: Final = sql(
     " AND (SELECT 1 FROM receiver_task_views AS v FORCE INDEX (PRIMARY)"
     " WHERE v.consumer_name IN ($names) AND v.queue_id = $queue_id AND v.task_id = o.task_id LIMIT 1) IS NULL"
 )
-"""The first pending member of each task with `after`, if its result must come from Orbit. One member is enough: either
-it leads to the task, or the task can never start. In any other state, the relay or `receiver.flows.checks` goes on."""
+"""For each join with `after`, its first pending member, if that was submitted to Orbit and has no stored result.
+
+The search for stalled tasks then asks Orbit whether that result will ever come. One member is enough. If it ends, a
+later search gets the next one, and if it never does, the waiting task can never start. A member whose outbox row is in
+any other state is left to the relay or to `receiver.flows.checks`.
+"""
 
 
 class ListedJoin(NamedTuple):

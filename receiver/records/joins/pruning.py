@@ -1,6 +1,10 @@
 """The SQL with which `receiver prune` finds old joins, and deletes them with their members.
 
 A *join* is the row that counts the tasks, its *members*, for which a chord or a task with `after` waits.
+
+Its `run` grows if its id is used again. In the SQL, `j` is a join, `m` a member, `o` the outbox row of the waiting
+task, and `v` that task's *view*, the row with its last stored state. Each of the receiver's names (`$names`) can have a
+view, so the one with the highest version counts. An empty `queue_id` means that the sender has named no queue.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -32,12 +36,15 @@ SELECT_OLD: Final = sql(
     " AND (j.changed_at > $at OR j.join_id > $after) AND j.changed_at < $before"
     " ORDER BY j.changed_at, j.join_id LIMIT $most"
 )
-"""A page of `OldJoin` rows, which follows the position `$at`, `$after`."""
+"""A page of up to `$most` joins that last changed before `$before`, as `OldJoin` rows.
+
+`$at` and `$after` are the `changed_at` and the id of the last join of the previous page.
+"""
 WAITING_KEYS: Final = sql(
     "SELECT operation_key FROM receiver_joins FORCE INDEX (by_state)"
     f" WHERE state IN ({_OPEN_STATES}) AND operation_key IN ($keys)"
 )
-"""Those of some keys whose tasks still have an open join."""
+"""Those of the idempotency keys in `$keys` whose tasks are still waiting for the members of a join."""
 _LOCK_JOINS: Final = sql(f"SELECT {_VERSION_COLUMNS} FROM {_JOINS} WHERE j.join_id IN ($ids) FOR UPDATE SKIP LOCKED")
 LOCK_MEMBERS: Final = sql(
     "SELECT join_id, member_id FROM receiver_members FORCE INDEX (PRIMARY) WHERE join_id IN ($ids)"
@@ -52,7 +59,11 @@ DELETE: Final = sql("DELETE FROM receiver_joins WHERE join_id = $id")
 
 
 class OldJoin(NamedTuple):
-    """A join, with its task's row in the outbox and that task's last stored state (its view), as far as they exist."""
+    """A join, with its task's row in the outbox and that task's last stored state (its view), as far as they exist.
+
+    `key` is the waiting task's idempotency key. `row_state`, `row_at` (its `due_at`) and `chosen_queue_id` (the queue
+    that a relay has chosen for it) are from the outbox row. `view_state` and `view_at` are from the view.
+    """
 
     changed_at: datetime
     id: str

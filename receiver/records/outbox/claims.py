@@ -10,6 +10,8 @@ A new `due_at` or state moves the row in the index `by_state`, so it must wait i
 there. An `InPlaceClaim` changes no indexed column, and so never waits for a gap.
 
 In the SQL, `$own` is the relay's queue, and `$queue_id` a value of the column, which is NO_QUEUE if the row names none.
+`$sent` has the keys that the leader has sent without a claim and not yet marked, which must not be sent again. A
+request is only read if it has at most `$bytes` bytes. `$lock` is the name of the MySQL lock whose holder is the leader.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -89,12 +91,19 @@ _POLL: Final = f"{_SUMMARY_COLUMNS}, {_NO_TASK_COLUMNS}" + _union_due_rows(0, "$
 POLL: Final = sql(f"SELECT NULL, NULL, NULL, {_POLL}")
 """Read one summary row for `PollResult`, and the first due rows, each with the number of its queue."""
 POLL_AS_LEADER: Final = sql(f"SELECT NULL, @@GLOBAL.gtid_executed, NULL, {_POLL}")
-"""MySQL reads the variable before the first row, so the poll sees all that these transactions have written."""
+"""POLL, which also reads the ids (GTIDs) of the server's committed transactions.
+
+The leader waits for the next COMMIT between its polls, and can skip these: MySQL reads the variable before the first
+row, so the poll sees all that they have written.
+"""
 _RECEIVER_QUEUES: Final = (
     f"SELECT CAST(JSON_ARRAYAGG(queue_id) AS BINARY) FROM ({QUEUE_OF_EACH_RECEIVER.text}) AS receivers"
 )
 POLL_WITH_RECEIVERS: Final = sql(f"SELECT NULL, @@GLOBAL.gtid_executed, ({_RECEIVER_QUEUES}), {_POLL}")
-"""POLL_AS_LEADER, which also reads `receiver_state`."""
+"""POLL_AS_LEADER, which also reads the queue of each receiver name that uses this database.
+
+The leader needs that list, because it may only skip the claim for rows that no receiver of another name can send.
+"""
 LOCK_DUE: Final = sql(
     f"SELECT {_TASK_COLUMNS} FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE state = '{RowState.WAITING}' AND queue_id = $queue_id AND {_IS_DUE} AND ($repeat OR reason IS NULL)"
@@ -112,8 +121,9 @@ class DueTask(NamedTuple):
     """A row that is to be submitted, with the columns of `_TASK_COLUMNS`.
 
     `request` is empty if the query has left it out because of its `size`. `old_since` is the row's `created_at` if it
-    is older than a day, which is Orbit's shortest `retention_days`, and otherwise None. `has_chosen_queue` says that a
-    relay has already recorded a queue for a row that names none.
+    is older than a day, which is Orbit's shortest `retention_days`, and otherwise None. Orbit may have run such a task
+    and forgotten its key since, so the relay checks that before it sends the row. `has_chosen_queue` says that a relay
+    has already recorded a queue for a row that names none.
     """
 
     key: str
@@ -130,7 +140,9 @@ class DueTask(NamedTuple):
 class SendResult(NamedTuple):
     """The next state of a row, with the id of its task, or with the reason why it has none.
 
-    `other_payload` says that Orbit's task is from an earlier call of a result function, which gave it another payload.
+    `other_payload` says that Orbit already had a task with this key, but with another payload. That happens if the
+    application's function for a result is called again, as after a restore, and submits other arguments. The key is
+    then recorded for an operator.
     """
 
     state: RowState
@@ -202,8 +214,8 @@ async def poll(
 ) -> PollResult:
     """Return what is due for the relay of a queue, without locking anything.
 
-    `lock` is the name of the leader's lock. The rows with the keys in `sent` are skipped. Only a relay that `leads`
-    gets the requests.
+    `lock` is the name of the leader's lock. The rows with the keys in `sent` are skipped. Only the leader (`leads`)
+    gets the column `request`, because any other relay must claim a row before it sends it.
     """
     as_leader = POLL_WITH_RECEIVERS if with_receivers else POLL_AS_LEADER
     rows = await transaction.fetch(
@@ -329,6 +341,8 @@ async def record_outcomes(
     )
     if not (skipped_keys := {key for key, _ in outcome_by_identity} - {key for key, _, _ in locked}):
         return []
-    # A failover can lose a row together with its task. If the key is written again, this outcome is not that row's.
+    # SKIP LOCKED leaves out locked rows and missing ones alike, and only the locked ones may be tried again. A row can
+    # be missing because a failover has lost it together with its task. If the application then writes its key again,
+    # this outcome must not be recorded for the new row.
     existing = {key for (key,) in await transaction.fetch(EXISTING, {"queue_id": queue_id, "keys": [*skipped_keys]})}
     return [row for row in outcomes if row.key in existing]

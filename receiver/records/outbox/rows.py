@@ -1,8 +1,16 @@
 """Read and change the outbox for operators: which tasks are not submitted and why, and retry, discard or resubmit them.
 
-The commands, the dashboard, the monitor and pruning use `Outbox`. `receiver.records.outbox.states` explains the states
-and the column `due_at`. A *replay* delivers results again, as after a restore from a backup; see `replayed` and
-`changed_payloads` for what that can leave in the outbox.
+The commands, the dashboard, the monitor and pruning use `Outbox`. Each row is a task that the application has written,
+and that the *relay* submits to Orbit. Its *key* is its idempotency key.
+
+- `queue_id` is the queue that the sender has named, or NO_QUEUE (empty). In that case, a relay records the queue that
+  it has picked in `chosen_queue_id`.
+- `due_at` is a waiting row's place in the order of sending. For a submitted, refused or discarded row, it is the time
+  at which it got that state; see `receiver.records.outbox.states`.
+
+A *replay* calls the application's handler again for old results, as after a restore from a backup. The tasks that it
+submits may have run before, so their rows are written as refused, and are *unchecked* until the replay has compared
+them with Orbit. One that Orbit does not know is then *held* for an operator to decide.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -61,14 +69,16 @@ SAMPLE: Final = sql(
 )
 """Read enough rows of a state and queue to count them up to MAX_ROWS, and to find the one that is most overdue.
 
-The index is ordered by `due_at`, which each step of priority moves a day back. So that row may be the first of any of
-these days. A row that has failed goes to the end of the order, so the last row is read too.
+The index is ordered by `due_at`, and a task is given priority by backdating that, a day for each step. So the oldest
+row need not be the first: it may be the first of any of the last nine days. A row whose submission has failed goes to
+the end of the order, so the last row is read too.
 """
 PAGE: Final = sql(
     f"SELECT {ENTRY_COLUMNS} FROM receiver_outbox {_WHERE_STATE}"
     " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
     f" AND due_at <= $before ORDER BY due_at, operation_key LIMIT {MAX_ROWS}"
 )
+"""A page of rows. `$at` and `$after` are the `due_at` and the key of the last row of the previous page."""
 NTH_LATEST_DUE_AT: Final = sql(
     f"SELECT due_at FROM receiver_outbox {_WHERE_STATE} ORDER BY due_at DESC LIMIT 1 OFFSET $count"
 )
@@ -83,6 +93,7 @@ ANY_FOR_OTHER_QUEUE: Final = sql(
     f"SELECT 1 FROM receiver_outbox WHERE state IN ('{RowState.WAITING}', '{RowState.BLOCKED}')"
     " AND COALESCE(chosen_queue_id, queue_id) NOT IN ('', $queue_id) LIMIT 1"
 )
+"""Whether a task that is not submitted yet is meant for another queue than `$queue_id`."""
 TASKS_WITH_RESULT: Final = sql(
     "SELECT task_id FROM receiver_task_views"
     " WHERE consumer_name IN ($names) AND queue_id = $queue_id AND task_id IN ($task_ids)"
@@ -94,7 +105,11 @@ KEYS_WITHOUT_RESULT: Final = sql(
     f" WHERE o.state = '{RowState.SUBMITTED}' AND o.queue_id = $of_queue AND o.due_at >= $since"
     " AND COALESCE(o.chosen_queue_id, o.queue_id) = $queue_id AND v.task_id IS NULL"
 )
-"""Read the keys as one text, which costs the driver far less than a row for each. They come in the index's order."""
+"""The keys of the tasks that were submitted to `$queue_id` since `$since`, and have no stored result.
+
+`$of_queue` is the value of the column `queue_id`: that same queue, or NO_QUEUE. The keys are read as one text, which
+costs the driver far less than a row for each. They come in the index's order.
+"""
 
 
 class OutboxEntry(NamedTuple):
@@ -136,7 +151,8 @@ class TaskList(NamedTuple):
 class OutboxSummary(NamedTuple):
     """The numbers of waiting and refused rows of the outbox, and what is known about the causes.
 
-    - `behind_s` is the greatest `lateness` of a waiting row, and `reason` says why one of them was not submitted.
+    - `behind_s` is by how much a waiting row is overdue at most: its age, less the time for which it was meant to let
+      others go first. `reason` says why one of them was not submitted.
     - `unserved` are the queues of waiting rows for which no receiver has ever started on this database.
     - `held` are the refused rows that a replay has left to an operator.
     - `unchecked` counts the refused rows that a replay has yet to compare with Orbit.
@@ -295,11 +311,15 @@ class Outbox:
         self, since: datetime | None = None, *, before: datetime | None = None
     ) -> AsyncIterator[list[OutboxEntry]]:
         """Return pages of this queue's rows that were submitted by now or `before`, and have no stored result."""
-        async for _, entries in self._submitted_pages(before or await self.now(), since):  # the relay goes on meanwhile
+        # The relay submits more rows meanwhile, so without a fixed end, the pages might never run out.
+        async for _, entries in self._submitted_pages(before or await self.now(), since):
             yield entries
 
     async def sample_without_result(self, since: datetime | None, most: int) -> list[OutboxEntry]:
-        """Return about `most` evenly spaced rows of `pages_without_result`. `since` is from `start_of_latest`."""
+        """Return about `most` evenly spaced rows of `pages_without_result`. `since` is from `start_of_latest`.
+
+        The check for tasks that Orbit has lost uses this sample.
+        """
         parameters: dict[str, Any] = {"names": await self.receiver_names() or [""], "since": since or datetime.min}  # noqa: DTZ901
         sample = []
         for row_queue_id in (self._queue_id, NO_QUEUE):

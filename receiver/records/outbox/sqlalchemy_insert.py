@@ -77,9 +77,14 @@ _BASE_INSERT: Final = TaskInsert(receiver_outbox).values(
 
 
 def build_core_insert(row: dict[str, Any], request_hex: Callable[[], str]) -> TaskInsert:
-    """Return the INSERT for a row of `build_row`, and remove the entries that are not columns from `row`.
+    """Return the INSERT for a row of `receiver.outbox.request.build_row`. Entries that are no columns leave `row`.
 
-    SQLAlchemy calls `request_hex` for the request when it executes the statement.
+    Those entries are `head_start_s`, by which `due_at` is backdated to give the task its priority, and the parameters
+    of the *upsert*. That is the ON DUPLICATE KEY UPDATE clause, which accepts an existing row with the same key if it
+    is the same task, and makes the statement fail if it is another one.
+
+    `request_hex` returns the column `request`. SQLAlchemy only calls it when it executes the statement, by which the
+    caller notices a statement that the application has built and never executed.
     """
     upsert = _cached_clause(upsert_for(row))
     upsert_values = {name: row.pop(name) for name in UPSERT_PARAMETERS if name in row}

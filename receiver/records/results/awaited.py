@@ -3,7 +3,8 @@
 Workers store results in batches if nobody needs them at once. A worker that finds this row does not delay that task's
 result. `receiver.celery.results.waiting` writes it. This module does no I/O, and does not import Celery.
 
-The row has no content. Pruning deletes it like an unreferenced piece of a large value, and so does release 0.7.0.
+The row has no content. It needs no cleanup of its own: the table also holds pieces of large values, and pruning takes
+the row for a piece that nothing refers to, and deletes it. That also works in workers of release 0.7.0.
 """
 # ruff: noqa: S608 - only constants are formatted
 

@@ -10,6 +10,10 @@ The key of a row is Celery's id and a `part`, which says what the row has:
 - A chord's own *copy* of a member's outcome. It needs one because another task can use the member's id before the chord
   ends.
 
+A task's *outcome* is the final state that is written in the transaction which stores the task's result. A row is
+invisible to readers from `expires_at` on. From `due_at` on, pruning examines it, and either deletes it or moves
+`due_at` because the row is still needed.
+
 All texts are ASCII, so that no character set of an application's connection changes them. Stored rows have these
 formats, so they may only be extended.
 """
@@ -39,13 +43,16 @@ UNUSED_PIECES_S: Final = 30 * 24 * 3600
 """How long pieces are kept without a state that refers to them. A worker may have died before it reported the
 outcome."""
 _REPLACED_PIECES_S: Final = 60
-"""How soon pruning examines pieces that commit together with their state. It is soon, because a progress state is
-often replaced. The next state cannot delete them itself, because a reader asks for the pieces only after it has read
-their state."""
+"""How soon pruning examines the pieces of a state that is no outcome, such as one from `update_state`.
+
+Such a state is often replaced, which leaves its pieces unused, so the time is short. The write of the next state cannot
+delete them itself, because a reader that has just read the old state may be about to ask for its pieces.
+"""
 
 _PIECES_REFERENCE: Final = re.compile(r"pieces ([0-9a-f]{40}) (\d{1,4})")
 
 _EXPIRY: Final = "ADDDATE(UTC_TIMESTAMP(6), INTERVAL %(expires_s)s SECOND)"
+# The `{}` is filled with the values of `task_id` and `ended_at`, which only an outcome has.
 _INSERT: Final = (
     "INSERT INTO receiver_results (result_id, part, state, content, task_id, ended_at, expires_at, due_at)"
     f" VALUES (%(id)s, %(part)s, %(state)s, %(content)s, {{}}, {_EXPIRY}, {_EXPIRY}) AS new ON DUPLICATE KEY UPDATE "
@@ -78,15 +85,20 @@ _ENDED_MEANWHILE: Final = (
     "COALESCE(receiver_results.ended_at > SUBDATE(UTC_TIMESTAMP(6), INTERVAL %(age_us)s MICROSECOND), FALSE)"
     " AND receiver_results.state <> 'RETRY'"
 )
-"""True if an outcome was stored after the writing run began. That run was then given up, and no outcome of its own
-will replace what it writes. RETRY is excepted, because the next try will have an outcome."""
-# As with Redis, a success is not replaced.
+"""True if an outcome was stored after the start of the run that is now writing a state, `age_us` microseconds ago.
+
+That run was given up, but is still going. If its progress replaced the outcome, the task would look unfinished for
+good. The outcome RETRY is excepted, because the next try will store another one.
+"""
+# Writes a state that is no outcome. As with Celery's Redis backend, it does not replace a success, unless that is
+# already due for pruning.
 _WRITE_STATE: Final = _INSERT.format("NULL, NULL") + _replace_if(
     f"NOT ({_HAS_SUCCESS} AND receiver_results.due_at > UTC_TIMESTAMP(6)) AND NOT ({_ENDED_MEANWHILE})",
     *("content", "expires_at", "state", "due_at"),
 )
 _OVERWRITE: Final = _INSERT.format("NULL, NULL") + _replace_if("TRUE", "content", "expires_at", "due_at")
-# With its old state, a forgotten success would keep the failure of a later task with that id from being seen.
+# This also clears `state`. The conditions above protect a SUCCESS, so a forgotten one would keep the failure of a later
+# task with the same id from being stored.
 _FORGET: Final = (
     "UPDATE receiver_results SET state = '', expires_at = UTC_TIMESTAMP(6), due_at = UTC_TIMESTAMP(6)"
     " WHERE result_id = %(id)s AND part = %(part)s"

@@ -1,7 +1,11 @@
 """Delete old data. An operator does that with `receiver prune`, and a worker does it periodically by its retention.
 
+An *event* is a task's result. The *inbox* has the stored events, a task's *view* has its newest one, and the
+*quarantine* has refused ones. The *outbox* has the tasks that the application has sent to Orbit, the task queue. A
+*join* counts the tasks for which another task waits, and a *receipt* proves that a function with `once` has committed.
+
 prune           the command's deletion of old results, or of all rows of old tasks
-retention       the worker's periodic job, which first deletes in Orbit
+retention       the worker's periodic job, which deletes old tasks first in Orbit, and then here
 sweep           one pass of that job over the inbox, the views, the quarantine and the outbox
 requirements    checks the privileges, permissions and indexes that retention needs
 horizon         asks Orbit which events it can still deliver

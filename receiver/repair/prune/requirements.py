@@ -56,9 +56,11 @@ async def check_requirements(client: OrbitClient, lane: Lane) -> None:
 async def _unmet_in_orbit(client: OrbitClient) -> list[UnmetRequirement]:
     if (granted := await none_if_unsupported(client.get_permissions())) is None:
         return [_OLD_NODE]
+    # `with_option` names a permission together with the option of `orbit-admin` that grants it.
     if lacking := [with_option(permission) for permission in _PERMISSIONS if permission not in granted.permissions]:
         todo = "make a new one with `orbit-admin credentials create`, and add these options"
         return [UnmetRequirement(f"the credential lacks {', '.join(lacking)}", todo)]
+    # The answer does not matter. A node (a server of Orbit) that does not know this request cannot remove old tasks.
     return [_OLD_NODE] if await none_if_unsupported(client.get_removal(client.credentials.queue_id)) is None else []
 
 

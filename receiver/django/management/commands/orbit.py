@@ -5,7 +5,10 @@ from receiver.django.management.delegation import DelegatingCommand
 
 
 class Command(DelegatingCommand):
-    """Runs the command `orbit`."""
+    """Runs the command line program `orbit`. It takes over the process, so `call_command` is refused.
+
+    `library_alternative` is what that error recommends instead.
+    """
 
     help = "Show, cancel and repeat this project's tasks."
     name = "orbit"
