@@ -33,6 +33,7 @@ def explain_error(error: Exception, variable: str = DSN_VARIABLE) -> str:
     if isinstance(error, DatabaseError):
         if variable == DSN_VARIABLE and is_django_app_ready():  # a Django project usually does not set the variable
             variable = f"DATABASES[{database_alias()!r}]"
+        # We may have filled the variable ourselves, from a URL in Celery's settings. The user only knows that setting.
         elif variable == DSN_VARIABLE and os.environ.get(variable) in dsns_from_celery:
             variable = URL_SETTING
         if error.errno == NO_SUCH_TABLE:
@@ -41,6 +42,7 @@ def explain_error(error: Exception, variable: str = DSN_VARIABLE) -> str:
                 " right database. To create tables, run `receiver init`, or after an upgrade `receiver migrate`"
             )
         return f"{error} (the database in {variable})"
+    # This process uses an Orbit inside its own database, so there is no URL or credential to check.
     if advice.embedded and isinstance(error, HTTPError | SessionRefused | TransportError):
         return f"{error} (the embedded Orbit)"
     return _explain_orbit_error(error)

@@ -68,7 +68,7 @@ class Extension(Generic[AppT]):
         """Return the App that stands for one of the framework's objects, or None for any other object."""
 
     def before_discovery(self, project: AppT) -> None:
-        """Prepare a Django project's App, whose modules with tasks are about to be imported."""
+        """Prepare `project`, the App of a Django project, whose modules with tasks are about to be imported."""
 
     def after_discovery(self, project: AppT) -> None:
         """Attach the framework to a Django project's App, after the modules with tasks have been imported."""
@@ -89,7 +89,10 @@ class Extension(Generic[AppT]):
         return {}
 
     def only_sends_task(self, callback: object) -> bool:
-        """Whether a callback of Django's `on_commit` only sends a task, which would join an open transaction."""
+        """Whether a callback of Django's `on_commit` only sends a task, which would join an open transaction.
+
+        `once` calls such a callback before its COMMIT, so that the task commits with the function's rows.
+        """
         return False
 
     def prepare_worker(self, app: AppT, options: WorkOptions) -> Companion | None:
@@ -100,6 +103,6 @@ EXTENSIONS: Final[list[Extension[Any]]] = []
 
 
 def register(extension: Extension[Any]) -> None:
-    """Let every App ask this extension."""
+    """Let every App call this extension's hooks, and let users name the framework's objects in RECEIVER_HANDLER."""
     EXTENSIONS.append(extension)
     ADAPTERS.append(extension.app_for)

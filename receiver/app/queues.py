@@ -31,7 +31,7 @@ def parse_queue_name(value: object) -> str:
 
 def parse_queue_names(value: object) -> tuple[str, ...]:
     """Read the queues of a process: a text with commas, or several such texts. Raises InvalidConfiguration."""
-    value = plain(value)
+    value = plain(value)  # resolves an object that stands for a value, such as a lazy string of Django
     texts = value if isinstance(value, Iterable) and not isinstance(value, str | bytes) else [value]
     names = dict.fromkeys(name.strip() for text in texts for name in _to_text(text, "queues").split(","))
     names.pop("", None)
@@ -43,7 +43,11 @@ def parse_queue_names(value: object) -> tuple[str, ...]:
 def version_for_queue(queue_name: str) -> str:
     """Return a handler version that encodes a queue name, for a handler that is registered once for each queue.
 
-    Stored tasks have these versions, so they may never change. Releases up to 0.4.0 gave v1 to the tasks of all queues.
+    Orbit only gives a task to a worker that has registered both its handler and its version. So if one handler runs the
+    tasks of several queues, the version decides which workers get a task. A name that a version cannot hold is hashed.
+
+    Stored tasks have these versions, so they may never change. The default queue has v1, which releases up to 0.4.0
+    gave to the tasks of all queues.
     """
     if queue_name == DEFAULT_QUEUE:
         return "v1"
@@ -54,7 +58,7 @@ def version_for_queue(queue_name: str) -> str:
 
 def queue_name_in_version(version: str) -> str | None:
     """Return the queue name in a version of `version_for_queue`, or None if it is the default queue or a hash."""
-    version = plain_version(version)
+    version = plain_version(version)  # without the id of the encryption key, which an encrypted task's version has
     return version.removeprefix("queue.") if version.startswith("queue.") else None
 
 

@@ -2,6 +2,10 @@
 
 Orbit remembers this binding, and a receiver whose settings do not match it refuses to start. An operator runs this
 command to confirm a deliberate change: a new name, another database, or the removal of the handler.
+
+A binding has the receiver's `name`, and whether it uses a `handler`. It identifies the database in two ways:
+`database_id` is a random id that is stored in the database, and `location` is a digest of its server and name. Events
+are stored under the receiver's name, so a new name or database can make duplicates look new.
 """
 
 from __future__ import annotations
@@ -31,7 +35,7 @@ async def bind(settings: ConsumeSettings) -> None:
         subscription = await find_subscription(client, settings)
         await check_at_start(lane)
         updated = await rebind(client, lane, settings, subscription)
-    if updated is None or updated.binding is UNSET:
+    if updated is None or updated.binding is UNSET:  # Orbit is too old to have bindings
         print_stderr(f"{NODE_CANNOT_BIND}; the database has only recorded whether there is a handler")
         return
     old, new = subscription.binding, updated.binding
@@ -44,8 +48,10 @@ async def bind(settings: ConsumeSettings) -> None:
             )
         if old.handler and old.name != new.name:
             print_stderr(f"your handler does not get the results again that this database has stored as {old.name}")
+            # An older Orbit keeps no earlier names. Then only the database has the old one, and a backup lacks it.
             if updated.earlier_names is UNSET:
                 print_stderr("this Orbit does not remember that name: do not restore a backup from before this command")
+        # After a mere rename, the events under the old name are still recognised, even if `database_id` is new.
         keeps_stored_rows = old.name != new.name and old.location == new.location and old.handler
         if old.database_id != new.database_id and not keeps_stored_rows:
             print_stderr(

@@ -29,13 +29,14 @@ def demo_command() -> None:
 
 
 def run_demo(settings: Settings) -> None:
-    """Run the demo, and print its two lines of output once it has verified everything that they say."""
+    """Run the demo, and print its two lines of output. `demo` only returns them after it has verified what they say."""
     warn_of_weak_tls(settings.dsn)
 
     async def run_and_print(shutdown: Shutdown) -> None:
         write_lines(*await demo(settings, shutdown.drain))
 
     async def run_until_signal() -> bool:
+        """Run the demo, and cancel it if a signal comes first. Return whether it has finished."""
         with shutdown_signals(STOP_TIMEOUT_S, _report_interruption) as shutdown:
             return await shutdown.unless(run_and_print(shutdown))
 
@@ -44,6 +45,9 @@ def run_demo(settings: Settings) -> None:
 
 
 def _report_interruption(_signals: int = 1) -> int:
-    """Say what an interrupted demo leaves behind, and return the exit code."""
+    """Say what an interrupted demo leaves behind, and return the exit code.
+
+    `shutdown_signals` also calls this, with the number of signals, if the demo has not stopped within its time limit.
+    """
     print_stderr("error: interrupted; the demo's task, subscription and rows still exist")
     return EXIT_INTERRUPTED

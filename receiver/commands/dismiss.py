@@ -38,6 +38,8 @@ async def dismiss(settings: ConsumeSettings) -> None:
         lost_results = await PermanentLosses(client, lane, settings.scope, settings.subscription_id).dismiss()
         handler_mistakes = await mistakes.dismiss(lane, settings)
         changed_keys = await Outbox(lane, settings.credentials.queue_id).dismiss_changed()
+        # A chord's callback never runs if its members have finished but the chord itself was never written, or if the
+        # internal task that sends the callback was cancelled after it had been released to Orbit.
         lost_chords = await dismiss_lost(lane, settings.credentials.queue_id)
         cancelled = await find_cancelled_chords(client, lane, settings.subscription_id)
         lost_chords += await dismiss_chords(lane, [chord.join for chord in cancelled], JoinState.RELEASED)
@@ -52,5 +54,6 @@ async def dismiss(settings: ConsumeSettings) -> None:
         print_stderr(printable(f"chords whose callbacks are lost: {' '.join(lost_chords)}"))
     if had_leaderless_schedule:
         print_stderr("no worker is in charge of Celery's schedule")
+    # This counts reports. Each mistake of the handler is one, and each other kind of problem is one in all.
     count = len(handler_mistakes) + bool(lost_results) + bool(changed_keys) + bool(lost_chords)
     write_lines(f"dismissed={count + had_leaderless_schedule}")

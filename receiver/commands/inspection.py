@@ -77,6 +77,7 @@ async def try_orbit_request(request: Callable[[OrbitClient, str], Awaitable[T]],
     If Orbit is not configured or the call fails, print `failure_message` with the reason, and return None.
     """
     try:
+        # Without this variable, loading the settings does not import the user's handler.
         variables = {
             name: value for name, value in (await get_orbit_variables_async()).items() if name != HANDLER_VARIABLE
         }
@@ -124,7 +125,11 @@ async def fetch_celery_history(id_text: str) -> CeleryHistory | None:
 
 
 def resolve_task(id_text: str, history: CeleryHistory | None) -> NamedTask:
-    """Return the newest task of the history, or else take the text as Orbit's id. Exit if it is neither."""
+    """Return the task that a user's text names. Exit if there is none.
+
+    `history` has Orbit's tasks with this Celery id, of which a task that was retried has several, and the newest is
+    returned. Without a history, the text must be Orbit's own id.
+    """
     if history is not None:
         return NamedTask(history.tasks[-1].task_id, history)
     if (task_id := as_orbit_id(id_text)) is None:
@@ -156,6 +161,7 @@ def event_fields(stored: StoredEvent) -> Members:
         return row_fields | damage
     event = msgspec.json.decode(stored.event, type=dict[str, msgspec.Raw])
     id_in_text = event.get("event_id", msgspec.Raw(b"null"))
+    # A worker sometimes has to report Celery's retry to Orbit as a success. `cause` shows what it really was.
     if cause := continuation_in(bytes(event.get("result", b"")).decode()):
         row_fields["cause"] = word(cause)
     return event | ({} if bytes(id_in_text) == bytes(event_id) else {ID_IN_TEXT_FIELD: id_in_text}) | row_fields

@@ -4,6 +4,9 @@ The application commits tasks as rows of the outbox table, and a running receive
 idempotency key. A row is "open" while it is waiting to be submitted or was refused. It is "blocked" while its task
 waits for other tasks, as the callback of a Celery chord or a task with `after` does. A `Flow` describes such a wait,
 and its `join` is the row that tracks it.
+
+A row is "refused" if it was set aside until an operator decides about it; its `reason` says why. A *lane* is one MySQL
+connection.
 """
 
 from __future__ import annotations
@@ -58,12 +61,17 @@ async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -
                 unseen = [row for row in page if (row.key, row.queue_id) not in seen_blocked]
                 seen_blocked.update((row.key, row.queue_id) for row in unseen if row.state == RowState.BLOCKED)
                 for entry in await add_flow_progress(flows, unseen):
+                    # A reason can name a command. `as_typed` rewrites that as it is typed here, as with manage.py.
                     printer.members(outbox_fields(entry._replace(reason=entry.reason and as_typed(entry.reason))))
 
 
 @with_settings(load_settings)
 async def retry(settings: Settings, keys: Sequence[str], *, everything: bool, to_this_queue: bool) -> None:
-    """Have refused rows submitted again, and start the blocked tasks among `keys` without further waiting."""
+    """Have refused rows submitted again, and start the blocked tasks among `keys` without further waiting.
+
+    With `to_this_queue`, rows that name no queue are assigned to the queue of the credentials. A chord's callback
+    cannot be started early, because it needs the values of all members.
+    """
     _require_keys_or_all(keys, everything=everything)
     async with _open_outbox(settings) as (lane, outbox):
         blocked = await _find_blocked_flows(settings, lane, outbox, keys)
@@ -97,7 +105,7 @@ async def resubmit(settings: Settings) -> None:
 
 
 def outbox_fields(entry: OutboxEntry) -> Members:
-    """Return the fields that are printed for a row of the outbox."""
+    """Return the fields that are printed for a row of the outbox. `word` turns each into a JSON value."""
     values = entry._asdict() | {"created_at": format_time(entry.created_at), "queue_id": entry.queue}
     del values["due_at"], values["chosen_queue_id"]
     return {name: word(value) for name, value in values.items() if value}
@@ -150,6 +158,7 @@ async def _change_open_rows(
         if row.state in _OPEN_STATES and row.key not in handled_keys
     ]
     count = len(handled_keys) + await change(named_rows)
+    # Blocked tasks may wait for these keys. No result tells them of an operator's change, so have them checked soon.
     await repairs.check_soon(lane, keys, queue_id)
     if not keys:
         # A retried row can be refused again while this runs, so only those from before now are taken.

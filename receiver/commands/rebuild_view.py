@@ -24,7 +24,12 @@ if TYPE_CHECKING:
 
 @with_settings(load_dsn)
 async def rebuild_view(dsn: DSN, task_id: str | None, *, dry_run: bool, include_refused: bool) -> None:
-    """Rebuild the views of all scopes. Exit with 1 if problems remain or tasks had to be skipped."""
+    """Rebuild the views of all scopes. Exit with 1 if problems remain or tasks had to be skipped.
+
+    With `task_id`, only that task is rebuilt. A task is skipped while a conflicting or invalid event of it waits for an
+    operator in the quarantine (the dead-letter table), because its stored events may be the wrong ones.
+    `include_refused` rebuilds such tasks too.
+    """
     warn_of_weak_tls(dsn)
     if task_id is not None:
         task_id = await resolve_task_id(task_id)
@@ -32,7 +37,7 @@ async def rebuild_view(dsn: DSN, task_id: str | None, *, dry_run: bool, include_
     skipped_tasks: set[str] = set()
     async with TableReader(dsn, task_id=task_id) as reader, Lane(dsn, name="receiver-rebuild") as lane:
         if not dry_run:
-            await check_essentials(lane)
+            await check_essentials(lane)  # raises if the server's settings or the tables make writing unsafe
         with progress("rebuilding", await reader.estimate_rows()) as reader.progress:
             scopes = await reader.scopes()
             for scope in scopes:

@@ -57,7 +57,10 @@ class _WorkerProcess:
             return self._process.wait()
 
     def halt(self) -> None:
-        """Cut the drain short. That takes two signals, and the child may not have got any."""
+        """Make the child stop without finishing its running tasks.
+
+        A worker does that at its second signal. The child may not have got any yet, so send both SIGTERM and SIGINT.
+        """
         for signal_number in SIGNALS:
             self._process.send_signal(signal_number)
 
@@ -70,12 +73,14 @@ class _Supervisor:
 
     def __init__(self) -> None:
         self.child: _WorkerProcess | None = None
+        # Tools such as timeout(1) send one signal to the process and again to its group. This counts that as one.
         self._is_new_signal = NewSignals()
         self._signalled = False
         for signal_number in SIGNALS:
             signal.signal(signal_number, self._handle_signal)
 
     def is_set(self) -> bool:
+        # `received` has the signals that arrived while the command was starting, before these handlers were installed.
         return self._signalled or bool(received())
 
     def _handle_signal(self, number: int, _frame: object) -> None:
@@ -94,7 +99,7 @@ def run_with_reload(stop_timeout_s: float) -> int:
             from watchfiles import PythonFilter, watch
     except MissingExtra as error:
         fail(f"--reload {error}", EXIT_USAGE)
-    os.environ.setdefault(DETAILS_VARIABLE, "1")
+    os.environ.setdefault(DETAILS_VARIABLE, "1")  # --reload is for development, so the child logs tracebacks
     logging.getLogger("watchfiles").setLevel(logging.ERROR)
     supervisor = _Supervisor()
     changes = watch(".", watch_filter=PythonFilter(), stop_event=supervisor, ignore_permission_denied=True)
@@ -106,7 +111,7 @@ def run_with_reload(stop_timeout_s: float) -> int:
                 _log.info("reloading", file=min(path for _, path in changed))
         finally:
             exit_code = supervisor.child.drain(stop_timeout_s)
-    return EXIT_FAILURE if exit_code < 0 else exit_code
+    return EXIT_FAILURE if exit_code < 0 else exit_code  # it is negative if a signal has killed the child
 
 
 def take_reload_pipe() -> int | None:

@@ -93,7 +93,8 @@ async def _parse_filter_values(reader: TaskReader, field: _Field, option_values:
         is_list = "," in text and not await _name_exists(reader, field, text)
         parts = [part.strip() for part in text.split(",") if part.strip()] if is_list else []
         values += parts or [text]
-    # A task can be named as in the application and as in Orbit, and must still be listed once.
+    # Orbit allows fewer characters in a name than Celery, and `name_of` gives Orbit's form. A user can give both forms
+    # of one name, and its tasks must still be listed only once.
     values = list({name_of(value): value for value in values}.values())
     for value in values:
         if not await _name_exists(reader, field, value):
@@ -110,6 +111,7 @@ def _known_names(reader: TaskReader, field: _Field) -> set[str]:
     queues = reader.queues
     if field == "queue":
         return set(queues.names)
+    # A task's name is normally that of its handler. But a shared handler runs many different tasks, and names none.
     return {kind.handler for queue in queues.names for kind in queues.kinds_in(queue)}.difference(SHARED_HANDLERS)
 
 
@@ -133,6 +135,7 @@ async def _iterate_tasks(reader: TaskReader, filters: list[TaskFilter]) -> Async
 
 
 def _task_fields(task: Task) -> Members:
+    # `run` is the task in Orbit, and `refusal` its entry in the quarantine (the dead-letter table). Each can be None.
     status, run, refusal = task.status, task.facts.run, task.facts.refusal
     fields = {
         "id": task.id,
@@ -161,6 +164,7 @@ async def print_task_state(settings: Settings, id_or_key: str) -> None:
     """
     with suppress(OrbitError, DatabaseError, TimeoutError, *SETTINGS_ERRORS):
         async with asyncio.timeout(QUERY_TIMEOUT_S), _open_pool(settings) as lanes:
+            # Without this variable, loading the settings does not import the user's handler.
             variables = {
                 name: value for name, value in (await get_orbit_variables_async()).items() if name != HANDLER_VARIABLE
             }

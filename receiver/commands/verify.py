@@ -76,7 +76,9 @@ async def _find_all_faults(
 ) -> AsyncIterator[tuple[Scope, list[Fault]]]:
     """Yield the faults in batches, each with its scope. With `settings`, also compare with Orbit."""
     for scope in await reader.scopes():
-        # Refused events come first, because they mean that a stored event may be wrong, rather than its view.
+        # A refused event waits for an operator in the quarantine (the dead-letter table). These are reported first,
+        # because they mean that a stored event may be wrong, rather than its view. An event that an operator has
+        # discarded in Orbit is left out, although the quarantine may not know of that yet.
         refused = await reader.open_refusals(scope)
         discarded = await find_orbit_discards([refusal.delivery_id for refusal in refused])
         yield scope, [_refusal_fault(refusal) for refusal in refused if refusal.delivery_id not in discarded]
@@ -85,11 +87,13 @@ async def _find_all_faults(
     if settings is not None:
         scope = Scope(settings.consumer_name, settings.credentials.queue_id)
         async with OrbitClient(settings.url, settings.credentials) as client:
-            await find_subscription(client, settings)
+            await find_subscription(client, settings)  # raises if it is missing or unsuitable
             async with Lane(settings.dsn, name="receiver-verify", only_reads=True) as lane:
                 loss_check = LossCheck(client, lane, scope._asdict(), settings.subscription_id)
+                # Find the events that Orbit has delivered but the inbox lacks, and the views that differ from Orbit's.
                 async for faults in compare_inbox(client, settings.subscription_id, reader, scope, loss_check):
                     yield scope, faults
+                # Find the tasks that the outbox has as submitted, but that Orbit has lost.
                 async for faults in compare_outbox(
                     client, Outbox(lane, scope.queue_id), loss_check.permanent_losses.removed_until
                 ):

@@ -56,7 +56,11 @@ def wait_for_services(http: Address | None, reload_pipe: int | None = None) -> N
 
 @dataclass(slots=True)
 class _Services:
-    """The services to wait for, and why each is unavailable. `separate_orbit` is None if Orbit may be embedded."""
+    """The services to wait for, and why each is unavailable.
+
+    `separate_orbit` has the settings of Orbit's server. It is None if Orbit may be embedded: that one lives in the
+    database and starts with this process, so there is nothing more to wait for.
+    """
 
     dsn: DSN
     separate_orbit: Settings | None
@@ -116,6 +120,7 @@ async def _check_orbit(settings: Settings) -> str | None:
     """Return why Orbit is unavailable, or None if it answers. Raises an error that waiting would not cure."""
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
+            # Any request would do. An Orbit that is too old to know this one has still answered.
             await none_if_unsupported(client.get_permissions())
     except (HTTPError, InvalidResponse, TransportError) as error:
         if isinstance(error, HTTPError | InvalidResponse) and error.status not in UNAVAILABLE_STATUSES:

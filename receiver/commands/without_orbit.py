@@ -38,7 +38,7 @@ def settings_have_orbit() -> bool:
     if is_django_app_ready():
         names += [name for name in dir(django_settings()) if name.isupper()]
     for name in names:
-        setting = similar_setting(name)
+        setting = similar_setting(name)  # the setting of ours that this name is or resembles, if any
         if setting and setting.removesuffix("_FILE") not in _NEUTRAL_SETTINGS:
             return True
     return is_django_app_ready() and _django_has_orbit()

@@ -18,7 +18,10 @@ if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_session
 
 _NOT_GIVEN: Final[Any] = type("NotGiven", (), {"__repr__": lambda _: "..."})()
-"""None cannot stand for this, because a missing header or member gives None, and that must be an error."""
+"""The default of an omitted argument, which `help` shows as `...`.
+
+None cannot be the default. In `key=headers.get("id")`, a missing header gives None, and that must be an error.
+"""
 
 
 @overload
@@ -50,8 +53,9 @@ def first_time(
     TypeError. A call without a transaction, and a failed statement, raise the errors of your framework.
     """
     if source is _NOT_GIVEN:
-        from receiver.dedup.steps import Step  # it needs the runner
+        from receiver.dedup.steps import Step  # imported late, because it loads the code that runs tasks
 
+        # A step without a key is told from other steps by the function and the line that have called `first_time`.
         caller = sys._getframe(1)  # noqa: SLF001 - documented
         record = Step(() if key is _NOT_GIVEN else (key,), digest_of(content), caller).record
     elif key is _NOT_GIVEN:
@@ -60,6 +64,7 @@ def first_time(
         record = Message(source, key, digest_of(content)).record
     if connection is _NOT_GIVEN:
         return record(connections.default_django_connection())
+    # An async connection has `run_sync`, which calls a blocking function with its plain counterpart.
     if (run_sync := connections.run_sync_of(connection)) is not None:
         return _MustBeAwaited(lambda: run_sync(lambda plain: record(connections.wrap_connection(plain))))
     return record(connections.wrap_connection(connection))

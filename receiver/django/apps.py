@@ -32,16 +32,18 @@ class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no type
     verbose_name = "Result Inbox"
 
     def ready(self) -> None:
-        """Install the hooks for handlers and tests, and the check that refuses `outbox.task` inside `atomic`."""
+        """Install the hooks for handlers, migrations and tests, and the checks for mistakes in the project."""
         BEFORE_CALL_HOOKS.add(_share_transaction)
         BEFORE_SUBMIT_CHECKS.add(_refuse_statements_in_atomic)
         checks.register(_check_spelling)
+        # The receiver's tables have no models, so Django itself neither creates nor empties them in a test database.
         pre_migrate.connect(create_test_tables, sender=self)
         pre_migrate.connect(_create_tables_first, sender=self)
         post_migrate.connect(empty_test_outbox, sender=self)  # Django sends this signal after a flush too
 
 
 def _check_spelling(**_: object) -> list[Any]:
+    """The system check that warns of settings and options that were meant for us, but have no effect."""
     from receiver.django.checks import collect_warnings  # a web process runs no checks
 
     return collect_warnings()

@@ -34,7 +34,10 @@ class DjangoApp(App):
     _discovered = False
 
     def write_task(self, name: str, payload: object, key: str, options: Options) -> None:
-        """Write a task inside `atomic`."""
+        """Write a task into the outbox, as part of the caller's `atomic` block.
+
+        If a task with this key is already there, only the payloads are compared, because a deploy may change options.
+        """
         outbox.write(with_payload_comparison(outbox.build_project_row(name, payload, key, options), key))
 
     def _cancel_task(self, _name: str, key: str, queue_id: str | None) -> None:
@@ -43,7 +46,7 @@ class DjangoApp(App):
         outbox.execute([(revocations.INSERT, values)], connections[database_alias()])
 
     async def _acancel_task(self, name: str, key: str, queue_id: str | None) -> None:
-        """Write in the thread in which Django's ORM would. After a cancellation, the statement ends there."""
+        """Write in the thread that Django's async ORM uses. If the caller is cancelled, that thread still finishes."""
         await sync_to_async(self._cancel_task)(name, key, queue_id)
 
     def _read_task(self, name: str, key: str) -> Sequence[Sequence[Any]]:
@@ -51,11 +54,14 @@ class DjangoApp(App):
         return outbox.read_progress(progress_query(), name, key)
 
     async def _aread_task(self, name: str, key: str) -> Sequence[Sequence[Any]]:
-        """Read in the thread in which Django's ORM would. After a cancellation, the query ends there."""
+        """Read in the thread that Django's async ORM uses. If the caller is cancelled, that thread still finishes."""
         return await sync_to_async(self._read_task)(name, key)
 
     def _task_defaults(self) -> TaskDefaults:
-        """Read the setting. A module with tasks can also be imported without any settings, as by Sphinx."""
+        """Return the default options of tasks from Django's settings.
+
+        There are none if a module with tasks is imported without any settings, as by Sphinx.
+        """
         if not (settings.configured or os.environ.get(ENVIRONMENT_VARIABLE)):
             return {}
         return parse_app_defaults(getattr(settings, DEFAULTS_SETTING, None), DEFAULTS_SETTING)

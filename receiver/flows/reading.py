@@ -6,6 +6,10 @@ member has failed or is missing, so that an operator must act. A chord is *lost*
 itself was never written.
 
 Nothing here writes. Every statement has a bound that does not depend on the number of joins.
+
+The join of a task with `after` does not exist from the start. Workers *check* blocked rows periodically, and the first
+check creates it. A lost chord has a join in the state UNKNOWN, and no blocked row. A row or join with the queue
+`NO_QUEUE` names none, and belongs to the database's only queue.
 """
 
 from __future__ import annotations
@@ -48,7 +52,7 @@ if TYPE_CHECKING:
 
 _TASK_RAISED: Final = "TASK_RAISED"
 _NO_RUN: Final = 0
-"""The `run` of a placeholder for a join that is not stored."""
+"""The `run` of a placeholder for a join that is not stored. A stored join counts in `run` how often its id was used."""
 
 
 class FlowMember(NamedTuple):
@@ -140,6 +144,7 @@ class FlowReader:
 
     async def overview(self, *, described: int = MAX_NAMED) -> FlowOverview | None:
         """Return the unfinished flows, or None if there are none. The first `described` of each kind get details."""
+        # Find the queues that have blocked rows, and then whether the tables for joins exist.
         groups = await self._fetch(STATES_AND_QUEUES)
         queues = [queue_id.decode(errors="replace") for state, queue_id in groups if state == RowState.BLOCKED.encode()]
         if await if_migrated(self._rows.fetch(lookups.PROBE_TABLES)) is None:
@@ -149,6 +154,7 @@ class FlowReader:
             return None
         stuck = await self._held_or_failed()
         ((waiting,),) = await self._fetch(lookups.COUNT_IN_STATE, state=JoinState.WAITING.value, most=MAX_ROWS)
+        # For each queue: the number of rows with `after` that have no join yet, and by how long a check is overdue.
         unchecked = [(await self._fetch(blocked.UNCHECKED, queue_id=queue_id, most=MAX_ROWS))[0] for queue_id in queues]
         return FlowOverview(
             waiting=min(waiting + sum(new_rows for new_rows, _ in unchecked), MAX_ROWS),
@@ -188,6 +194,8 @@ class FlowReader:
         """Return the flows of the blocked rows with these keys, with their names, but without their members."""
         rows = (await self._fetch_names(keys)).values()
         ids = [row.join_id for row in rows]
+        # A chord's row has the handler of our internal Celery tasks, and normally names its chord. But if the callback
+        # is large, the message is stored elsewhere, so the join must be searched by the row's key.
         large_chord_keys = [row.key for row in rows if row.handler in ANNOUNCEMENTS and row.chord is None]
         states = (JoinState.WAITING, JoinState.HELD, JoinState.FAILED)
         joins = await if_migrated(lookups.fetch_by_ids_or_keys(self._rows, ids, large_chord_keys, *states))
@@ -226,7 +234,7 @@ class FlowReader:
         return flow
 
     async def _fetch_names(self, keys: Sequence[str]) -> dict[tuple[str | None, str], blocked.BlockedNames]:
-        """Return what names the blocked rows with these keys, by key and queue."""
+        """Return the handler, and a chord's ids and callback, of the blocked rows with these keys, by key and queue."""
         rows = [blocked.BlockedNames._make(row) for row in await self._fetch(blocked.NAMES, keys=list(keys))]
         return {(row.key, row.queue_id): row for row in rows}
 
@@ -237,6 +245,7 @@ class FlowReader:
             return flow._replace(held_by=await self._fetch_members(join, [SUCCEEDED, FAILED]))
         if join.state not in {JoinState.HELD, JoinState.FAILED}:
             return flow
+        # With `any_end`, the task starts however its members end, so only a member that does not exist can hold it.
         members = await self._fetch_members(join, [MISSING] if join.any_end else HOLDING_STATES)
         if join.is_chord:
             return flow._replace(held_by=await self._with_failure_details(members))
@@ -246,7 +255,12 @@ class FlowReader:
         return flow._replace(held_by=holders)
 
     async def _with_failure_details(self, members: Sequence[FlowMember]) -> tuple[FlowMember, ...]:
-        """Add to each failed member of a chord which task of it has failed, and if that was discarded or cancelled."""
+        """Add to each failed member of a chord which task of it has failed, and if that was discarded or cancelled.
+
+        A member can be a chain of several tasks. `FAILED_STEPS` finds the task whose outcome has written the member's
+        state. That can be an *announcement*: an internal task that reports another task's end to Celery, or that sends
+        the callback of an inner chord. The error code that matters is then the one that it has announced.
+        """
         scopes = await self._fetch(SELECT_SCOPES)
         names, queues = [name for name, _ in scopes], [queue_id for _, queue_id in scopes]
         rows = await self._fetch(FAILED_STEPS, ids=[member.id for member in members], names=names, queues=queues)
@@ -256,7 +270,8 @@ class FlowReader:
         described = {}
         for member_id, state, task_id, key, code in rows:
             is_cancelled_callback = key in chord_keys and state == REVOKED
-            # An exception is only announced for an `exactly_once` body, whose result was then given up.
+            # An ordinary task reports its own exception. So an announced one is that of an `exactly_once` task, whose
+            # function runs while its result is stored, and whose result was discarded after it had failed there.
             if announced_codes.get(key) == _TASK_RAISED:
                 described[member_id] = FlowMember(member_id, "DISCARDED", task_id)
             elif is_cancelled_callback or (code or announced_codes.get(key)) in {REVOKED, "EXPIRED"}:

@@ -64,9 +64,12 @@ __all__ = ["HANDLER_VARIABLE", "Handler", "OnResult", "Transaction", "load_handl
 HANDLER_VARIABLE: Final = "RECEIVER_HANDLER"
 
 _MAX_MOVES: Final = 3
-"""How often a call is repeated at most because a function must move between a thread and the event loop; see `running`.
+"""How often `Handler.invoke` repeats a call at most because a function has run in the wrong place.
 
-A function moves only once, but a handler that builds a new router in each call has new functions every time."""
+An async function runs on the event loop, and any other in a thread. For a wrapper such as a lambda, that choice can
+turn out to be wrong, and the function is then *moved* to the other place; see `running`. Each function moves only once.
+The limit is for a handler that builds a new router in each call, and so has new functions every time.
+"""
 
 _LIBRARY_MODULES: Final = ("sqlalchemy.", "pymysql.", "aiomysql.", "django.db.", "receiver.handler.")
 """An error that was raised in one of these is reported at the definition of the user's function instead."""
@@ -83,7 +86,8 @@ def load_handler(name: str) -> OnResult:
     try:
         handler = as_handler(load_named(name))
     except NotFound as error:
-        # The obvious remedy, a call of django.setup(), would let the ORM commit on a connection of its own.
+        # Importing Django's models without a set-up Django raises this error. The message advises our app, because the
+        # obvious remedy, a call of django.setup(), would let the ORM commit on a connection of its own.
         needs_app = type(error.error).__name__ == "AppRegistryNotReady"
         raise SettingsError(HANDLER_VARIABLE, f"{_NEEDS_APP}. It {error}" if needs_app else str(error)) from None
     if problem := why_not_a_handler(handler):
@@ -97,7 +101,11 @@ class Handler:
     """A user's function or Router, in the form that the store calls. See `receiver.inbox.calls.Dispatcher`."""
 
     def __init__(self, handler: OnResult, mistakes: Mistakes | None = None, reader: str = "") -> None:
-        """`reader` names the consumer. The keys of tasks that are submitted without one depend on it; see `Origin`."""
+        """`mistakes` collects the handler's misuses that are only reported, and do not fail its event.
+
+        `reader` names the consumer. If the handler submits a task without an idempotency key, its key is derived from
+        this name and the event; see `Origin`.
+        """
         self._reader = reader
         self._target = handler if isinstance(handler, Router) else UserFunction(handler)
         self._mistakes = mistakes or Mistakes()
@@ -129,9 +137,12 @@ class Handler:
         """Call the user's function for the events. After any exception, the caller must roll the transaction back.
 
         Raises StatementFailed after an outage or a conflict with another transaction, even if the function has caught
-        that error. Raises NeedsSavepoint if the call must be repeated, has sent SQL, and is not `undoable`. Raises
-        HandlerFailed for everything else. A call with callbacks for the transaction's outcome is added to `waiting`,
-        also after an exception. Safe to cancel.
+        that error. Raises NeedsSavepoint if the call must be repeated (see `_MAX_MOVES`) and has already sent SQL. The
+        caller then starts the transaction again with `undoable`, so that a savepoint can undo the call. Raises
+        HandlerFailed for everything else. Safe to cancel.
+
+        A call that has registered callbacks for the end of the transaction, as with `on_commit`, is added to `waiting`,
+        also after an exception. The caller passes that list to `finish`.
         """
         function = self.function_for(events[0])
         assert function is not None
@@ -148,17 +159,21 @@ class Handler:
             call = await begin_call(transaction, events[0], self._mistakes)
             call.origin = Origin(self._reader, None if function.batch else events[0].event_id)
             call.context.run(ENCRYPTION_SCOPE.set, encryption)
+            # In a strict call, a write through another connection is refused. Otherwise, it is only reported.
             call.strict = isinstance(self._target, Router)
             call.moved = moved
+            # `dbapi` is the guarded connection that the function gets. It calls this if it is used after the call.
             call.dbapi.on_late = partial(report_late_write, call, function)
             call.dbapi.undoable = undoable
             raised, recorded_failure = await _run_in_own_task(call, function, events, waiting)
+            # `misplaced` is set if a function has failed because it ran in the wrong place; see `_MAX_MOVES`.
             if call.misplaced is None or transaction.failure is not None or len(moved) == _MAX_MOVES:
                 break
             # Repeat the call with that function on the event loop instead of in a thread, or the reverse.
             await call.dbapi.undo()
             moved[call.misplaced.function] = call.misplaced.awaitable_error
         database_failure = transaction.failure
+        # A temporary failure of the database is not the function's fault, unless a statement of it was cancelled.
         if database_failure is not None and database_failure.kind.is_transient and database_failure.reason != CANCELLED:
             raise database_failure
         for failure in (raised, recorded_failure, database_failure):
@@ -167,7 +182,10 @@ class Handler:
         await call.dbapi.clean_up()
 
     async def conclude(self, transaction: mysql.Transaction, events: Sequence[Event]) -> None:
-        """Let an App write its follow-up rows; see `FollowUpWriter`. Raises StatementFailed. Safe to cancel."""
+        """Let an App write the rows that follow from these results, such as the next steps of a chain.
+
+        The store calls this after all calls of the transaction. Raises StatementFailed. Safe to cancel.
+        """
         if self._write_follow_ups is not None:
             await self._write_follow_ups(transaction, events, replayed=self._is_replay_of(events))
 
@@ -180,7 +198,9 @@ class Handler:
         try:
             if ending is not None:
                 for call in waiting:
-                    call.origin.has_ended = ending.committed is False  # the call that is repeated needs its keys itself
+                    # After a rollback, the event is handled again, and that call derives the same keys for its tasks.
+                    # So a callback that submits a task now must not use them. An ended origin gives it a random key.
+                    call.origin.has_ended = ending.committed is False
                 await run_outcome_callbacks(waiting, ending)
         finally:
             for call in waiting:
@@ -201,7 +221,10 @@ class Handler:
 async def _run_in_own_task(
     call: CallScope, function: UserFunction, events: Sequence[Event], waiting: list[CallScope]
 ) -> tuple[BaseException | None, Exception | None]:
-    """Run the function in a new asyncio task. Return its exception and the result of `CallScope.end`; each can be None.
+    """Run the function in a new asyncio task. Return two failures, each of which can be None.
+
+    The first is the function's exception. The second comes from `CallScope.end`, and is a failure that was recorded
+    during the call, although the function may have returned normally.
 
     A separate task isolates context variables and scoped sessions, whose key is the task. It also lets tasks that the
     function has created but not awaited start before `end` runs, so that `end` notices their statements.
@@ -250,10 +273,11 @@ async def _run_in_own_task(
 
 def _to_handler_failed(function: UserFunction, event: Event, failure: BaseException) -> HandlerFailed:
     """Describe a failure without any user data: by its class, its line, MySQL's error number and a fixed reason."""
-    cause: Any = members(failure)[0]
+    cause: Any = members(failure)[0]  # for an exception group, its first exception
     if is_a(cause, StatementError):
         cause = cause.orig
     errno = None
+    # Only texts of our own may become the reason: a hint that we have attached as a note, or one of our messages.
     reason = next((str(note) for note in notes_of(cause) if type(note) is Advice), "")
     if type(cause) in {NotAllowed, NoRoute, NotDerivable}:
         reason = str(cause)

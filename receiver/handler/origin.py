@@ -17,7 +17,10 @@ from orbit.sdk.errors import InvalidRequest
 
 
 class NotDerivable(InvalidRequest):
-    """A result function has submitted a task without a key, but a replay could not find that task again."""
+    """A batch function has submitted a task without a key.
+
+    No key can be derived for it, because a replay passes the function other lists of events.
+    """
 
 
 @dataclass(slots=True)
@@ -31,7 +34,8 @@ class Origin:
     task_counters: defaultdict[str, count[int]] = field(default_factory=lambda: defaultdict(count))
     """Numbers the tasks that the call submits, separately for each task name."""
     has_ended: bool = False
-    """Whether the call is over. Code that it has started can outlive it, but its tasks then do not belong to the event.
+    """Whether the call is over. A thread or asyncio task that it has started can outlive it. The tasks that such code
+    submits then do not belong to the event, and get random keys.
     """
 
 
@@ -40,4 +44,8 @@ ORIGIN: Final[ContextVar[Origin | None]] = ContextVar("receiver_origin", default
 """
 
 REPLAYED_TASK: Final[ContextVar[str | None]] = ContextVar("receiver_replayed_task", default=None)
-"""In a call for an acknowledged result that is replayed, and in its callbacks, this is the id of the result's task."""
+"""The id of the task whose result is being replayed, if the receiver had acknowledged that result before.
+
+The function has then had this result once, so Orbit may already have the tasks that it submits. The outbox holds them
+back until the replay has compared them with Orbit. Like `ORIGIN`, this is also set in the call's callbacks.
+"""

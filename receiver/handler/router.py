@@ -50,6 +50,7 @@ class Router:
     def __init__(self) -> None:
         self._routes: dict[str, dict[str, UserFunction | None]] = {}
         """The function by type of task and by state. None means that the results are ignored."""
+        # Remember the user's line that creates the router. The error for an unknown type of task points to it.
         caller = sys._getframe(1)  # noqa: SLF001 - the documented way
         while caller.f_back is not None and caller.f_locals.get("self") is self:  # the `__init__` of a subclass
             caller = caller.f_back
@@ -90,6 +91,7 @@ class Router:
         from receiver.handler.transaction import call_of
 
         call = call_of(transaction)
+        # In a strict call, a write through another connection is refused, and not only reported.
         call.strict = True
         self.discover()
         if (function := route(self, event)) is not None:
@@ -107,13 +109,14 @@ class Router:
         """Have an App's follow-up rows written for an event that a wrapping handler has routed."""
 
     def _function_for(self, event: Event) -> UserFunction | None:
+        """Return the function for an event, or None if it needs no call. `event.handler` is its type of task."""
         by_state = self._routes.get(event.handler or OTHER_TYPES, self._routes.get(OTHER_TYPES))
         if by_state is None:
             raise NoRoute
         return by_state.get(event.state)
 
     def _ignores(self, event: Event) -> bool:
-        """Whether `ignore` has named the event's type itself."""
+        """Whether `ignore` was called with the name of the event's type. Ignoring "*" does not count."""
         return self._routes.get(event.handler or "", {}).get(event.state, False) is None
 
     def _declare_type(self, name: str) -> None:
@@ -146,7 +149,7 @@ def follow_up_writer_of(router: Router) -> FollowUpWriter | None:
 
 
 def has_batches(handler: object) -> bool:
-    """Whether this is a router with a batch function."""
+    """Whether this is a router with a batch function. The receiver then takes more deliveries at a time."""
     routes = handler._routes.values() if isinstance(handler, Router) else ()  # noqa: SLF001 - hidden from users only
     return any(function is not None and function.batch for by_state in routes for function in by_state.values())
 

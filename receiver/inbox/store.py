@@ -6,6 +6,10 @@ row with its latest state, unless the event is stale: older than the view. Final
 After an unconfirmed COMMIT, call `apply` again with the same event. A SELECT is not enough, because the old session may
 still commit. The INSERT waits for the row lock of that session. Then it either finds the row, which was committed, or
 inserts it now.
+
+The usual case needs no SELECT. The statement that updates the views is built to fail, with the MySQL error that is
+called NOT_NEWER here, if an event's version is not higher than that of its view. Only after that error, or after a
+duplicate key, is the transaction repeated with queries that find out which events were the cause.
 """
 
 from __future__ import annotations
@@ -47,7 +51,7 @@ STORE_TIMEOUT_S: Final = 5.0
 """The time limit of one transaction."""
 
 MAX_ROUNDS: Final = 3
-"""How often one call starts again because a row was found by the INSERT, but not by the SELECT after it."""
+"""One call gives up after its transaction has failed this often with a duplicate key, or this often with NOT_NEWER."""
 
 LOOKAHEAD_GROUPS: Final = 16
 """Duplicates and stale events come in runs. After finding one, up to this many groups check for them before writing."""
@@ -66,12 +70,15 @@ class _Conflicts(Exception):
 
 
 class Store:
-    """The inbox and the views of one consumer of one queue. With a lane it allows one call at a time, with a pool many.
+    """The inbox and the views of one consumer of one queue.
 
-    `on_result` is called for each event that updates its task's view, after the update. Its rows are committed or
-    rolled back together with the event. It is not called for an event that was applied under one of the
-    `earlier_names`. Nor is it called if the view had a success: only an Orbit that was restored to an older state ends
-    such a task again, and the success has already taken effect.
+    With a lane, which is one MySQL connection, it allows one call at a time. With a pool, it allows many.
+
+    `on_result`, the user's handler, is called for each event that updates its task's view, after the update. Its rows
+    are committed or rolled back together with the event. It is not called for an event that was applied under one of
+    the `earlier_names`, which this consumer had before an operator renamed it. Nor is it called if the view had a
+    success: only an Orbit that was restored to an older state ends such a task again, and the success has already taken
+    effect.
 
     `admit` runs at the end of each transaction. It returns errors for events that must not be stored, by their ids, and
     can refuse the whole transaction with NotCommitted.
@@ -92,7 +99,7 @@ class Store:
         self._admit = admit
         self._earlier_names = earlier_names
         self.scope = {"consumer_name": consumer_name, "queue_id": queue_id}
-        # For how many more groups duplicates, and stale events, are expected.
+        # How many of the next groups begin with `lookup`, and how many with `compare`; see `_write_until_decided`.
         self._groups_to_look_up = self._groups_to_compare = 0
 
     async def apply(self, event: Event, *, budget_s: float = STORE_TIMEOUT_S) -> Applied:
@@ -124,6 +131,8 @@ class Store:
 
         Return a verdict for each, which can be an InvalidEvent, a conflict, or the HandlerFailed of an unknown type of
         task. Raise the other errors of `apply`.
+
+        `calls` makes the handler's calls for this transaction, and is None if there is no handler.
         """
         records = []
         verdicts: dict[str, Verdict] = {}
@@ -161,6 +170,7 @@ class Store:
                 verdicts |= await self._find_stored(records, deadline)
             if not (records := [record for record in records if record.event_id not in verdicts]):
                 return verdicts
+            # The INSERT keeps finding a duplicate key, but the lookup does not find the event that has it.
             if duplicates == MAX_ROUNDS:
                 raise NotCommitted(
                     DUPLICATE_KEY, Kind.DATA, Stage.WORKING, "the duplicate key does not belong to this event"
@@ -176,7 +186,9 @@ class Store:
             except _Conflicts as conflicts:
                 verdicts |= conflicts.args[0]
             except NotCommitted as error:
-                # It can come again: a view that does not exist yet cannot be locked. But a trigger can raise it too.
+                # NOT_NEWER can occur even with `compare`: a view that does not exist yet cannot be locked, so another
+                # transaction can create it meanwhile. That deserves another round. But a user's trigger can raise the
+                # same error every time, so the rounds are limited.
                 if error.errno != NOT_NEWER:
                     raise
                 not_newer += 1
@@ -185,6 +197,10 @@ class Store:
                 lookup, compare = False, True
 
     def _wait_sql(self, record: Record) -> str:
+        """Return a query that blocks until the transaction that inserts this event has committed or rolled back.
+
+        After an unconfirmed COMMIT, the handler's callbacks can use it to wait for the outcome.
+        """
         return WAIT_FOR_INSERT.sql({**self.scope, "event_id": record.event_id}).decode()
 
     async def _find_stored(self, records: Sequence[Record], deadline: float) -> dict[str, Verdict]:
@@ -211,9 +227,10 @@ class Store:
     async def write(
         self, records: Sequence[Record], calls: HandlerCalls | None, transaction: Transaction, *, compare: bool
     ) -> dict[str, Verdict]:
-        """Run the statements of the transaction.
+        """Run the statements of the transaction, and return the verdict of each event.
 
-        Without `compare`, it fails with NOT_NEWER for a stale event, and for one that must be kept from the handler.
+        With `compare`, the views are locked and read before they are written. Without it, this fails with NOT_NEWER if
+        an event is not newer than its view, or if the handler would get an event of a task that has already succeeded.
         """
         # Always in the order of the keys, so that two transactions with the same rows wait instead of deadlocking.
         insert_events = INSERT_MANY.of([record.inbox for record in sorted(records, key=attrgetter("event_id"))])
@@ -262,7 +279,8 @@ class Store:
 
     async def _call_handler(self, calls: HandlerCalls, transaction: Transaction, events: Sequence[Event]) -> None:
         """Call the handler, and write its follow-up rows. Raises _Conflicts if it does not know a type of task."""
-        # Only now, because a duplicate or stale event needs no function. Before any call, so that none is in vain.
+        # The types are checked this late because a duplicate or stale event needs no function, and must not fail for
+        # lack of one. They are checked before the first call, because the rollback would undo that call's work.
         unknown = {event.event_id: error for event in events if (error := unknown_type_failure(self.on_result, event))}
         if unknown:
             raise _Conflicts(unknown)
@@ -306,6 +324,7 @@ class Store:
             tables = await self._lane.read(lambda tx: read_tables(tx, SHAPES), budget_s=self._seconds_left(deadline))
         except NotCommitted:
             return failure
+        # Compare the real tables with their definitions, and keep the differences that make storing go wrong.
         problems = judge_shape(SHAPES, tables).breaking
         if not problems:
             return failure
@@ -331,5 +350,6 @@ def _verdict_if_not_newer(event: Event, version: int, last_event_id: str) -> Ver
     if last_event_id != event.event_id:
         # Only the view's current version can conflict. An event with an older version is always stale.
         return VersionConflict(event.event_id, event.task_id, event.task_version)
-    # The view was updated by this event, but its inbox row was deleted, or has an earlier name. It is now written.
+    # This very event has updated the view before. Its INSERT has found no duplicate, because its row in the inbox was
+    # deleted, or is stored under an earlier name of the consumer. This transaction writes that row again.
     return _DUPLICATE[True]

@@ -38,6 +38,7 @@ __all__ = ["task"]
 if TYPE_CHECKING:
     from receiver.outbox.statement import task
 else:
+    # `task` is imported at its first use, so that importing another module of this package does not load SQLAlchemy.
     _export, __dir__ = lazy_exports(__name__, {"receiver.outbox.statement": "task"})
 
     def __getattr__(name: str) -> object:

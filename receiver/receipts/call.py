@@ -17,6 +17,10 @@ So whatever goes wrong, the call begins again with that INSERT:
 
 An attempt is one execution of the task by a worker. It must stop if the task is cancelled or its lease is over, for
 example. `Run` checks that before each call of the function and before each COMMIT.
+
+A task with several calls of `once` gives each a key, and each is then a *step*. A receipt can have a *note*: a second
+row that describes the call, so that a later attempt can tell whether it makes the same one. The note has a digest of
+the call's `content`, and for a call without a key, the name of the function.
 """
 
 from __future__ import annotations
@@ -54,7 +58,7 @@ _DUPLICATE: Final = 1062
 _LOCK_WAIT_TIMEOUT: Final = 1205
 _DEADLOCK: Final = 1213
 _NO_ANSWER: Final = 2013
-"""A wait for a lock ends with this if the application's `read_timeout` is the shorter limit."""
+"""The driver's error if the application's `read_timeout` ends a wait for a lock before MySQL's own limit does."""
 
 CURRENT_TRANSACTION: Final[ContextVar[Transaction | None]] = ContextVar("receiver_inside_once", default=None)
 """The transaction of the call whose function is running."""
@@ -67,7 +71,7 @@ class _RolledBack(Exception):
 
 
 def name_of(function: Callable[..., object]) -> str:
-    """Return what errors call a function. The `repr` of a partial would have its arguments."""
+    """Return the name of a function for error messages. The `repr` of a partial would reveal its arguments."""
     return str(getattr(function, "__name__", None) or called(function).__qualname__)
 
 
@@ -99,6 +103,8 @@ class OnceCall:
         """The note of the committed receipt, once that has been read."""
         self._has_sent_commit = False
         """Whether this call has sent a COMMIT that has succeeded, or may have."""
+        # An interruption is an exception that a signal has raised in the task, as for a soft time limit. One from
+        # before this call is remembered, so that `_interruption` can ignore it.
         self._earlier_interruption = run.attempt.interruption
         self._last_result: values.Stored | None = None
         """What the function has returned in its latest call."""
@@ -112,7 +118,9 @@ class OnceCall:
             )
         cache = self._run.receipt_cache
         if self._key and (cached_value := cache.value_of(self._step)) is not None:
-            if self._note.content is not None:  # notes sort first, so a cache that has a receipt also has its note
+            # The note is needed to compare the contents. The cache is filled in the order of the column `step`, in
+            # which all notes come before all receipts. So if it has the receipt, it also has its note.
+            if self._note.content is not None:
                 self._stored_note = Note.parse(cache.value_of(receipts.note_step_of(self._step)))
             return self._skip_call(cached_value)
 
@@ -126,10 +134,13 @@ class OnceCall:
                 " can be neither skipped nor repeated; check its rows, move that statement out, and send a new task"
             )
 
+        # A task has only one receipt without a key, whichever function takes it, because a deploy can rename the
+        # function. `separate_key` returns a key if the notes show that this call is other work, such as a function that
+        # records a failure after the real work was rolled back.
         is_from_this_attempt = receipt.attempt_id == self._run.context.attempt_id
         is_retry = self._run.is_retry and not is_from_this_attempt
         if separate_key := self._note.separate_key(self._stored_note, is_retry=is_retry):
-            # The receipt without a key belongs to another function, so this one gets a receipt of its own.
+            # Start again with that key, so that this function gets a receipt of its own.
             note = Note(content=self._note.content)
             separate_call = OnceCall(self._run, self._transaction, self._function, separate_key, note)
             return separate_call.call_or_skip(args, kwargs)
@@ -148,13 +159,19 @@ class OnceCall:
         return self._last_result.value
 
     def _commit_within_attempt(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
-        """Call `_commit_with_retries` as an open transaction of the attempt. Always leave the connection clean."""
+        """Call `_commit_with_retries`, and always leave the connection clean.
+
+        Meanwhile, the attempt counts this call among its open transactions. It refuses a new one after it has ended.
+        `sleep_on_loop` is only set for an async transaction.
+        """
         try:
             with self._run.attempt.transactions.one_open(is_async=self._transaction.sleep_on_loop is not None):
                 try:
                     return self._commit_with_retries(args, kwargs)
                 except BaseException as error:
                     if not self._key:
+                        # If another function is called without a key after this, its note says that it follows a
+                        # failure.
                         self._run.failed_without_key.add(identity_of(self._function))
                     self._handle_stop(error)
                     raise
@@ -164,7 +181,10 @@ class OnceCall:
             raise logged_error(AFTER_END_MESSAGE.format("once")) from None
 
     def _handle_stop(self, error: BaseException) -> None:
-        """If a stop or a time limit has caused this error, record that in the attempt.
+        """If a stop or a time limit has caused this error, record in the attempt how it must end.
+
+        `CancelledOnRequest` tells Orbit that the task was cancelled with nothing half done. `Stopped` tells it that the
+        task's effect is unknown.
 
         If a database error has hidden the time limit's exception, raise that exception instead.
         """
@@ -177,9 +197,11 @@ class OnceCall:
             self._run.attempt.record_stop(Stopped if is_outcome_unknown else stop)
         if interruption is None:
             return
-        if isinstance(interruption.error, Exception):  # it is logged, because many loops catch every exception
+        # A soft time limit is an ordinary Exception. It is logged, because the task may well catch and ignore it.
+        if isinstance(interruption.error, Exception):
             _standard_log.warning("once: the soft time limit has interrupted %s", name_of(self._function))
-        # A driver closes its connection, and the rollback on the way out then fails with an error of its own.
+        # An interrupted driver closes its connection. The rollback on the way out then fails with a database error,
+        # which replaces the time limit's exception.
         if isinstance(error, Exception) and self._transaction.errno_of(error) is not None:
             raise interruption.error from error
 
@@ -203,9 +225,12 @@ class OnceCall:
         failures: list[Exception] = []
         while (receipt := self._begin_with_retries()) is None:
             self._has_sent_commit = False
-            # Only a lease that has outlasted the INSERT proves that retention has not removed an earlier receipt.
+            # The INSERT has found no receipt. But if this worker was frozen for long, another attempt may have finished
+            # the task, and retention may have deleted its receipt. That is impossible while this attempt still has its
+            # lease on the task, so check that after the INSERT.
             self._run.check_before_commit()
-            if len(failures) == MAX_CALLS:  # only now is it certain that the last one has not committed
+            # Give up only here, because only the successful INSERT proves that the last call has not committed.
+            if len(failures) == MAX_CALLS:
                 raise failures[-1]
             try:
                 return self._call_and_commit(args, kwargs)
@@ -236,7 +261,9 @@ class OnceCall:
         if self._transaction.wants_rollback:
             raise _RolledBack(stored.value)
         if not self._transaction.is_broken:
-            self._transaction.prepare_commit()  # it can break the transaction: Celery's signals catch all errors
+            # Write the tasks that wait for the COMMIT. If that fails inside one of Celery's signals, the signal catches
+            # the error, so `is_broken` is checked again below.
+            self._transaction.prepare_commit()
         # MySQL rolls back after a deadlock even if the function catches the error. What it has written since then is
         # another transaction, which has no receipt.
         row = self._parameters | {"value": stored.text}
@@ -246,7 +273,8 @@ class OnceCall:
             ) from self._transaction.caught_error
         self._run.check_before_commit()
         self._has_sent_commit = True
-        # Never repeated. This only holds back a time limit, whose exception would look like a lost connection here.
+        # The COMMIT is never repeated. It only goes through `retry_during_outage` because that pauses the task's time
+        # limits. Otherwise, a limit could interrupt the COMMIT, which would look like a lost connection.
         with self._stoppable_waits():
             outages.retry_during_outage(self._transaction.commit, can_repeat=lambda _: False)
         return receipts.Receipt(attempt_id=self._run.context.attempt_id, session_id=0, value=stored.text)
@@ -260,7 +288,7 @@ class OnceCall:
                 raise ValueError("it is a coroutine or a generator")
             return values.dump(value, self._function, is_encrypted=has_decrypted())
         except ValueError as error:
-            # No ValueError, which a loop would take for a malformed row.
+            # Raise RuntimeError, because a task that loops over rows may catch ValueError to skip a malformed one.
             raise self._usage_error(
                 f"was rolled back, because its return value cannot be stored: {error}; return plain data, such as a"
                 " primary key"
@@ -274,10 +302,10 @@ class OnceCall:
         return self._run.context.cancelled.is_set()
 
     def _stoppable_waits(self) -> AbstractContextManager[None]:
-        """Return a context in which `outages.repeat` waits between its tries, and gives up if the attempt must stop.
+        """Return a context in which `retry_during_outage` waits between its tries, until the attempt must stop.
 
-        The task's own waiter is preferred, because it also pauses the task's time limits. But it would block an event
-        loop.
+        A Celery task already runs in such a context. That one is preferred, because it also pauses the task's time
+        limits. But its waits would block an event loop, so an async call always gets a new one.
         """
         if outages.waits_out_outages() and self._transaction.sleep_on_loop is None:
             return nullcontext()
@@ -291,7 +319,8 @@ class OnceCall:
             except Exception as error:
                 if not self._is_temporary(error):
                     raise
-                # The attempt must stop. After a COMMIT, it does not know whether that has succeeded.
+                # The retries only end with a temporary error if the attempt must stop. If a COMMIT was sent, nobody
+                # knows whether it has succeeded, so the stop is `Stopped`, which means that the effect is unknown.
                 stop = None if self._has_sent_commit else self._run.reason_to_stop()
                 raise self._run.attempt.record_stop(stop or Stopped) from error
 
@@ -304,6 +333,7 @@ class OnceCall:
             return self._insert_receipt()
         except Exception as error:
             self._transaction.roll_back(reconnect=self._transaction.is_outage(error))
+            # The INSERT has waited in vain. The session of an earlier attempt, whose host has died, may hold the lock.
             if self._transaction.errno_of(error) in {_LOCK_WAIT_TIMEOUT, _NO_ANSWER}:
                 kill_stale_session(self._transaction, self._parameters, name_of(self._function))
             raise
@@ -344,10 +374,12 @@ class OnceCall:
 
     def _skip_call(self, stored_value: str) -> Any:
         """Return the value that an earlier attempt has stored, after checking that it belongs to the same call."""
-        self._run.check_before_commit()  # the code between the steps must stop too
+        # Nothing is committed here. But an attempt that must stop may not go on to the code after this step either.
+        self._run.check_before_commit()
         if not self._run.receipt_cache.mark_used(self._step):
             raise self._reused_key_error()
         description = f"once: {name_of(self._function)} got {describe_key(self._key)}"
+        # This raises, and stops the attempt, if the earlier attempt has committed the step with other `content`.
         self._run.require_same_content(self._stored_note.content, self._note.content, description)
         if self._note.is_of_other_function(self._stored_note):
             _standard_log.warning(

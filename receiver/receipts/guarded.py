@@ -5,6 +5,9 @@ code often calls `commit()` itself. So while it runs, a COMMIT only sets a savep
 
 This happens below the session, so `commit()`, `rollback()` and `close()` do everything else as usual: they flush,
 expire instances, and call listeners.
+
+Importing this module adds an error listener to all engines of SQLAlchemy. It tells a guard about a deadlock or a lost
+connection even if the function catches that error, and ignores connections without a guard.
 """
 
 from __future__ import annotations
@@ -25,13 +28,16 @@ if TYPE_CHECKING:
     from sqlalchemy.engine import ExceptionContext
 
 ADVICE_IF_BROKEN: Final = "it must not catch a deadlock or a lost connection, after which once calls it again by itself"
+"""The end of the error message for a function that has caught such an error. "It" is that function."""
 
 _DEADLOCK: Final = 1213
 _NO_SUCH_SAVEPOINT: Final = 1305
 _REPLACEMENTS: Final = dict.fromkeys(("BEGIN", "START TRANSACTION", "COMMIT"), SAVEPOINT) | {
     "ROLLBACK": ROLLBACK_TO_SAVEPOINT
 }
+"""The SQL that is sent instead, if the function sends one of these statements as text."""
 _GUARDS: Final[dict[Connection | None, CommitGuard]] = {}
+"""The guard of each connection on which a function of `once` is running now."""
 
 
 def errno_of(error: BaseException | None) -> int | None:
@@ -78,7 +84,9 @@ class CommitGuard:
             yield
         except DBAPIError as error:
             if self.fatal_error is not None and errno_of(error) == _NO_SUCH_SAVEPOINT:
-                raise self.fatal_error from None  # the end of `begin_nested()` has hidden a deadlock
+                # A deadlock has removed all savepoints, so the end of a `begin_nested()` block has failed too. Raise
+                # the deadlock instead, because `once` calls the function again after that.
+                raise self.fatal_error from None
             raise
         finally:
             for name in methods:
@@ -90,6 +98,8 @@ class CommitGuard:
         """Protect what has been written so far from the application's rollbacks."""
         self.connection.exec_driver_sql(SAVEPOINT)
         if (root := self.connection.get_transaction()) is not None:
+            # This set has the transactions with writes that the application has not committed. From the application's
+            # point of view, this transaction has none now.
             WRITING_TRANSACTIONS.discard(root)
 
     def require_intact(self) -> None:
@@ -111,7 +121,9 @@ class CommitGuard:
         except DBAPIError as error:
             if errno_of(error) != _NO_SUCH_SAVEPOINT:
                 raise
-            # DDL has committed. If the savepoint is gone for another reason, the receipt goes too, which is noticed.
+            # A statement such as CREATE TABLE has committed implicitly, which removes the savepoint. A real ROLLBACK
+            # then undoes only what was written since. If the savepoint is gone for another reason, this ROLLBACK also
+            # removes the receipt, and `once` notices that before it commits.
             assert self._pooled.dbapi_connection is not None
             self._pooled.dbapi_connection.rollback()
 

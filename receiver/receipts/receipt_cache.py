@@ -30,14 +30,19 @@ class ReceiptCache:
         self._needs_copy = True
 
     def load(self, pages: Iterable[list[tuple[str, str]]]) -> None:
-        """Copy pages of steps with their values. They are not even read if another call has begun to do so."""
+        """Fill the cache from pages of pairs: the id of a step, and the return value in its receipt.
+
+        `pages` queries MySQL as it is iterated. Only the first call iterates it, unless that call fails.
+        """
         with self._lock:
             database = self._open_database()
             if not self._needs_copy:
                 return
             self._needs_copy = False
         try:
-            for page in pages:  # without the lock, because other steps run in this thread while an async one reads
+            # The lock is not held while a page is fetched. An async step lets other steps run in the same thread while
+            # it waits for MySQL, and these would block on the lock.
+            for page in pages:
                 with self._lock:
                     database.executemany("INSERT OR IGNORE INTO copied VALUES (?, ?)", page)
         except BaseException:
@@ -45,7 +50,7 @@ class ReceiptCache:
             raise
 
     def value_of(self, step: str) -> str | None:
-        """Return a step's stored value, or None if only MySQL can tell."""
+        """Return a step's stored value, or None if the cache lacks it. MySQL may still have a receipt then."""
         if self._database is None:
             return None
         with self._lock:
@@ -53,7 +58,7 @@ class ReceiptCache:
         return row[0] if row else None
 
     def mark_used(self, step: str) -> bool:
-        """Note that the run skips a step, and return whether that is the first time."""
+        """Note that this attempt skips a step. Return False if it has skipped that step before: the key is reused."""
         with self._lock:
             return self._open_database().execute("INSERT OR IGNORE INTO used VALUES (?)", (step,)).rowcount == 1
 

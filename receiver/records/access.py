@@ -43,7 +43,11 @@ def pyformat_sql(text: str) -> Statement:
 
 @dataclass(frozen=True, slots=True)
 class RowReader:
-    """Runs SELECTs, and fills in the parameters in `scope`. Raises NotCommitted after `tries` tries. Safe to cancel."""
+    """Runs SELECTs, and adds to each the parameters of `scope` that it uses. Safe to cancel.
+
+    A failed SELECT raises NotCommitted, a lane's error for any call that has changed nothing. If the error is
+    temporary, the SELECT is tried up to `tries` times in all.
+    """
 
     lane: Lane | LanePool
     scope: Mapping[str, str]
@@ -59,7 +63,7 @@ class RowReader:
         return await retry_transient(read, self.tries)
 
     async def fetch_if_migrated(self, statement: Statement, **parameters: Parameter) -> list[tuple[Any, ...]]:
-        """Like `fetch`, but a table that is missing or hidden from the account has no rows."""
+        """Like `fetch`, but return no rows if a table is missing, or if the account may not read it."""
         return await if_migrated(self.fetch(statement, **parameters)) or []
 
     async def now(self) -> datetime:
@@ -70,7 +74,10 @@ class RowReader:
     async def pages(
         self, statement: Statement, most: int, **parameters: Parameter
     ) -> AsyncIterator[list[tuple[Any, ...]]]:
-        """Run a SELECT with `$after` and `$most`, ordered by its first column, until it has no more rows."""
+        """Yield the pages of a SELECT that is ordered by its first column, which must be a text.
+
+        The statement gets the last value of that column so far as `$after`, and the size of a page as `$most`.
+        """
         after = ""
         while rows := await self.fetch(statement, after=after, most=most, **parameters):
             yield rows
@@ -82,7 +89,11 @@ class RowReader:
 async def keyset_pages(
     fetch: Callable[..., Awaitable[list[tuple[Any, ...]]]], **position: Parameter
 ) -> AsyncIterator[list[tuple[Any, ...]]]:
-    """Page through a SELECT that is ordered by its first columns. `position` has a parameter for each, in order."""
+    """Page through a SELECT that is ordered by its first columns. `position` has a parameter for each, in order.
+
+    For example, with `at=LONG_AGO, after=""`, each later call of `fetch` gets the first column of the previous page's
+    last row as `at`, and its second column as `after`.
+    """
     while rows := await fetch(**position):
         position = dict(zip(position, rows[-1], strict=False))
         yield rows

@@ -102,7 +102,9 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[MigrationSte
             if check:
                 return missing
             if not missing:
-                await lane.hang_up()  # a refused index drops the connection, and OceanBase would then keep the lock
+                # Release the migration's lock first, by closing the connection in an orderly way. If the server refuses
+                # an index, the connection is dropped, and OceanBase would keep its lock for a while.
+                await lane.hang_up()
                 await _add_indexes(lane)
                 return applied
             if applied and missing[0] is applied[-1]:
@@ -145,10 +147,12 @@ async def _check_and_read_version(transaction: Transaction, steps: Sequence[Migr
             "the database does not have the receiver's tables; run `receiver init --embedded`, or with a separate"
             " Orbit or none: receiver init"
         )
+    # A table seems to have no columns if the account may not read it. `VIEW` stands for an SQL view of that name.
     if hidden := [name for name, shape in actual.items() if not shape.columns and shape is not VIEW]:
         raise MigrationRefused(f"the account cannot see the columns of {hidden[0]}; it also needs the privilege SELECT")
     differences = judge_shape(expected, actual)
-    # Steps only add, so what this receiver does not know in newer tables is no sign of a mistake.
+    # `breaking` differences would make the receiver store something wrongly. `unwelcome` ones, which are unknown
+    # foreign keys, only count if this program knows the tables' version. A later step may have added them.
     unwelcome = () if version > steps[-1].version else differences.unwelcome
     if wrong := [*differences.breaking, *unwelcome]:
         raise MigrationRefused(

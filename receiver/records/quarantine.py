@@ -17,8 +17,10 @@ A row also holds an operator's *request* that a worker retries its event. No col
 - The worker that takes a request sets `last_seen_at` to the end of its lease.
 - The next refusal ends the request, and so does a discard.
 
-A discard locks its row before it inserts Celery's failure notice into the outbox. Pruning locks a task's events and
-views before its rows here. `$scope` selects the rows of one receiver name and queue.
+Locks are taken in this order: a discard locks its row here before it inserts Celery's failure notice into the outbox,
+and pruning locks a task's events and views before its rows here.
+
+`$scope` selects the rows of one receiver name and queue.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -38,11 +40,14 @@ HAS_RESULT_OF_TASK: Final = sql(
     "SELECT 1 FROM receiver_quarantine WHERE queue_id = $queue_id AND task_id = $task_id"
     " AND (discarded_at IS NULL OR discarded_at >= $since) LIMIT 1"
 )
-"""Whether an operator can still have a result of this task stored. No index has the task, so this is for rare cases."""
+"""Find whether a task has a refused result that an operator can still retry: one that is not discarded, or was
+discarded after `$since`. Pruning then keeps the task's receipts. No index has `task_id`, so this is for rare cases.
+"""
 DISCARDED_SIZES: Final = sql(
     "SELECT delivery_id, LENGTH(event) FROM receiver_quarantine FORCE INDEX (PRIMARY)"
     " WHERE $scope AND delivery_id IN ($ids)"
 )
+"""Read the sizes of these deliveries' events. Pruning limits by them how much one transaction deletes."""
 REMOVE_DISCARDED: Final = sql(
     "DELETE /*+ INDEX(receiver_quarantine PRIMARY) */ FROM receiver_quarantine"
     " WHERE $scope AND delivery_id IN ($ids) AND discarded_at IS NOT NULL"
@@ -51,6 +56,7 @@ SIZES_BY_EVENT: Final = sql(
     "SELECT event_id, LENGTH(event) FROM receiver_quarantine FORCE INDEX (by_event)"
     " WHERE $scope AND event_id IN ($event_ids)"
 )
+"""Like DISCARDED_SIZES, for the rows that REMOVE_FOR_EVENTS deletes."""
 
 
 class QuarantineState(StrEnum):
@@ -86,24 +92,30 @@ _IS_STORED: Final = (
 _FROM_OPEN: Final = f"{_FROM_SCOPE} AND discarded_at IS NULL AND NOT {_IS_STORED}"
 _STATE: Final = f"IF({_IS_STORED}, 'stored', IF(q.discarded_at IS NULL, 'open', 'discarded'))"
 _REQUESTED_AT: Final = "TIMESTAMP '9999-12-31 00:00:00'"
+"""The `discarded_at` that marks a discarded row as having a retry request."""
 _OPEN_REQUEST: Final = "discarded_at IS NULL AND times_seen = 0"
 _DISCARDED_REQUEST: Final = f"discarded_at = {_REQUESTED_AT}"
 _IS_REQUESTED: Final = f"({_OPEN_REQUEST} OR {_DISCARDED_REQUEST})"
 _IS_NOT_LEASED: Final = "last_seen_at <= UTC_TIMESTAMP(6)"
+"""No worker is carrying out the row's request. One that does has moved `last_seen_at` into the future."""
 _RESTORE_DISCARDED_AT: Final = (
     f"discarded_at = IF(receiver_quarantine.{_DISCARDED_REQUEST}, UTC_TIMESTAMP(6), receiver_quarantine.discarded_at)"
 )
 """Ends the request of a discarded row, by giving it a real time again."""
 _CLEAR_REQUEST: Final = "times_seen = GREATEST(times_seen, 1), last_seen_at = LEAST(last_seen_at, UTC_TIMESTAMP(6))"
-# An older release leaves `times_seen = 0` when it discards a row.
+"""Ends the request of an open row, and the lease of the worker that has taken a request."""
+# The `times_seen` that readers get is 0 exactly if the row has a request. The column itself does not tell, because an
+# older release leaves it at 0 when it discards a row.
 _TIMES_SEEN: Final = f"IF({_IS_REQUESTED}, 0, GREATEST(q.times_seen, 1))"
-# JSON keys are sorted, so `handler` and `key` are at the beginning of the text, before any of the user's data.
+# The start of the event's JSON, from which lists take the task's `handler` and `key`. The members of the JSON are
+# sorted, so these two come before `labels`, `occurred_at`, and any of the user's data.
 _EVENT_HEAD: Final = """SUBSTRING_INDEX(SUBSTRING_INDEX(LEFT(q.event, 2048), '"labels":', 1), '"occurred_at":', 1)"""
 _COLUMNS: Final = (
     f"q.delivery_id, q.reason, {_STATE}, {_TIMES_SEEN}, q.last_seen_at, q.event_id, q.task_id, q.detail,"
     f" q.first_seen_at, q.event_sha256, q.recorded_event_id, q.recorded_sha256, {_EVENT_HEAD}"
 )
-# These are the rows that are not discarded, those that were discarded last, and those of one delivery or event.
+# `_FROM_RECENT` limits a query to the rows that an index can find: all that are not discarded, the most recently
+# discarded ones, and those whose delivery id or event id is `$id`.
 _SELECT_IDS_WHERE: Final = "SELECT delivery_id AS id FROM receiver_quarantine WHERE $scope AND"
 _FROM_RECENT: Final = (
     f"FROM ({_SELECT_IDS_WHERE} discarded_at IS NULL UNION {_SELECT_IDS_WHERE} delivery_id = $id"
@@ -121,6 +133,7 @@ RECORD_REPEAT: Final = sql(
 )
 """Count another refusal of a delivery that already has a row."""
 COUNT: Final = sql(f"SELECT COUNT(*) {_FROM_SCOPE} AND discarded_at IS NULL")
+"""Count the rows that count towards `MAX_EVENTS`."""
 FIND_REUSABLE: Final = sql(
     f"SELECT delivery_id {_FROM_SCOPE} AND discarded_at IS NULL AND {_IS_STORED} ORDER BY last_seen_at LIMIT 1"
 )
@@ -129,6 +142,7 @@ REUSE: Final = sql(
     "UPDATE receiver_quarantine SET delivery_id = $new_id, times_seen = 0,"
     f" first_seen_at = UTC_TIMESTAMP(6) {_WHERE_DELIVERY}"
 )
+"""Give a row to the delivery `$new_id`. ADD must follow, which fills in the rest, and raises `times_seen` to 1."""
 _KEY_COLUMNS: Final = ("consumer_name", "queue_id", "delivery_id")
 _VALUE_COLUMNS: Final = (
     "reason", "detail", "event_id", "task_id", "event", "event_sha256", "recorded_event_id", "recorded_sha256",
@@ -142,41 +156,58 @@ ADD: Final = Statement(
     f" times_seen = receiver_quarantine.times_seen + 1, last_seen_at = new.last_seen_at, {_RESTORE_DISCARDED_AT}",
     (*_KEY_COLUMNS, *_VALUE_COLUMNS),
 )
+"""Insert the row of a refused delivery, or overwrite its event if the delivery already has a row."""
 LIST: Final = sql(f"SELECT {_COLUMNS} {_FROM_RECENT} {_OPEN_AND_NEWEST_FIRST}")
+"""List the rows in any state, the discarded ones last. In all statements, `$most` limits the number of rows."""
 WAITING: Final = sql(f"SELECT {_COLUMNS} {_FROM_OPEN} {_OPEN_AND_NEWEST_FIRST}")
+"""List the open rows, which wait for an operator."""
 SEARCH: Final = sql(
     f"SELECT {_COLUMNS} {_FROM_RECENT} AND NOT {_IS_STORED}"
     f" AND ($id IN (delivery_id, event_id, task_id) OR LOCATE($member, {_EVENT_HEAD})) {_OPEN_AND_NEWEST_FIRST}"
 )
-"""Find the unstored events that have `$id` as one of their ids, or the JSON text `$member` near their beginning."""
+"""Find the unstored events that have `$id` as one of their ids, or the task's key that `$member` names.
+
+`$member` is a piece of JSON, such as `"key":"order-17"`.
+"""
 READ: Final = sql(f"SELECT {_COLUMNS}, event FROM receiver_quarantine AS q {_WHERE_DELIVERY}")
 DISCARD: Final = sql(
     f"UPDATE receiver_quarantine SET {_CLEAR_REQUEST},"
     f" discarded_at = IF(discarded_at < {_REQUESTED_AT}, discarded_at, UTC_TIMESTAMP(6))"
     " WHERE $scope AND delivery_id IN ($ids)"
 )
+"""Discard these deliveries, and end their requests. A discarded row without a request keeps its time.
+"""
 REQUEST_RETRY: Final = sql(
     "UPDATE receiver_quarantine SET times_seen = IF(discarded_at IS NULL, 0, times_seen),"
     f" discarded_at = IF(discarded_at IS NULL, NULL, {_REQUESTED_AT}) WHERE $scope AND delivery_id IN ($ids)"
 )
+"""Mark these rows as having a request, in the two ways that the module's docstring describes."""
 RETRY_REQUESTS: Final = sql(
     "SELECT /*+ INDEX(receiver_quarantine by_state) */ delivery_id FROM receiver_quarantine"
     f" WHERE $scope AND {_IS_REQUESTED} AND {_IS_NOT_LEASED} AND delivery_id > $after ORDER BY delivery_id LIMIT $most"
 )
+"""Read a page of the requests that no worker has taken."""
 TAKE_REQUEST: Final = sql(
     "UPDATE receiver_quarantine SET last_seen_at = UTC_TIMESTAMP(6) + INTERVAL $lease_s SECOND"
     f" {_WHERE_DELIVERY} AND {_IS_REQUESTED} AND {_IS_NOT_LEASED}"
 )
+"""Lease a request for `$lease_s` seconds. This changes no row if another worker was faster."""
 END_REQUEST: Final = sql(f"UPDATE receiver_quarantine SET {_CLEAR_REQUEST}, {_RESTORE_DISCARDED_AT} {_WHERE_DELIVERY}")
 OPEN_WITH_MARKER: Final = sql(f"SELECT delivery_id {_FROM_OPEN} AND delivery_id IN ($ids) AND LOCATE($mark, event)")
-"""Find those of these deliveries that are open and contain `$mark`, which marks a payload of an `exactly_once` task."""
+"""Find those of these deliveries that are open, and whose event contains the text `$mark`.
+
+That text marks an `exactly_once` task, whose function runs while its event is stored. So a discard fails the task.
+"""
 UNSTORED: Final = sql(
     f"SELECT /*+ INDEX(q PRIMARY) */ {_COLUMNS} {_FROM_SCOPE} AND delivery_id IN ($ids) AND NOT {_IS_STORED}"
 )
 STATES: Final = sql(f"SELECT delivery_id, {_STATE} {_FROM_SCOPE} AND delivery_id IN ($ids)")
 """Read the `QuarantineState` of each of these deliveries."""
 SET_DIGEST: Final = sql(f"UPDATE receiver_quarantine SET event_sha256 = $event_sha256 {_WHERE_DELIVERY}")
-"""Give a row the digest of the event in the inbox, so that it counts as stored."""
+"""Give a row the digest of the event in the inbox, so that it counts as stored.
+
+The two only differ if the event was invalid when it arrived, and a newer receiver writes its text differently.
+"""
 SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_quarantine GROUP BY consumer_name, queue_id")
 OPEN_IDS: Final = sql(
     f"SELECT delivery_id, reason, event_id, task_id, recorded_event_id {_FROM_OPEN} ORDER BY delivery_id"
@@ -192,16 +223,21 @@ DISCARDED_BEFORE: Final = sql(
     " AND (discarded_at > $at OR delivery_id > $after)"
     " AND discarded_at < $before ORDER BY discarded_at, delivery_id LIMIT $most"
 )
+"""For pruning: page through the rows discarded before `$before`, oldest first. `$at` and `$after` are the cursor."""
 REMOVE_FOR_EVENTS: Final = sql(
     "DELETE FROM receiver_quarantine WHERE $scope AND event_id IN ($ids) AND discarded_at IS NULL"
 )
+"""Delete the rows of events that pruning deletes from the inbox. Otherwise, they would count as open again."""
 LAST_DISCARDED: Final = sql(
     f"SELECT discarded_at, {_COLUMNS} {_FROM_SCOPE} AND discarded_at IS NOT NULL"
     " AND (NOT $only_requested OR discarded_at > ADDDATE(UTC_TIMESTAMP(6), 365))"
     " AND ($at IS NULL OR discarded_at < $at OR discarded_at = $at AND delivery_id < $after)"
     f" AND NOT {_IS_STORED} ORDER BY discarded_at DESC, delivery_id DESC LIMIT $most"
 )
-"""Page through the discarded events, newest first. Those with a request have a time in the far future."""
+"""Page through the discarded events that are not stored, newest first. `$at` and `$after` are the cursor.
+
+`$only_requested` selects those with a request, by their `discarded_at` in the far future.
+"""
 _SMALL_BYTES: Final = 8192
 OUTLINES: Final = sql(
     f"SELECT delivery_id, IF(OCTET_LENGTH(event) <= {_SMALL_BYTES}, CAST(event AS BINARY),"
@@ -209,7 +245,11 @@ OUTLINES: Final = sql(
     " IF(LOCATE($mark, event), '$.result.payload.body', '$.result'), '$.result.end', '$.result.value') AS BINARY))"
     f" {_FROM_SCOPE} AND delivery_id IN ($ids)"
 )
-"""Read events for display. A large one comes without its result, or without its Celery arguments."""
+"""Read events for display. A large one comes without its result.
+
+But if it contains `$mark`, it is of an `exactly_once` task, and its result holds the task's own message. Then only the
+arguments and the outcome are left out of that.
+"""
 TAKE_OVER: Final = sql(
     "UPDATE IGNORE receiver_quarantine AS q SET consumer_name = $name WHERE consumer_name IN ($others)"
     f" AND queue_id = $queue_id AND NOT {_IS_STORED}"

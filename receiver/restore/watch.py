@@ -27,7 +27,8 @@ EVERY_S: Final = 10.0
 EMBEDDED_EVERY_S: Final = 60.0
 """The time between two checks if Orbit is embedded in the receiver's database.
 
-Orbit is then restored together with the inbox, and its node notices that. So a restore leaves no gap.
+It can be longer, because a restore then sets back Orbit's tables together with the inbox, and so loses no acknowledged
+event. Orbit's server also notices such a restore by itself.
 """
 START_S: Final = 3.0
 """How long `start` waits for the first check. A longer check goes on while the receiver takes deliveries."""
@@ -97,6 +98,7 @@ class LossWatch:
             try:
                 await self._run_round()
                 logged_error_type = None
+            # Orbit's server (its node) is too old to list the acknowledged events.
             except NodeTooOld:
                 pass  # the receiver has logged this at its start, and the node may be upgraded later
             except Exception as error:  # noqa: BLE001 - deliveries must go on, and the next round repeats everything
@@ -111,6 +113,7 @@ class LossWatch:
     async def _run_round(self) -> None:
         if self._before is not None:
             await self._before()
+        # The check keeps its progress in the table `receiver_state`, and cannot run without it.
         if not self._has_state_table and await state.why_unusable(self._lanes) is not None:
             return  # the receiver has logged this at its start
         self._has_state_table = True
@@ -119,18 +122,25 @@ class LossWatch:
         clock = asyncio.get_running_loop().time
         if self.missing and self._repair is not None and clock() >= self._retry_at:
             await self._repair(self._may_start.set)
-            # A repair reads everything again, which is of no use for an event that the handler always refuses.
+            # The repairs back off, because each reads everything again. That is in vain if an event stays missing
+            # because the handler always refuses it.
             self._retry_at = clock() + backoff(self._repair_attempts, EVERY_S, MAX_RETRY_DELAY_S)
             self._repair_attempts += 1
             await self._compare()
 
     async def _compare(self) -> None:
+        """Check for missing events, call the callbacks, record the losses, and log what has changed."""
+        # With `advance`, the check stores how far it has come, so that the next one only compares newer events.
         missing = await self._check.find_missing(advance=True)
         if self._check.found_all:
             self._on_complete()
         elif missing and self._on_loss is not None:
-            await self._on_loss()  # before the loss is recorded, because a dump would fail to insert the same row
-        # A database that was not restored lacks nothing that Orbit removes, so most rounds need not ask.
+            # This can pause the receiver and end the round, and must come before the loss is recorded. A backup may
+            # still be loading, and would fail if it found that row of `receiver_state` already there.
+            await self._on_loss()
+        # An event is lost for good if Orbit has deleted it too. Finding those costs a request, and only a restore can
+        # cause them. So ask only in the first round (`self.missing` is None), while or just after events are missing or
+        # lost, and if the check's stored progress has moved back.
         if missing or self.missing != 0 or self.lost_for_good or self._check.went_back:
             lost_for_good = len(await self._check.permanent_losses.record(missing))
             if lost_for_good and not self.lost_for_good:

@@ -30,7 +30,10 @@ SET_IDLE_TIMEOUTS: Final = (
 )
 
 _LOCK_TIMEOUT_S: Final = IDLE_TIMEOUT_S + 2
+"""How long a statement waits for a lock: long enough for MySQL to close the connection of a frozen child that has it.
+"""
 _ANSWER_TIMEOUT_S: Final = _LOCK_TIMEOUT_S + 2
+"""How long the driver waits for MySQL's answer, which can take as long as the wait for a lock."""
 _DATABASE_ERRORS: Final = ("DatabaseError", "InterfaceError")
 """The names that PEP 249 gives to the exceptions of every driver, and that Django has too."""
 
@@ -57,6 +60,7 @@ class _LazyWriter:
             return list(cursor.fetchall())
 
     def write_task(self, row: dict[str, Any] | None, companion_writes: Sequence[CompanionWrite]) -> None:
+        """Execute the statements that belong with a task, and then insert its `row` into the outbox if there is one."""
         for sql, values in companion_writes:
             self.execute(sql, values)
         if row is not None:

@@ -50,7 +50,10 @@ def make_committing_class(scheduler: Any) -> type[CommittingScheduler]:
 
 
 def require_encryption_key(celery: Any) -> None:
-    """Raise InvalidConfiguration if the app has encrypted tasks but no key. As the leader, it would skip their runs."""
+    """Raise InvalidConfiguration if the app has encrypted tasks, but this worker has no encryption key.
+
+    Only one worker at a time runs the scheduler. If it were this one, the runs of those tasks would be skipped.
+    """
     needs_key = encrypted.has_encrypted_tasks(celery) or encrypted.has_encrypted_schedule_entries(celery)
     if needs_key and not configured_keys():
         raise InvalidConfiguration(f"--beat needs {KEYS_SETTING}, because the app has encrypted tasks")
@@ -64,10 +67,12 @@ def refuse_revealing_names(celery: Any) -> None:
     """
     for name, entry in celery.conf.beat_schedule.items():
         task, arguments = entry.get("task"), [entry.get("args"), entry.get("kwargs")]
-        # The text of a chain or a group begins with other tasks.
+        # The text of a call is like `shop.charge(5)`. A chain or a group has a task such as `celery.chain`, but its
+        # text begins with the tasks in it, so any parenthesis counts there.
         is_named_after_call = str(name).startswith(f"{task}(") or (str(task).startswith("celery.") and "(" in str(name))
         if is_named_after_call and any(arguments):
             option = (entry.get("options") or {}).get(ENCRYPTED)
+            # The last argument is a function that returns the arguments, which may hold signatures of encrypted tasks.
             if encrypted.needs_encryption(celery, task, option, arguments.copy):
                 raise InvalidConfiguration(
                     f"the name of the periodic task {display_name(name)} has its arguments, which are to be encrypted;"

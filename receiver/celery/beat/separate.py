@@ -49,6 +49,7 @@ def warn_about_duplicate_entry() -> None:
         _next_check_at, _worker_by_entry = time.monotonic() + CHECK_INTERVAL_S, {}
         with suppress(OperationalError):  # a sender's account need not read these tables
             _worker_by_entry = _read_worker_by_entry()
+    # The entry is removed, so that it is not reported again before the next read.
     if worker := _worker_by_entry.pop((entries.entry_id_of(entry.name), entry.task), None):
         _standard_log.error(
             "The worker %s runs a scheduler too, and both send the entry %s. Remove it from one of them, or stop celery"
@@ -69,7 +70,11 @@ def _entry_being_sent() -> Any:
 
 
 def _read_worker_by_entry() -> dict[tuple[str, str], str]:
-    """Return the name of the worker that runs the scheduler, by the id and task of each of its entries."""
+    """Return the name of the worker that runs the scheduler, by the id and task of each of its entries.
+
+    Of the workers with --beat, only the one that holds a lease in MySQL runs the scheduler. Each queue of Orbit has its
+    own lease. If several are held, the name is a text such as "a or b".
+    """
     name = unless_blank(os.environ, "RECEIVER_NAME") or receiver_name()
     leases = (
         parse_lease(*row)
@@ -78,6 +83,7 @@ def _read_worker_by_entry() -> dict[tuple[str, str], str]:
     leaders = " or ".join(lease.holder.worker for lease in leases if lease.is_held)
     if not leaders:
         return {}
+    # `read_rows` expects a transaction of the scheduler, but only uses its method `execute`.
     reader: Any = SimpleNamespace(execute=own_connection.fetch)
     worker_by_entry = {}
     for (queue_id,) in own_connection.fetch(RECEIVED_QUEUES.sql().decode(), {}):

@@ -114,8 +114,12 @@ class _LeaderElection:
                 await asyncio.sleep(POLL_INTERVAL_S)
                 continue
             _log.info("scheduler in charge", scheduler=self._candidate.scheduler)
-            with self._allowance.keeping_one_more():  # keep the connection open, or each renewal would log in
+            # The allowance limits how many idle connections the worker keeps. Allow one more during the turn, or each
+            # renewal would have to log in again.
+            with self._allowance.keeping_one_more():
                 failure = await self._run_scheduler()
+            # Without a failure, the turn has ended because its lease or an entry's time of last run was changed from
+            # outside.
             if failure is None:
                 _log.warning("scheduler gave up its turn", reason="somebody else has changed the lease or a last run")
             else:
@@ -127,6 +131,7 @@ class _LeaderElection:
         """Try to acquire the lease, and return whether a turn has begun. While another worker has it, only read."""
         try:
             current_lease = await self._lanes.read(partial(read_lease, scope=self._scope), budget_s=QUERY_TIMEOUT_S)
+            # It is available if nobody holds it, or if this token does, because our last COMMIT got no answer.
             if lease.is_available(current_lease, self._token):
                 self._may_have_lease = True  # also if the COMMIT gets no answer
                 acquire = partial(lease.acquire, scope=self._scope, token=self._token, candidate=self._candidate)
@@ -154,6 +159,9 @@ class _LeaderElection:
         """Renew the lease, and return False if it is known to be lost.
 
         After a database error, the child goes on, because each of its transactions checks the lease too.
+
+        `has_caught_up` says that the child has sent all due runs at least once. That clears the failure of an earlier
+        turn, which is stored with the lease.
         """
         renew = partial(lease.renew, scope=self._scope, token=self._token, has_caught_up=has_caught_up)
         try:

@@ -39,6 +39,7 @@ def publish_command(celery: Any, exchange: str, message: Message) -> None:
     command = to_kombu_message(message, [message["content-type"]]).payload  # this process has just serialized it
     method, ticket = command["method"], command.get("ticket")
     check_command_supported(method)
+    # A revocation is not broadcast. It is stored as rows that workers check before they run a task.
     if method in revoking.COMMANDS:
         revoking.publish(method, command["arguments"])
         _PENDING_REPLIES.set(_confirm_revocation(celery, ticket) if ticket else None)

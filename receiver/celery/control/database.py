@@ -57,6 +57,8 @@ def write_command(exchange: str, message: Message) -> None:
     queue_id = configured_queue()
     row = table.new_row_parameters(queue_id, exchange, serialize_message(message))
     with _own_cursor(autocommit=False) as cursor:
+        # The sender has named no queue of Orbit. That is only allowed if the receivers of just one queue use this
+        # database. PyMySQL's `execute` returns the number of rows.
         if queue_id == NO_QUEUE and cursor.execute(RECEIVED_QUEUES.sql()) > 1:
             raise NotOffered(_AMBIGUOUS_QUEUE)
         if cursor.execute(table.LOCK_EXPIRED.sql()):
@@ -103,7 +105,10 @@ def _own_cursor(*, autocommit: bool) -> Iterator[Any]:
 
 
 def _dsn_of_django() -> DSN:
-    """Return the DSN of Django's database. This only needs the settings, because a probe may skip `django.setup()`."""
+    """Return the DSN of Django's database.
+
+    This only reads the settings, because a health check that pings the workers may not call `django.setup()`.
+    """
     from django.db import connections
 
     from receiver.django.config import get_database_name, register_database
@@ -115,4 +120,5 @@ def _dsn_of_django() -> DSN:
     }
     configured_dsn = Environment(variables).optional_secret(DSN_VARIABLE)
     dsn = load_dsn(variables | register_database(database, configured_dsn))
-    return dsn.with_database(get_database_name(database))  # a test of Django must not reach the real workers
+    # During Django's tests, this is the name of the test database, so that no command reaches the real workers.
+    return dsn.with_database(get_database_name(database))

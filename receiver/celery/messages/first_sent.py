@@ -68,7 +68,11 @@ def propagate(
 
 
 def fields_for_new_message(headers: Mapping[str, Any], step_id: str) -> Mapping[str, object]:
-    """Return the fields for a message that is being published: the inherited ones, or else the present time."""
+    """Return the fields for a message that is being published. `step_id` is its task's id in Celery.
+
+    A step, retry or replacement of the running task inherits them. Any other message is new work, and gets the present
+    time. It needs no `first_key`, because that is its own key.
+    """
     running = _RUNNING_TASK.get()
     if running and (step_id in running.step_ids or steps.is_successor(headers, running.request)):
         return running.inherited
@@ -79,5 +83,6 @@ def _first_key(message: Mapping[str, Any], key: str | None) -> str | None:
     """Return the key of the first task, or None for a message of an old release that may be a later step."""
     if KEY_FIELD in message:
         return str(message[KEY_FIELD])
+    # Old releases wrote neither field. But a later step has a key that was derived from its parent, not a random one.
     may_be_step_of_old_release = TIME_FIELD not in message and is_derived(key or "")
     return None if may_be_step_of_old_release else key

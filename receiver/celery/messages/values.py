@@ -75,7 +75,7 @@ def decode_return_value(end: Mapping[str, Any], conf: Any) -> object:
 def _primary_encoding(value: object, conf: Any, step_serializers: Sequence[str], *, is_stored: bool) -> EncodedValue:
     """Serialize a value with `result_serializer`. Unless the backend stores it, fall back to other serializers.
 
-    A value that the backend cannot store must fail here, while the body can still be rolled back.
+    A value that the backend cannot store must fail here, while the task's transaction can still be rolled back.
     """
     try:
         return encode(value, conf.result_serializer)
@@ -101,7 +101,11 @@ def _exact_encodings(value: object, conf: Any, step_serializers: Sequence[str]) 
 
 
 def _can_replace(candidate: EncodedValue, primary: EncodedValue, conf: Any, *, is_stored: bool) -> bool:
-    """Whether an encoding can be read, and leads to the same result in the backend as the primary one."""
+    """Whether the announcement may use `candidate` instead of the primary encoding.
+
+    The candidate must be readable. If the backend stores the value, it must also get the same result from either.
+    Pickle and tagged JSON keep the value's types, so only a candidate from another serializer is tested for that.
+    """
     try:
         restored = decode(candidate, conf)
         if not is_stored or candidate["type"] in {_PICKLE, _TAGGED}:
@@ -112,7 +116,11 @@ def _can_replace(candidate: EncodedValue, primary: EncodedValue, conf: Any, *, i
 
 
 def _accepted_content_types(conf: Any) -> set[str]:
-    """Return the content types that an announcement may have. Those of 0.6.0 have that of `result_serializer`."""
+    """Return the content types in which an announcement may carry a value.
+
+    That of `result_serializer` is allowed even if `accept_content` lacks it, because the primary encoding uses it, also
+    in the announcements that release 0.6.0 has queued.
+    """
     readable: set[str] = serialization.prepare_accept_content([*conf.accept_content, conf.result_serializer, "json"])
     return readable
 

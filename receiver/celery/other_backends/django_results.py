@@ -19,7 +19,7 @@ from receiver.django.installed import has_transaction
 from receiver.outbox.outages import is_outage, retry_during_outage
 
 _MIN_CHARACTERS_TO_MEASURE: Final = 64 * 1024
-"""A statement whose texts have fewer characters than this is not worth measuring."""
+"""`_check_size` costs a query, so it skips a statement whose values have fewer characters than this."""
 
 
 class _RetryableCall:
@@ -107,6 +107,7 @@ def _call_with_retries(backend: Any, name: str, /, *args: object, **kwargs: obje
 
     function = partial(getattr(type(backend), name), backend, *args, **kwargs)
     connection = connections[router.db_for_write(backend.TaskModel)]
+    # An outage also loses the application's open transaction, which repeating this one call would not bring back.
     if connection.vendor != "mysql" or has_transaction(connection):
         return function()
     call = _CALL_CLASS_BY_METHOD[name](function, connection)
@@ -124,7 +125,8 @@ def _check_size(sql: str, values: Sequence[object], context: Mapping[str, Any]) 
     with connection.cursor() as cursor:
         cursor.execute("SELECT @@max_allowed_packet")
         (max_packet_bytes,) = cursor.fetchone()
-    literal = getattr(connection.connection, "literal", repr)  # both drivers of Django have it, but Oracle's lacks it
+    # `literal` escapes a value as it will be sent. mysqlclient and PyMySQL have it, but Oracle's connector does not.
+    literal = getattr(connection.connection, "literal", repr)
     texts = [sql, *map(literal, values)]
     size = sum(len(text.encode(errors="surrogateescape") if isinstance(text, str) else text) for text in texts)
     if size >= max_packet_bytes:

@@ -22,15 +22,23 @@ def run_without_collecting(work: Callable[[], object], context: TaskContext) -> 
     try:
         return _run_encrypted(work, context.task_id) if encrypted.is_encrypted_run() else work()
     except Withdrawn as stop:
-        # The task has retried itself, or was ignored or requeued. If an earlier attempt has crashed, Orbit holds any
-        # result but a success for an operator's review, although the retry goes on with the work. So report a success
-        # that is marked as continued. A receiver of 0.6.0 would refuse it, but none runs an app that uses `once`.
+        # The run has ended without a success or a failure. With one of `NON_FINAL_CODES`, the task has sent its own
+        # retry, or was ignored or requeued, and Orbit normally records that as a cancellation. But if an earlier
+        # attempt has crashed (`effect_uncertain`), Orbit holds any result but a success for an operator's review,
+        # although the retry goes on with the work. So report a success instead, with fields that mark it as continued.
+        # A receiver of release 0.6.0 would refuse such a result. That is why this is limited to tasks that have used
+        # `once`: no such receiver runs an app with them.
         if context.effect_uncertain and stop.code in NON_FINAL_CODES and receipts.has_used_once():
             return build_result(TaskOutcome(), context.task_id, **continuation_fields(stop))
         raise
 
 
 def _run_encrypted(work: Callable[[], object], task_id: str) -> object:
+    """Call `work`, and encrypt its value or its failure.
+
+    An `exactly_once` task only returns its own payload here, to be run later in the transaction that stores this
+    result. That value is passed on as it is.
+    """
     with encrypting_failures(task_id):
         value = work()
     return value if is_hand_back_value(task_id, value) else encrypt_result(value, task_id)

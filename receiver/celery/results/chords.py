@@ -8,6 +8,8 @@ it, with Celery's own code.
 That work is not part of the transaction that counts the last member, because errbacks and signals are the application's
 code, and the values can be large. The chord task's idempotency key is derived from the chord, and not from that member.
 Waiting tasks have the format of its message, so that may only be extended.
+
+Internal tasks like this one are called *announcements*, and have their own data in the field `end` of the message.
 """
 
 from __future__ import annotations
@@ -66,9 +68,14 @@ def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Call
 
     Celery only knows the number of members later, so this returns a function that writes that number in the same way.
     Raises what `writing.write` raises.
+
+    If the chord is the next step of the running task, both are not written now, but added to that task's `collector`,
+    and commit with its result.
     """
     chord, tracker = stored_id(group_id), steps.CURRENT_TRACKER.get()
     callback_id = next(steps.task_ids_in(callback), group_id)
+    # `tracker` exists while a task runs, and knows the ids of the steps that follow that task. If the chord is such a
+    # step, its key is derived from its id, so that a task that runs twice writes the chord only once.
     step_id = group_id if tracker and group_id in tracker.step_ids else callback_id
     headers = {"task": callback.name, "id": step_id, steps.NESTING_HEADER: callback.options.get(steps.NESTING_HEADER)}
     transactional = is_transactional(celery, callback.name, callback.options.get("transactional"))
@@ -78,8 +85,9 @@ def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Call
         "chord": chord,
         "key": key,
         "callback": values.encode(callback, values.serializer_of(celery, callback)),
-        # Celery wraps a generator in a subclass of list, which must not be used up here. As with Redis, the groups
-        # among its members then lose their shape.
+        # The shape says how the values of nested groups are nested in the callback's argument. If the header is a
+        # generator, Celery wraps it in a subclass of list, which must not be used up here. Such a chord has no shape,
+        # so its callback gets a flat list, as with Redis.
         "shape": _shape_of(members) if type(members) is list else None,
         "request": unlock.build_request(celery, group_id, callback),
     }
@@ -127,12 +135,15 @@ def add_member(celery: Any, group_id: str, task_id: str) -> None:
 def finish_chord(celery: Any, message: Message, collector: OutcomeCollector, key: str) -> None:
     """Run a chord task. `key` is the idempotency key of the running task.
 
-    If that is the key in the message, all members have succeeded. If the chord has failed or was cancelled, a copy of
-    the message runs under another key, as a notice.
+    If that is the key in the message, this is the chord task itself, so all members have succeeded. If the chord has
+    failed or was cancelled, the chord task is not released. A copy of its message then runs under another key, only to
+    tell Celery that the callback has failed or is revoked.
     """
     chord_fields = message["end"]
     callback = signature(values.decode(chord_fields["callback"], celery.conf), app=celery)
     request = {"id": None, "task": ANNOUNCE_HANDLER, "chord": callback}
+    # Tasks that errbacks send are then collected too, as those of an ended task's hooks are. They commit with the
+    # result.
     collector.has_ended = True
     with (
         steps.track_steps(request, (), lineage=steps.lineage_of(message, key), task_id=collector.task_id),
@@ -154,13 +165,17 @@ def _send_or_fail_callback(
         if is_complete:
             succeeded = [member.id for member in members if member.state == SUCCEEDED]
             _send_callback(backend, callback, chord, succeeded, chord_fields["shape"])
+            # This closes the join, after which pruning may delete the members' values.
             collector.closed.append(chord)
         elif failed := [member.id for member in members if member.state == FAILED]:
             raise _make_chord_error(backend, chord, failed)
-        elif own_connection.fetch(IS_DISCARDED, {"key": chord_task_key}):  # otherwise, it was repaired meanwhile
+        # No member has failed. If the chord task is discarded, the chord was cancelled. Otherwise, a failed member was
+        # retried after this copy had been sent, and there is nothing to report.
+        elif own_connection.fetch(IS_DISCARDED, {"key": chord_task_key}):
             _mark_steps_revoked(backend, later_steps)
     except ChordError as error:
         _celery_log.exception("Chord %r raised: %r", chord, error)
+        # Celery revokes the tasks of a callback that is a group. That must not outlast a repair of the chord.
         collector.unsent_callback_ids = frozenset(steps.task_ids_in(callback))
         backend.chord_error_from_stack(callback, error)
         fail_unreached_steps(backend.app, later_steps)
@@ -171,7 +186,8 @@ def _send_or_fail_callback(
 def _mark_steps_revoked(backend: Any, later_steps: Sequence[Any]) -> None:
     """Mark a cancelled callback and the steps after it as revoked, for a caller of `get` or an outer chord."""
     for step in later_steps:
-        # Only the last tasks report to a chord. The chords of the earlier ones have never been sent.
+        # Each task of the step is marked. Only its last tasks also report to an outer chord, so their requests win. The
+        # chords that the earlier tasks belong to have never been sent.
         requests = {request.id: request for request in (*requests_for_all_tasks(step), *requests_for_last_tasks(step))}
         for request in requests.values():
             backend.mark_as_revoked(request.id, "its chord was cancelled", request)

@@ -38,7 +38,8 @@ def build_request(celery: Any, group_id: str, callback: Any) -> dict[str, Any]:
         celery.tasks[CHORD_UNLOCK].apply_async(
             (group_id, callback), producer=recorder, add_to_parent=False, argsrepr=repr((group_id, callback.name))
         )
-    # A base class can put off `apply_async` until the COMMIT.
+    # The defaults are for an application whose base class of tasks puts off `apply_async` until the COMMIT, so that
+    # nothing has been recorded.
     return {"id": group_id, "task": CHORD_UNLOCK, "delivery_info": {}} | recorder.request
 
 
@@ -54,7 +55,8 @@ def run_as_unlock_task(
         task.before_start(request["id"], args, {})
         work()
 
-    # An eager tracer stores no state.
+    # The tracer is Celery's wrapper that sends a task's signals and calls its hooks. It is built as eager only so that
+    # it stores no state. The request says that it is not eager, which is what the application sees.
     tracer = build_tracer(CHORD_UNLOCK, TaskProxy(task, body), app=celery, eager=True, propagate=True)
     tracer(request["id"], args, {}, {**request, "is_eager": False, "ignore_result": True})
 

@@ -5,6 +5,9 @@ the body of an `exactly_once` task, and our internal tasks. `worker.tasks` regis
 
 With our result backend, a task's *outcome* (its state and its next steps) is collected while it runs, and attached to
 its result, so that all of it commits together.
+
+An `exactly_once` task is one whose function (its *body*) runs inside the transaction that stores its result. An
+*announcement* is an internal task that runs Celery's hooks for an outcome afterwards, as for such a body.
 """
 
 from __future__ import annotations
@@ -74,12 +77,14 @@ class Handlers:
         keeps_value = task.name in self.keeps_value
 
         def work() -> object:
-            # With a rate limit, an earlier attempt may only have been sent back for being too early.
+            # Celery's flag `redelivered` says that the task may have run before. With a rate limit, an earlier attempt
+            # may only have been sent back for being too early, so the number of attempts does not tell. Orbit's
+            # `effect_uncertain` does: it says that an earlier attempt may have had an effect.
             redelivered = context.effect_uncertain if task.rate_limit else context.attempt_number > 1
             execution = TaskExecution(task, message, redelivered=redelivered)
             execution.receive()
             execution.require_concurrency_key(context)
-            # Only now, because TaskExecution has checked that the content type is accepted.
+            # This must come after TaskExecution, which refuses a message whose content type the app does not accept.
             if find_exactly_once_task(self._celery, message) is not None:
                 return body.hand_back(task, message, payload, context.task_id, needs_value=execution.needs_value)
             value = execution.execute(context)
@@ -102,9 +107,11 @@ class Handlers:
             body.run_body(self._celery, task, message, tx, event, has_our_backend=self.has_our_backend(task))
 
     def announce(self, payload: Raw, context: TaskContext) -> object:
-        """Run an announcement: Celery's hooks, signals and next steps for an outcome that its tracer has not seen."""
+        """Run an announcement: Celery's hooks, signals and next steps for an outcome that Celery has not seen."""
         message = self._parse_message(payload)
-        ORIGIN.set(Origin(ANNOUNCE_HANDLER, context.key))  # so that another attempt sends no callback twice
+        # Tasks that are sent from here get keys that are derived from this task's key, not random ones. So another
+        # attempt of the announcement sends no callback twice.
+        ORIGIN.set(Origin(ANNOUNCE_HANDLER, context.key))
         task = self._task_of(message)
         with _waiting_for_mysql(task.backend, context), encrypted.track_run(message):
             if self.has_our_backend(task):
@@ -113,7 +120,10 @@ class Handlers:
         return None
 
     def run_for_any_worker(self, payload: Raw, context: TaskContext) -> object:
-        """Run the internal task that sends a chord's callback, or one that carries a part of a large outcome."""
+        """Run an internal task that a worker of any queue can take.
+
+        It sends a chord's callback, or carries a part of an outcome that is too large for one result.
+        """
         message = self._parse_message(payload)
         with outages.wait_during_task(context), encrypted.track_run(message), _translating_decryption_errors():
             return announcing.run_for_any_worker(self._celery, message, context)
@@ -157,9 +167,12 @@ def _json_copy_if_it_fits(task: Any, value: object) -> Raw | None:
 
 @contextmanager
 def _translating_decryption_errors() -> Iterator[None]:
-    """Turn a missing key or a damaged ciphertext into WorkerFailure. Only for a block without side effects.
+    """Turn a missing encryption key or a damaged ciphertext into WorkerFailure.
 
-    Orbit only gives a task to a worker with the key that its version names, but the task of a chord can need others.
+    Use it only for a block without side effects, because Orbit retries the task after a missing key.
+
+    A key is rarely missing: a task's handler version names its encryption key, and Orbit only gives the task to a
+    worker that has it. But the task that sends a chord's callback also reads values that can have other keys.
     """
     try:
         yield

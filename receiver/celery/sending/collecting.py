@@ -8,7 +8,9 @@ A message belongs to the outcome
 
 - if it is a step that the task's own message names: the next task of its chain, a callback or an errback;
 - if it is the task's *successor*, which is its retry or its replacement;
-- or if a hook sends it once the task has ended, outside of a transaction. It may expect to find the task's state.
+- or if a hook such as `on_success` sends it outside of a transaction. That task may expect to find this one's state.
+
+`steps.CURRENT_TRACKER` has the request of the running task and the ids of its steps, which decide the first two cases.
 """
 
 from __future__ import annotations
@@ -35,7 +37,10 @@ OutboxRows: TypeAlias = "tuple[dict[str, Any], list[CompanionWrite]]"
 
 @dataclass(slots=True)
 class CollectedTask:
-    """A task to send with the outcome. If it must wait for a chord's header, `chord` and `size` describe that group.
+    """A task to send with the outcome.
+
+    If it is the internal task that sends a chord's callback, `chord` is the id of the chord's header, the group that it
+    waits for, and `size` is the number of tasks in that group.
 
     Its `rows` are made when Celery publishes it, so that the sender gets the error for a task that Orbit would refuse.
     """
@@ -60,8 +65,9 @@ class OutcomeCollector:
     secondhand: bool = False
     at: datetime | None = None
     is_retry: bool = False
-    """Whether an operator has retried the task. While it runs, they can still resolve the original as succeeded, and
-    a failure of the retry must not undo that."""
+    """Whether this run is an operator's retry of an earlier task. While it runs, an operator can still declare the
+    original as succeeded. So the backend does not let a failure of the retry replace a stored success.
+    """
     has_ended: bool = False
     """Whether Celery has begun to mark the task as finished. Its hooks run after that."""
     has_succeeded: bool = False
@@ -69,18 +75,21 @@ class OutcomeCollector:
     error: BaseException | None = None
     """The exception with which the task has failed."""
     is_over: bool = False
-    """Whether `collect_into` has ended. A thread that the task has started can outlive it, and is not collected
-    then."""
+    """Whether the block of `collect_into` has ended. A thread that the task has started can outlive that block, and
+    what it sends then is not collected.
+    """
     states: dict[str, BackendState] = field(default_factory=dict)
     """The rows for the result backend, by the stored id of their task."""
     members: list[MemberReport] = field(default_factory=list)
     """The reports that tasks of a chord's header have finished."""
     sent: list[CollectedTask] = field(default_factory=list)
     closed: list[str] = field(default_factory=list)
-    """The ids of the chords whose bodies this run has sent."""
+    """The ids of the chords whose callbacks this run has sent. The values of their members are not needed any more."""
     unsent_callback_ids: frozenset[str] = frozenset()
-    """The task ids in the body of a failed chord. If that is a group, Celery revokes them. Those revocations are
-    dropped, because they would still apply after an operator has repaired the chord."""
+    """The task ids in the callback of a chord that has failed in this run. If the callback is a group, Celery revokes
+    these tasks. `revoking` drops those revocations, because they would still apply after an operator has repaired the
+    chord by retrying its failed member.
+    """
     began: float = field(default_factory=lease_clock.now)
 
     @property
@@ -116,7 +125,10 @@ class OutcomeCollector:
         self.sent.append(CollectedTask(task, rows, is_successor, chord))
 
     def set_size(self, chord: str, size: int) -> None:
-        """Set the size of a chord that was added. Only its header follows it, so the search runs backwards."""
+        """Set the number of members of a chord that was added.
+
+        Only the tasks of its header were added after the chord, so the search starts at the end.
+        """
         for task in reversed(self.sent):
             if task.chord == chord:
                 task.size = size

@@ -1,8 +1,8 @@
 """Warn of options that were meant for us but have no effect, such as `exactly_onse=True` on a Celery task.
 
 Celery accepts any name for an option or a setting, so such a mistake would go unnoticed. `find_ignored_options` runs
-with the checks at startup, and `warn_of_call_options` whenever a task is sent. An `Ignored` is one warning with its
-advice.
+with the checks at startup, and `warn_of_call_options` whenever a task is sent. Each warning is an `IgnoredSetting`,
+which has the problem and our advice.
 """
 
 from __future__ import annotations
@@ -32,19 +32,22 @@ def find_ignored_options(celery: Any, checked: Collection[str]) -> Iterator[Igno
     for name, task in sorted(celery.tasks.items()):
         yield from _check_task(name, task)
     for entry in (celery.conf.beat_schedule or {}).values():
-        if isinstance(entry, Mapping):  # its name can have secret arguments
+        # The warning names the entry's task, and not the entry, whose name can contain secret arguments.
+        if isinstance(entry, Mapping):
             yield from _find_misspellings(
                 f"periodic task {entry.get('task')}", entry.get("options") or {}, _CALL_OPTIONS
             )
     transport_options = celery.conf.broker_transport_options or {}
     yield from _find_misspellings("broker_transport_options", transport_options, ("transactional",))
     for name in transport_options:
+        # Encrypting all tasks is a setting of ours, and no option of the transport, however it is spelt there.
         if similar_option(str(name), (ENCRYPTED, "encrypt_all")):
             yield IgnoredSetting(
                 f"broker_transport_options: {name} is not an option", f"did you mean {ENCRYPT_ALL_SETTING}?"
             )
     if unread_setting := check_prefixed_setting(celery, "broker_transport_options"):
         yield unread_setting
+    # Find our own settings that were put into Celery's configuration, where we do not read them.
     for name in sorted(map(str, celery.conf.keys())):
         if name not in checked and (intended := similar_setting(name)) and intended not in checked:
             yield IgnoredSetting(
@@ -64,6 +67,7 @@ def _check_task(name: str, task: Any) -> Iterator[IgnoredSetting]:
         )
     if warning := concurrency.check_option(task):
         yield warning
+    # An ordinary method or a property with this name belongs to the application, and does not count as the option.
     elif attributes.get(concurrency.OPTION) is not None and not concurrency.has_option(task):
         yield IgnoredSetting(
             f"task {name}: its attribute {concurrency.OPTION} is not used as a key",
@@ -74,7 +78,8 @@ def _check_task(name: str, task: Any) -> Iterator[IgnoredSetting]:
 def check_prefixed_setting(celery: Any, name: str) -> IgnoredSetting | None:
     """Return a warning if a broker's setting has the prefix CELERY_, but the app was configured without a namespace.
 
-    Celery then does not read it, because the old names of these settings lack the prefix.
+    Without a namespace, Celery reads `broker_transport_options`, or its old name `BROKER_TRANSPORT_OPTIONS`. Unlike
+    most old names, that has no prefix, so `CELERY_BROKER_TRANSPORT_OPTIONS` is ignored.
     """
     prefixed = f"CELERY_{name.upper()}"
     if celery.conf.get(prefixed) and not celery.conf.get(name):

@@ -3,7 +3,7 @@
 The result backend uses this, and so does a task that must commit at once. The connections come from a pool of our own,
 which connects with Django's settings, or else with the DSN in the environment or in Celery's settings.
 
-Either pool is imported late: a sender with Django loads no SQLAlchemy, and one without it has no Django.
+Each kind of pool is imported only when used: a sender with Django should not load SQLAlchemy, and others lack Django.
 """
 
 from __future__ import annotations
@@ -44,9 +44,10 @@ def commit(row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None
 
     Raises kombu's OperationalError, and Django's errors.
     """
-    # A result function may not write through another connection than its own, but this write is intended. The empty
-    # context hides it from that guard.
+    # Without a `row`, the caller is the result backend, and only for that does the advice on a missing database fit.
     with _explain_missing_database() if row is None else nullcontext():
+        # A guard keeps the user's handler for a result from writing through any connection but that of its own
+        # transaction. This write is intended, so it runs in an empty context, where the guard sees no handler.
         outages.call_with_retries(Context().run, lambda: get_pool().send(row, OperationalError, before))
 
 

@@ -50,6 +50,8 @@ def publish(method: str, arguments: Mapping[str, Any]) -> None:
     if method == "revoke_by_stamped_headers":
         targets = _targets_for_stamps(_as_mapping(arguments["headers"]))
     else:
+        # When a chord fails, Celery revokes the tasks of its callback, which were never sent. These are left out, so
+        # that they can still run after an operator has repaired the chord.
         never_sent = collector.unsent_callback_ids if (collector := collecting.current_collector()) else ()
         targets = [
             make_target("id", str(task_id))
@@ -69,7 +71,8 @@ def publish(method: str, arguments: Mapping[str, Any]) -> None:
 def targets_matching(headers: Mapping[str, Any]) -> tuple[Target, ...]:
     """Return every target whose revocation would apply to the message with these headers."""
     stamps = headers.get("stamps")
-    # The worker's parser can keep a number as its text.
+    # The worker's JSON parser can keep a number as its source text. Encoding and decoding makes it a plain number
+    # again, so that the target has the same text as the sender's.
     by_stamp = _targets_for_stamps(decode(encode(stamps))) if stamps and isinstance(stamps, dict) else []
     return tuple(_with_terminations([make_target("id", str(headers.get("id"))), *by_stamp]))
 
@@ -77,7 +80,8 @@ def targets_matching(headers: Mapping[str, Any]) -> tuple[Target, ...]:
 def store_revoked_states(celery: Any, notice: Mapping[str, list[str]]) -> None:
     """Run a notice in a worker: call Celery's own command `revoke` for the tasks that have not finished.
 
-    Its newer versions store REVOKED at once. With older ones, that happens when the task is due.
+    In newer versions of Celery, that command stores the state REVOKED at once. With older ones, the state is only
+    stored when the revoked task is due to run.
     """
     from celery.worker import control, state  # a sender needs none of the worker
 
@@ -86,7 +90,8 @@ def store_revoked_states(celery: Any, notice: Mapping[str, list[str]]) -> None:
     ids = [task_id for task_id in notice[NOTICE_IDS_FIELD] if not celery.AsyncResult(task_id).ready()]
     control.revoke(SimpleNamespace(app=celery), ids)
     for task_id in ids:
-        state.revoked.discard(task_id)  # only the table decides what runs
+        # The command has also added the id to a set in this worker's memory. Only our rows may decide what is revoked.
+        state.revoked.discard(task_id)
 
 
 def _with_terminations(targets: list[Target]) -> list[Target]:

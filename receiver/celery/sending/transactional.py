@@ -39,7 +39,8 @@ def is_transactional(celery: Any, name: str, call_option: object = None) -> bool
 def is_transactional_send(callback: object) -> bool:
     """Whether a callback of Django's `on_commit` only sends a transactional task, as that of `delay_on_commit` does.
 
-    Such a callback is a partial of the task's `delay` or `apply_async`.
+    Such a callback is a partial of the task's `delay` or `apply_async`. `once` calls it before its COMMIT instead of
+    after it, so that the task commits with the function's rows, and no crash can fall between the two.
     """
     if not isinstance(callback, partial) or not isinstance(task := getattr(callback.func, "__self__", None), Task):
         return False
@@ -50,7 +51,10 @@ def is_transactional_send(callback: object) -> bool:
 
 
 def find_lock_warnings(celery: Any) -> Iterator[tuple[str, str]]:
-    """Yield a problem and its advice if any task's lock would outlast a rollback. Raises InvalidConfiguration."""
+    """Yield a warning with its advice if a transactional task takes a lock when it is sent.
+
+    A rollback drops such a task, which so never frees its lock. Raises InvalidConfiguration.
+    """
     if names := sorted(
         name for name, task in celery.tasks.items() if is_transactional(celery, name) and _takes_lock_when_sent(task)
     ):

@@ -25,7 +25,8 @@ def redirected(conf: Any) -> Iterator[None]:
     logger = get_logger("celery.redirected")
     is_set = any("redirect_stdouts" in name.lower() for name in conf.without_defaults())
     has_handler = any(not isinstance(handler, logging.NullHandler) for handler in logger.handlers)
-    # Celery's default alone is not enough, because a program may be reading what tasks print on stdout.
+    # `worker_redirect_stdouts` is true by default, but another program may be reading what tasks print on stdout. So
+    # only redirect if the application has set one of these settings itself, or has given the logger a handler.
     if not (conf.worker_redirect_stdouts and (is_set or has_handler)):
         yield
         return
@@ -57,7 +58,7 @@ class _RedirectingStream:
         return getattr(self._stream, name)
 
     def write(self, text: str) -> int:
-        # click writes bytes to learn from the error that this is a stream of text.
+        # Bytes always go to the real stream, which refuses them. click relies on that error to detect a text stream.
         if not (_is_from_task() and isinstance(text, str)):
             return self._stream.write(text)
         self._proxy.write(text)

@@ -21,8 +21,12 @@ if TYPE_CHECKING:
 
 _IS_NEW_RUN: Final = "receiver_joins.operation_key <> new.operation_key"
 _IS_NEW_OR_UNKNOWN: Final = f"({_IS_NEW_RUN} OR receiver_joins.state = 'unknown')"
-# An application can send a frozen chord again, with the same ids, and that is a new run. The same key only means that
-# the statement is repeated. MySQL assigns from left to right, so the columns of the conditions are last.
+# BEGIN creates the join, or updates one that already has this id. That happens in three cases. (1) The application has
+# sent the same chord again with the same ids, as after Celery's `freeze()`. The chord's task then has a new idempotency
+# key (`operation_key`), and a new *run* begins, whose counts start at 0. (2) Members have finished before the chord was
+# written, and have created the join in the state 'unknown'. It starts to wait now. (3) The statement is only repeated,
+# with the same key, and changes nothing. MySQL assigns from left to right, so `state` and `operation_key`, which the
+# conditions read, come last.
 BEGIN: Final = (
     "INSERT INTO receiver_joins (join_id, operation_key, queue_id, any_end, run, size, succeeded, failed, missing,"
     " state, changed_at) VALUES (%(join_id)s, %(key)s, %(queue_id)s, 0, 1, %(size)s, 0, 0, 0, 'waiting',"
@@ -48,23 +52,28 @@ SELECT_MEMBERS: Final = (
     " STRAIGHT_JOIN receiver_members AS m FORCE INDEX (PRIMARY) ON m.join_id = j.join_id AND m.run = j.run"
     " WHERE j.join_id = %(join_id)s AND m.member_id > %(after)s ORDER BY m.member_id LIMIT %(most)s"
 )
+"""Read a page of the members of the join's current run: at most `most`, whose ids sort after `after`."""
 
 
 def as_blocked_row(row: dict[str, Any]) -> dict[str, Any]:
-    """Return the outbox row of a chord's task as blocked. Its members report themselves, so it is never polled."""
+    """Return the outbox row of a chord's task as blocked. Its members report themselves, so it is never polled.
+
+    The INSERT subtracts `head_start_s` from the present time to get `due_at`, the time of the next poll. So a negative
+    value puts that decades ahead.
+    """
     return row | {"state": RowState.BLOCKED.value, "reason": row.get("reason"), "head_start_s": -NEVER_S}
 
 
 def begin(group_id: str, row: dict[str, Any]) -> CompanionWrite:
-    """Return the statement that goes with the INSERT of a chord's blocked row."""
+    """Return the statement that creates a chord's join. It must commit with the INSERT of `row`, the chord's task."""
     key, queue_id = str(row["operation_key"]), row["queue_id"]
     return BEGIN, {"join_id": chord_join_id(group_id), "key": key, "queue_id": queue_id, "size": None}
 
 
 def set_size(group_id: str, size: int) -> CompanionWrite:
-    """Return the statement for the number of members.
+    """Return the statement that sets the number of members.
 
-    Celery knows it before it sends the last member, so the report of that member finds the size.
+    Celery knows that number before it sends the last member. So the join has it by the time that all have finished.
     """
     return _SET_SIZE, {"join_id": chord_join_id(group_id), "size": size}
 

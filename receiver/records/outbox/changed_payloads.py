@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
 MAX_KEYS: Final = 1000
-"""The value holds at most this many keys. Derived keys have 32 characters, so they fit into its column."""
+"""The value holds at most this many keys. They are generated ones with 32 characters, so they fit into its column."""
 
 _VALUE_NAME: Final = "changed_tasks"
 
@@ -41,7 +41,11 @@ def warn(keys: Sequence[str]) -> None:
 
 
 async def add_keys(transaction: Transaction, queue_id: str, keys: Sequence[str]) -> None:
-    """Add keys. If `receiver_state` is unusable, only the log has them; the receiver warns of that at its start."""
+    """Add keys to the stored ones.
+
+    This does nothing if `receiver_state` is missing or the account may not write it, of which the receiver warns at its
+    start. The keys are then only in the log; see `warn`.
+    """
     if keys and await state.find_obstacle(transaction) is None:
         stored = (await state.setdefault(transaction, _scope(queue_id), _VALUE_NAME, "")).split()
         await state.write(

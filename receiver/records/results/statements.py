@@ -1,7 +1,12 @@
 """The SQL with which the receiver writes task outcomes to `receiver_results`, reads them for reports, and prunes them.
 
-That is the table of our Celery result backend. `rows` explains its formats, including the pieces of a large value and a
-chord's copies. A row is *due* from its `due_at` on, when pruning either deletes or postpones it.
+That is the table of our Celery result backend; `rows` explains its formats. A row's primary key is Celery's id
+(`result_id`) and a `part`, which says what the row holds. That is a task's state (the empty part), a saved group, a
+chord's own copy of a member's outcome, or a *piece* of a value that is too large for one row. A row whose value is in
+pieces only holds a reference to them.
+
+`expires_at` is when Celery's result expires. `due_at` is when pruning (`receiver.repair.prune.expiry`) next checks the
+row, and either deletes it or moves its `due_at`. A row is *due* from that time on.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -21,7 +26,10 @@ WRITE_OUTCOMES: Final = {
     False: RepeatedRow(pyformat_sql(WRITE_OUTCOME)),
     True: RepeatedRow(pyformat_sql(WRITE_SECONDHAND_OUTCOME)),
 }
-"""The statement by whether a state is `secondhand`, which means that it does not come from the task's own run."""
+"""The statement that writes many states, by whether they are *secondhand*.
+
+A secondhand state, such as one that reports a cancellation afterwards, must not replace a stored success.
+"""
 FAILED_STEPS: Final = sql(
     "SELECT r.result_id, r.state, "
     + ", ".join(f"IF(JSON_VALID(i.event), i.event->>'$.{path}', NULL)" for path in ("labels.id", "key", "error_code"))
@@ -31,13 +39,19 @@ FAILED_STEPS: Final = sql(
     " ON i.consumer_name = v.consumer_name AND i.queue_id = v.queue_id AND i.event_id = v.last_event_id"
     " WHERE r.result_id IN ($ids) AND r.part = ''"
 )
-"""For each id, its state, and the Celery id, key and error code of the task whose outcome has written that state. A
-chord's member that is a chain has the id of its last step. If an earlier step has failed, this finds that one."""
+"""Find which task has made each of the chord members in `$ids` fail.
+
+A member that is a chain has the id of its last step, but an earlier step may be the one that failed. So this follows
+the member's state to the Orbit task whose outcome has written it, then to that task's view (the row with its latest
+state), and from there to its last event in the inbox. The columns are the member's id and state, and that task's Celery
+id, idempotency key and error code. `$names` and `$queues` list all receiver names and queues, so that the joins can use
+the primary keys.
+"""
 
 _TABLE_BY_KEY: Final = "receiver_results FORCE INDEX (PRIMARY)"
 _WHERE_ROW: Final = "WHERE result_id = $id AND part = $part"
 _REFERENCE: Final = "LEFT(content, 100)"
-"""Enough of a content to tell which pieces it refers to."""
+"""The start of the column `content`. If the value is stored in pieces, this is enough to tell which they are."""
 DUE_PAGE: Final = sql(
     "SELECT due_at, result_id, part, LENGTH(content) FROM receiver_results FORCE INDEX (by_time)"
     " WHERE due_at >= $at AND (due_at > $at OR result_id > $id OR result_id = $id AND part > $part) AND due_at <= $now"
@@ -48,18 +62,24 @@ LOCK_DUE: Final = sql(
     f"SELECT result_id, expires_at <= UTC_TIMESTAMP(6), {_REFERENCE} FROM {_TABLE_BY_KEY}"
     " WHERE result_id IN ($ids) AND part = $part AND due_at <= UTC_TIMESTAMP(6) FOR UPDATE SKIP LOCKED"
 )
-"""Locks those of some rows that are still due, and says whether each has expired."""
+"""Lock the rows with these ids and this part that are still due. Read whether each has expired, and its reference."""
 _IS_PROGRESS: Final = f"part = '{TASK_PART}' AND state NOT IN ('SUCCESS', 'FAILURE', 'REVOKED')"
 REFERENCES: Final = sql(
     f"SELECT result_id, {_REFERENCE}, {_IS_PROGRESS} FROM {_TABLE_BY_KEY} WHERE result_id IN ($ids)"
     f" AND (part IN ('{TASK_PART}', '{GROUP_PART}') OR LEFT(part, {len(CHORD_COPY_PREFIX)}) = '{CHORD_COPY_PREFIX}')"
 )
-"""The rows of some ids that can refer to pieces, and whether each is a state that is not final."""
+"""Read the references of the rows with these ids, so that pruning keeps the pieces that are still in use.
+
+The last column says whether the row is a progress report: a state that is not final, and will soon be replaced.
+"""
 LOCK_PIECE: Final = sql(f"SELECT 1 FROM {_TABLE_BY_KEY} {_WHERE_ROW} FOR UPDATE SKIP LOCKED")
+"""Lock a piece before it is deleted. This returns no row if another transaction has locked it."""
 POSTPONE_UNTIL_EXPIRY: Final = sql(f"UPDATE {_TABLE_BY_KEY} SET due_at = expires_at {_WHERE_ROW}")
+"""For a due row that has not expired: check it again when it expires."""
 POSTPONE: Final = sql(
     f"UPDATE {_TABLE_BY_KEY} SET due_at = ADDDATE(UTC_TIMESTAMP(6), INTERVAL $seconds SECOND) {_WHERE_ROW}"
 )
+"""For an expired row that is still needed, as by an unfinished chord: check it again in `$seconds`."""
 
 WRITER_OF_STATE: Final = sql("SELECT task_id FROM receiver_results WHERE result_id IN ($ids) AND part = ''")
 """The Orbit task whose outcome has written the state of an id. For a step that never ran, that is the failed one."""

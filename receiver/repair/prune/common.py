@@ -42,7 +42,7 @@ async def run_paced(operation: Awaitable[T]) -> T:
 
 
 async def split_outbox_entries(rows: RowReader, entries: Sequence[OutboxEntry]) -> list[list[OutboxEntry]]:
-    """Split outbox rows into batches for one transaction each. Raises NotCommitted. Safe to cancel."""
+    """Split outbox rows, by their sizes, into batches for one transaction each. Raises NotCommitted. Safe to cancel."""
     size_of = await outbox.read_request_sizes(rows, [entry.key for entry in entries])
     return list(split_into_batches((entry, size_of[entry.key]) for entry in entries))
 
@@ -50,6 +50,7 @@ async def split_outbox_entries(rows: RowReader, entries: Sequence[OutboxEntry]) 
 async def can_still_run(client: OrbitClient, key: str) -> bool:
     """Whether Orbit has a task with this key that has not succeeded, and so may run or be retried. Safe to cancel."""
     page = await client.find_tasks(key)
+    # If there is a further page, it is not read, and counts as having such a task.
     return page.next is not UNSET or any(task.state is not TaskState.SUCCEEDED for task in page.tasks)
 
 

@@ -49,7 +49,10 @@ class OldMessages:
         return count
 
     async def remove(self, commit: Commit) -> int:
-        """Delete the old messages that are not locked, and return their number."""
+        """Delete the old messages that are not locked, and return their number.
+
+        `commit` runs each batch as a transaction, with an account that may delete. `run_paced` pauses after each batch.
+        """
         count, since, before = 0, LONG_AGO, await self._cutoff()
         while times := await run_paced(commit(partial(_delete_batch, since, before))):
             count, since = count + len(times), times[-1]
@@ -66,7 +69,7 @@ class OldMessages:
 
 
 async def _delete_batch(since: datetime, before: datetime, tx: Transaction) -> list[datetime]:
-    """Return the times of the deleted rows, in order."""
+    """Delete the next batch of messages received between `since` and `before`. Return their times, in order."""
     rows = await tx.fetch(old_messages.LOCK, {"since": since, "before": before, "most": BATCH_SIZE})
     await execute_each(tx, old_messages.DELETE, rows)
     return [received_at for _, _, received_at in rows]

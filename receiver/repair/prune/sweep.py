@@ -4,6 +4,10 @@
 its latest state, a row in the outbox, and entries in the quarantine (the dead-letter table). A task is *due* when it is
 older than its retention, which is longer for failed tasks. A due task must still wait while Orbit has its events, or
 while another task depends on it.
+
+The *cutoffs* are the times before which a task is due: `cutoffs.failed` for tasks that have failed or need a review,
+and `cutoffs.finished` for all others. A *retry* here is an operator's new task for an earlier one, its *original*. A
+*receipt* records a step that `once` has committed. While a task has receipts, its outbox row must stay too.
 """
 
 from __future__ import annotations
@@ -88,10 +92,14 @@ class Sweep(Cleanup):
     async def remove_from_inbox(self, name: str, *, thorough: bool) -> None:
         """Delete the events, views and outbox rows of old tasks that are stored under this name of the receiver.
 
-        Few events remain from before the cutoff for failed tasks, so each pass reads all of those. After that cutoff,
-        the events of all failed tasks remain, so the pass continues at a stored position instead. This position can be
-        weeks behind, because the earlier runs of a failed task are kept for as long as that task is. If it is far
-        behind, only a `thorough` pass starts there, and the others only read the events that have recently become due.
+        The inbox is read in two periods. Before `cutoffs.failed`, every task is due, so few events remain there, and
+        each pass reads them all.
+
+        Between the two cutoffs, the events of all failed tasks remain, which are too many to read each time. So the
+        pass starts at a stored position: the first event that an earlier pass found due, but had to leave. This
+        position can be weeks behind, because the earlier runs of a failed task are kept for as long as that task is. If
+        it is more than `LOOK_BACK` behind, only a `thorough` pass starts there. The others read only the events that
+        have recently become due, and do not move the position.
         """
         scope, cutoffs = {**self._scope, "consumer_name": name}, self._cutoffs
         await self._remove_between(scope, LONG_AGO, cutoffs.failed)
@@ -119,7 +127,8 @@ class Sweep(Cleanup):
             waiting = await run_paced(self._remove_due_tasks(rows, page))
             if waiting and first_waiting_at is None:
                 first_waiting_at = waiting[0].accepted_at
-            # Orbit has kept the whole page, as it does for a paused subscription, so it has the later events too.
+            # The whole page must wait, and is newer than anything that Orbit has deleted. So Orbit still has the later
+            # events too, as it does for a paused subscription, and reading on would be in vain.
             if len(waiting) == PAGE_SIZE and page[-1].accepted_at > await self._removed_until():
                 break
         return first_waiting_at
@@ -133,7 +142,8 @@ class Sweep(Cleanup):
         due = [event for event in page if task_of_event[event.event_id] not in not_due]
         in_orbit = await self._events_in_orbit([event.event_id for event in due])
         removable_ids = [event.event_id for event in due if event.event_id not in in_orbit]
-        # A task that needed a review has an earlier event, which an earlier pass had to leave.
+        # A task can have an earlier event that is not on this page, such as the one that asked for a review. An earlier
+        # pass had to leave that event, so it is deleted now, with the rest of its task.
         with_several_events = {view.task_id for view in views if view.applied_events > 1}
         for task_id in with_several_events.intersection(task_of_event[event_id] for event_id in removable_ids):
             removable_ids += await _event_ids_of_task(rows, task_id)
@@ -141,7 +151,8 @@ class Sweep(Cleanup):
         waiting = [
             event for event in due if event.event_id in in_orbit or task_of_event[event.event_id] in remaining_tasks
         ]
-        # Orbit keeps an open review however much else it removes, and each pass reads such old events anyway.
+        # Tasks that wait for a review are not returned. Orbit keeps them while it deletes later tasks, so they must
+        # neither hold the position back nor end the pass. Once they are past `cutoffs.failed`, each pass reads them.
         in_review = {view.task_id for view in views if view.state == "NEEDS_REVIEW"}
         return [event for event in waiting if task_of_event[event.event_id] not in in_review]
 
@@ -194,7 +205,8 @@ class Sweep(Cleanup):
     ) -> tuple[int, set[str]]:
         """Delete one batch in `tx`. Return the number of deleted views, and the ids of the tasks that stay."""
         locked = await tasks.lock_removable(tx, scope, event_ids, self._cutoffs.finished, has_quarantine=True)
-        # In the same transaction, because `outbox resubmit` takes a row without a view for a task that has not run.
+        # The outbox rows are deleted in the same transaction as the views. `receiver outbox resubmit` would take a row
+        # without a view for a task that has not run, and submit it again.
         outbox_rows = await outbox.lock_submitted(tx, self._queue_id, locked.keys, locked.removal.views)
         related = [*task_ids, *(retry_of[task_id] for task_id in task_ids if task_id in retry_of)]
         with_view = {task_id for task_id, *_ in await tx.fetch(view_sql.STATES, {**scope, "task_ids": related})}
@@ -269,6 +281,7 @@ class Sweep(Cleanup):
                 await run_paced(self._commit_removal(partial(remove_entries, entries)))
 
     async def _removed_until(self) -> datetime:
+        """Return the time up to which Orbit's own retention has deleted tasks."""
         until = await self._permanent_losses.removed_until()
         return parse_time(until, "removed_until").replace(tzinfo=None) if until else LONG_AGO
 
@@ -277,7 +290,9 @@ class Sweep(Cleanup):
 
         Without that record, the check for lost events would report the deleted ones.
         """
-        if not self._losses_recorded:  # afterwards, lost events could not be told from removed ones
+        # Before the first deletion, record the events that a restore has lost for good. Afterwards, they could not be
+        # told from those that retention has removed.
+        if not self._losses_recorded:
             await self._permanent_losses.record()
             self._losses_recorded = True
         # Read this only after Orbit was asked for the events, because other workers have it delete more meanwhile.
@@ -286,6 +301,8 @@ class Sweep(Cleanup):
         async def work(tx: Transaction) -> T:
             result = await remove(tx)
             if status.removed_until is not UNSET:
+                # The first time tells the check for lost events how far Orbit had deleted. The second, which can be
+                # earlier, makes a receiver refuse older events, because it cannot recognise them as duplicates now.
                 await state.advance_removed_until(tx, self._scope, parse_time(status.removed_until, "removed_until"))
                 await state.advance_pruned_until(tx, self._scope, settled_until(status))
             return result

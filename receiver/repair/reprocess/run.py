@@ -8,6 +8,10 @@ All events of a subject are processed in one transaction, so no reader sees the 
 receiver can store a newer event of the same subject at any time. But after the calls, this transaction holds the locks
 on the user's rows. So the receiver either writes them after our COMMIT, or has committed already. In the second case,
 its event is in the inbox, and our transaction is rolled back and repeated with that event.
+
+The run's `SubjectIndex` is a temporary local list of the inbox's events by subject. In it, an event is *due* if it was
+stored before the run began. Only subjects with a due event are processed. A subject's *turn* is its sort key. A *scope*
+is a receiver name and a queue; a receiver that was renamed has events under its earlier names too.
 """
 
 from __future__ import annotations
@@ -115,6 +119,7 @@ class ReprocessRun:
         self._position_scope = scope
         """The scope of the run's position. A run keeps the receiver's name under which it was begun."""
         self._scopes = [scope]
+        # `_started_at` is when this process joined the run. `_index_new_events` looks for rows from `_since` on.
         self._started_at = self._since = datetime.max  # noqa: DTZ901 - set by `begin`, in UTC as all times of the inbox
         self._extra_margin = timedelta()
 
@@ -163,8 +168,9 @@ class ReprocessRun:
         position = await self._lock_position(tx)
         if position.finished:
             return position
-        # The transaction has locked none of the user's rows yet, so it can wait for receivers without a deadlock. Later
-        # queries then need not go back as far.
+        # First index what receivers have stored meanwhile, with a locking query that waits for their open transactions.
+        # That cannot deadlock, because this transaction has locked none of the user's rows yet. All older rows are then
+        # known, so `_since` can move forward.
         ((now,),) = await tx.fetch(NOW)
         await self._index_new_events(tx, event_sql.IDS_SINCE_LOCKING)
         self._since = max(self._started_at, now - _MAX_INSERT_TIME)
@@ -177,6 +183,7 @@ class ReprocessRun:
             # Rows are gone if `prune --tasks` runs meanwhile, and the newest may be among them.
             deleted = len(is_due_by_id) - len(history)
             candidates = [] if deleted else _events_to_process(history)
+            # Older versions of Orbit send no key, so a newer result of the same task can be under another subject.
             events = [event for event in candidates if not self._index.has_newer_result_elsewhere(event)]
             for event in events:
                 await calls.handle(tx, [event])  # one by one even for a batch function, because the order matters
@@ -190,6 +197,8 @@ class ReprocessRun:
             subjects_done += 1
             if calls.took_s > _MAX_CALLS_S:
                 break
+        # Has a receiver committed a newer event of these subjects meanwhile? This query must not wait for receivers,
+        # because they may be waiting for the user's rows that the calls have locked.
         if called and any_supersedes(await self._index_new_events(tx, event_sql.IDS_SINCE), called):
             raise _Superseded
         position.finished = not batch

@@ -51,6 +51,7 @@ class CountBalance:
         """Add `times` to the count of the key. A negative number subtracts."""
         key_hash = hash(key)
         bucket = key_hash % BUCKETS
+        # `| 1` makes the hash odd, so that no multiple of it overflows to 0.
         self._sums[bucket] = (self._sums[bucket] + times * (key_hash | 1)) & _MASK_64_BITS
 
     def fits(self, key: str) -> bool:
@@ -69,6 +70,8 @@ async def find_faults(
 
     Both tables are read once, and for each event its view. Only views that seem to be wrong are read again, with their
     events. Raises NotCommitted.
+
+    `counted` is the number of suspect tasks whose events are counted in one further pass over the inbox.
     """
     # Each view subtracts the events that it claims to have, and each stored event adds itself. What does not cancel out
     # points to a view that may be wrong.
@@ -96,6 +99,8 @@ async def are_tables_consistent(dsn: DSN, scope: Scope, allowance: Allowance | N
     """Whether the inbox and the views agree. Raises NotCommitted. Safe to cancel."""
     async with TableReader(dsn, allowance=allowance) as reader, aclosing(find_faults(reader, scope)) as fault_lists:
         async for faults in fault_lists:
+            # TWO_ENDS means that a finished task got another result, because Orbit was restored. Both tables have
+            # recorded that correctly.
             if any(fault.problem is not Problem.TWO_ENDS for fault in faults):
                 return False
     return True
@@ -108,6 +113,7 @@ async def _recheck_suspect_views(
 
     def is_suspect(view: View) -> bool:
         may_lack_last_event = not last_events.fits(view.task_id + view.last_event_id)
+        # A view that counts one event needs no recount: `check_row` has reported any further applied event of it.
         may_be_miscounted = view.applied_events != 1 and not event_counts.fits(view.task_id)
         return may_lack_last_event or may_be_miscounted
 
@@ -115,6 +121,7 @@ async def _recheck_suspect_views(
     while True:
         to_recount: dict[str, View] = {}
         while len(to_recount) < tasks_per_recount and (page := await anext(pages, None)):
+            # `is_same_task` is None if the inbox lacks the view's last event, and False if that is of another task.
             views = await reader.views_with_event(scope, [view.task_id for view in page if is_suspect(view)])
             yield [
                 _missing_event_fault(view, is_same_task=is_same_task)
