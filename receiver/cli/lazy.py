@@ -33,15 +33,15 @@ class LazyCommand(click.Command):
 
     def invoke(self, ctx: click.Context) -> Any:
         """Import the implementation, prepare the process, and call it. Raises MissingExtra."""
-        work = load(self.work, "receiver")
+        implementation = load(self.work, "receiver")
         from receiver.commands.run import prepare_process
 
-        module = work.__module__.rpartition(".")[2]
-        prepare_process(module, work.__name__, ctx.params.get("log_level"))
+        module = implementation.__module__.rpartition(".")[2]
+        prepare_process(module, implementation.__name__, ctx.params.get("log_level"))
         with self._parse_again(ctx) as fresh_context:
             fresh_context.obj = lambda: self._parse_again(ctx).params  # for `work`, which finds Django's settings later
             fresh_context.params.pop("log_level", None)
-            return fresh_context.invoke(work, **fresh_context.params)
+            return fresh_context.invoke(implementation, **fresh_context.params)
 
     def _parse_again(self, ctx: click.Context) -> click.Context:
         """Parse the same arguments into a new context.

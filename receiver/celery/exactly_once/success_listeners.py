@@ -37,9 +37,9 @@ def has_listeners(task: Any) -> bool:
     """Whether Celery's tracer would call a hook, or a signal's receiver, after a success of this task."""
     if has_hooks(task) or signals.task_success.has_listeners(task):
         return True
-    receivers = signals.task_postrun._live_receivers(task)  # noqa: SLF001 - no public method says who listens
+    handlers = signals.task_postrun._live_receivers(task)  # noqa: SLF001 - no public method says who listens
     # Celery's own receiver for Django only closes connections, and is also called after the body.
-    return any(getattr(receiver, "__func__", None) is not DjangoWorkerFixup.on_task_postrun for receiver in receivers)
+    return any(getattr(handler, "__func__", None) is not DjangoWorkerFixup.on_task_postrun for handler in handlers)
 
 
 def log_after_commit(request: Any, value: object, runtime_s: float) -> None:

@@ -47,8 +47,8 @@ async def compare_inbox(
     Events that an operator has discarded or pruned need not be stored. A page of deliveries is read before the inbox,
     so an event that is stored meanwhile causes no fault. Raises OrbitError and NotCommitted.
     """
-    replay_page = await none_if_unsupported(client.list_replay(subscription_id))
-    if replay_page is None:
+    old_events_page = await none_if_unsupported(client.list_replay(subscription_id))
+    if old_events_page is None:
         yield [Fault(Problem.NOT_COMPARED, "Orbit's node is too old to compare the views; upgrade it")]
     if lost := await check.permanent_losses.find():
         detail = f"at least {len(lost)} acknowledged events, such as this one, are neither stored nor in Orbit any more"
@@ -67,11 +67,11 @@ async def compare_inbox(
             for delivery in settled
             if delivery.event_id not in stored and delivery.event_id not in exempt
         }
-        async for event in fetch_events(client, subscription_id, [] if replay_page is None else list(faults)):
+        async for event in fetch_events(client, subscription_id, [] if old_events_page is None else list(faults)):
             if fault := faults.get(event.event_id):
                 faults[event.event_id] = fault._replace(task_id=event.task_id, key=event.key)
         yield list(faults.values())
-    if replay_page is not None:
+    if old_events_page is not None:
         async for view_faults in _compare_views(client, subscription_id, reader, scope):
             yield view_faults
 
