@@ -104,7 +104,7 @@ class Receiver:
         """Start. While Orbit answers that it is not available yet, wait. If this is cancelled, nothing stays open."""
         if self._task is not None and not self._task.done():
             raise RuntimeError("this receiver is already running; create one for each subscription")
-        separate_loops()
+        separate_loops()  # only under gevent: keep our event loop from being visible to other greenlets
         enable_loggers()
         warn_of_weak_tls(self._settings.dsn)
         warn_of_ignored_settings(self._settings.handler)
@@ -131,6 +131,7 @@ class Receiver:
     async def _run(self, started: asyncio.Future[Monitor]) -> None:
         """Consume until the shutdown. `started` gets the receiver's monitor once its start-up checks have passed."""
 
+        # `consume` calls this when it is ready, and enters the context that it returns.
         def report_ready(monitor: Monitor) -> nullcontext[None]:
             started.set_result(monitor)
             return nullcontext()

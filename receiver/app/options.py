@@ -2,6 +2,9 @@
 
 An option can come from three places, and a later one wins: the App's `defaults`, the task's definition, and the call
 that submits it. Definitions are checked when they are imported, so that a mistake shows before any task is sent.
+
+A *submission* is one call that sends a task. A *schedule* makes Orbit, the task server, create such a task regularly.
+`after.OPTIONS` are `after` and `after_any_end`, which make one submission wait for other tasks.
 """
 
 from __future__ import annotations
@@ -41,6 +44,7 @@ _TIMING_OPTIONS: Final = (*_TRIGGER_OPTIONS, "zone", "catch_up", "catch_up_limit
 _SCHEDULE_OPTIONS: Final = (*_TIMING_OPTIONS, "payload")
 _START_OPTIONS: Final = frozenset({"delay_s", "not_before"})
 _WORKER_OPTIONS: Final = ("queue_name", "retry_on", "exactly_once", "encrypted")
+"""These say how the worker runs a task. They are not sent with a submission or a schedule."""
 _NOT_ALLOWED_AS_DEFAULTS: Final = frozenset(
     {*_SCHEDULE_OPTIONS, "not_before", "queue_id", "exactly_once", *after.OPTIONS}
 )
@@ -88,13 +92,15 @@ def parse_app_defaults(setting: object, where: str) -> TaskDefaults:
 
 
 def submission_defaults(name: str, options: TaskOptions) -> Options:
-    """Return the options that each submission starts with. A trial `build_row` raises their errors at the import."""
+    """Return the options that each submission of a task starts with. Raises TypeError and InvalidRequest."""
     check_option_names(options, TaskOptions.__annotations__)
     if misplaced := options.keys() & set(after.OPTIONS):
         raise TypeError(f"{min(misplaced)} belongs in a submission, and not in @app.task")
     defaults = cast(
         "Options", {key: value for key, value in options.items() if key not in (*_SCHEDULE_OPTIONS, *_WORKER_OPTIONS)}
     )
+    # Build an outbox row for a made-up submission, and drop it. A wrong value then raises now, while the task is being
+    # defined, and not at its first call.
     build_row(name, None, "key", defaults)
     return defaults
 
@@ -110,7 +116,7 @@ def merge_options(defaults: Options, overrides: Options) -> Options:
 
 
 def switches_schedule_off(options: TaskOptions) -> bool:
-    """Whether a definition switches its schedule off, as `cron=settings.NIGHTLY` can with None."""
+    """Whether a definition gives `cron` or `every_s` only as None, as `cron=settings.NIGHTLY` can."""
     triggers = [options.get(name) for name in _TRIGGER_OPTIONS if name in options]
     return bool(triggers) and all(value is None for value in triggers)
 
@@ -141,6 +147,8 @@ def _check_timing(name: str, options: TaskOptions) -> None:
         timing = timing_of(**{key: value for key, value in options.items() if key in _TIMING_OPTIONS})  # type: ignore[arg-type]
         if (cron := options.get("cron")) is not None:
             check_cron(cron.value if isinstance(cron, Enum) else plain(cron))
+        # Encode a request for this schedule, with a made-up queue id, and parse it as Orbit does. Only its errors
+        # matter.
         convert(written(DeclareSchedule(task=task_of("0" * 32, name, None), **timing)), DeclareSchedule)
         if timing["zone"] and cron is None:
             raise InvalidRequest("zone: is only for cron")

@@ -3,6 +3,10 @@
 Payloads and results travel as JSON, and are decoded into the annotated types. So a value can *arrive changed*, for
 example if its type has no annotation. `Task` calls these functions when a task is defined, when it is submitted, and
 when its function returns. A *handler* is a task's function in the form that a worker calls.
+
+Three more terms occur here. `on_success` is the user's function that the receiver calls with a task's result, in the
+transaction that stores it. A *reader* is a decoder for one of the types that a result is read as. A *label* is a name
+and a text that travel with a task, beside its payload.
 """
 
 from __future__ import annotations
@@ -48,6 +52,8 @@ def make_handler(function: Callable[..., Any], name: str, version: str, payload_
 
     What may be a mistake, but can also work, causes a RuntimeWarning.
     """
+    # `register` is the check of Orbit's SDK. `handler.function is not function` below means that the task's function
+    # has no parameters, so that `_accepting_payload` has wrapped it.
     handler = register(_accepting_payload(function), name, version, payload_version)
     if handler.takes_context:
         second_parameter = list(inspect.signature(function).parameters.values())[1]
@@ -61,10 +67,13 @@ def make_handler(function: Callable[..., Any], name: str, version: str, payload_
             )
     with suppress(InvalidConfiguration, TypeError):  # the annotation is only needed once something reads the result
         return_type = result_type(function)
-        if handler.function is not function or not unwritable(return_type):  # otherwise `register` has warned
+        # `register` has already warned of a return type that has no JSON (`unwritable`), unless it only saw the
+        # wrapper.
+        if handler.function is not function or not unwritable(return_type):
             _check_result_type(f"task {name}", return_type)
-    # Unlike a client, an app can submit no payload at all. So the parameter's default applies whatever its type is.
-    # `label_explicit_none` tells that case from a payload of None.
+    # `register` drops the parameter's default if its type allows None, because a caller of OrbitClient must always give
+    # a payload. A task of an App can be submitted without one, so the default is put back whatever the type is. Both a
+    # missing payload and None travel as JSON's null, and `label_explicit_none` tells them apart.
     default = next(iter(inspect.signature(handler.function).parameters.values())).default
     return dataclasses.replace(handler, default=default, ignores_payload=handler.function is not function)
 
@@ -95,7 +104,7 @@ def check_payload(name: str, handler: RegisteredHandler, payload: object) -> Non
     except msgspec.ValidationError as error:
         raise InvalidRequest(f"payload of {name}: {error}") from None
     except Unfit:
-        return  # the outbox names the part that has no JSON
+        return  # the payload has no JSON; building its outbox row raises an error that names the part
     if payload is None:
         return
     if handler.ignores_payload:
@@ -107,7 +116,10 @@ def check_payload(name: str, handler: RegisteredHandler, payload: object) -> Non
 
 
 def with_decoded_result(function: Callable[..., Any], task_function: Callable[..., Any]) -> Callable[..., Any]:
-    """Adapt an `on_success(tx, event, result)` to the Router, which calls it with only `tx` and `event`."""
+    """Adapt an `on_success(tx, event, result)` to the Router, by decoding the event's result for it.
+
+    The Router is the table of the functions for each task's results, and calls them with only `tx` and `event`.
+    """
     if (name := _result_parameter(function)) is None:
         return function
     if (result_annotation := _get_type_hint(function, name, inspect.Parameter.empty)) is inspect.Parameter.empty:
@@ -153,8 +165,9 @@ def result_readers(task_function: Callable[..., Any], on_success: Callable[..., 
     for annotation in annotations:
         if annotation is not inspect.Parameter.empty and annotation not in declared:
             declared.append(annotation)
-    # Results are really decoded with `exact`, which turns an untyped float into a Decimal. That is no change, and it is
-    # slow to compare. So this check only uses it if the type names Decimal, where a union may choose another class.
+    # When a result is delivered, it is decoded with `exact=True`, which turns an untyped float into a Decimal. That
+    # does not count as a change, and is slow to compare. So these decoders, which only serve the check, are only exact
+    # if the type names Decimal. There it matters, because a union may then choose another class.
     return [
         Decoder(annotation, exact=Decimal in classes_in(annotation, inside_models=True))
         for annotation in declared or [Any]
@@ -189,13 +202,15 @@ def check_result(name: str, value: object, readers: Callable[[], Iterable[Decode
 
 def _find_result_change(value: object, readers: Callable[[], Iterable[Decoder]]) -> str | None:
     """Describe the first difference between a value and what a reader would decode, or return None."""
-    # The runner reports a value that is too large or has no JSON, and a reader one that does not fit its type.
+    # Errors are not reported here. Orbit's runner reports a value that is too large or has no JSON, and a value that
+    # does not fit its type fails when the result is read.
     if value is None or size_of(value) > RESULT_BYTES_MAX:
         return None
     with suppress(Exception):
         text = payload_of(value)
         for reader in readers():
-            # The warning goes to the worker's log, and keys can be data.
+            # The warning goes to the worker's log, and a dict's keys can be user data. So it only names them if the
+            # operator has allowed details in the log.
             if change := first_change(value, reader.decode(text), reader.kind, name_keys=logs_details()):
                 return change
     return None

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-# `current_app` is only right in the thread that has made the app.
+# Celery's private list of all apps is needed, because `current_app` is only right in the thread that has made the app.
 from celery._state import _get_active_apps, get_current_worker_task
 from celery.app.utils import find_app
 
@@ -27,8 +27,11 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 TRANSPORT: Final = "receiver.celery:Transport"
 RESULT_FUNCTIONS: Final[list[tuple[Any, bool, Callable[..., Any]]]] = []
-"""What the decorators have registered, as (task, whether it is for a success, function). The worker reads this
-later. It holds the task itself, because reading the name of a lazy task during an import would be too early."""
+"""What the decorators have registered, as (task, whether it is for a success, function). The worker reads this later.
+
+It holds the task and not its name. A `shared_task` is a lazy proxy, and reading its name would evaluate it while the
+application is still being imported.
+"""
 _APPS: Final[dict[Any, App]] = {}
 
 
@@ -91,9 +94,11 @@ def resolve_app_name(app_option: str) -> str:
 
 def app_of(celery: Any) -> App:
     """Return the App that runs the tasks of a Celery app. With Django, it is the project's. Raises SettingsError."""
-    celery = getattr(celery, "_get_current_object", lambda: celery)()  # it can be the proxy `current_app`
+    # The argument can be the proxy `current_app`, but the real app must be the key of `_APPS`.
+    celery = getattr(celery, "_get_current_object", lambda: celery)()
     if celery not in _APPS:
         app = _new_app()
+        # A Django project has only one App, and another Celery app may already have taken it.
         if app.celery is not None:
             raise SettingsError("broker_transport", "is set in several Celery apps; only one of a project can have it")
         app.celery, _APPS[celery] = celery, app

@@ -1,14 +1,18 @@
 """Celery's result backend in the application's database: `result_backend = "receiver.celery:Backend"`.
 
-Celery's tracer calls `mark_as_done` or a similar method when a task finishes. From then on, the states that it stores
-are not written. They are gathered in an `OutcomeCollector`, and commit later in one transaction with the task's result
-and its next steps; see `sending.collecting`.
+Celery's tracer, the function that runs a task, calls `mark_as_done` or a similar method when a task finishes. From then
+on, the states that it stores are not written. They are gathered in an `OutcomeCollector`, and commit later in one
+transaction with the task's result and its next steps; see `sending.collecting`.
 
 Every other write, such as `update_state`, commits at once on a separate connection, as it would with Redis. Reads use
 such a connection too, so they see what is committed now, whatever the caller's transaction has seen.
 
 A state is a row of `receiver_results`. Its *content* is Celery's serialized `meta` dictionary as text, which may be
 encrypted. A large content is split into several rows.
+
+`stored_id` returns an id as the table has it, which is a digest for one that is long or not ASCII. A state is
+*secondhand* if it does not come from the task's own run, as after a crash or a cancellation. A chord is a group of
+tasks (its *header*, or its *members*) with a callback (its *body*).
 """
 
 from __future__ import annotations
@@ -56,7 +60,8 @@ _IMPORTED_TOO_LATE: Final = (
 class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # - Celery ships no types
     """The value of Celery's setting `result_backend`. Its methods raise kombu's OperationalError if MySQL is down.
 
-    Airflow only reads in bulk from a key-value store. So this is one, but only for reading the states of tasks.
+    It inherits from Celery's key-value backend, because Apache Airflow only reads many states at once from such a
+    backend. But of that interface, it only implements `get` and `mget`, for the states of tasks.
     """
 
     supports_autoexpire = True
@@ -71,7 +76,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         self._open_chords: dict[str, Callable[[int], None]] = LRUCache(_MAX_OPEN_CHORDS)
         """By the id of its group, the function that writes the size of each chord that is being sent."""
         errbacks.intercept_inline_errbacks(self)
-        bulk.install()
+        bulk.install()  # lets a GroupResult read its members' states in batches
 
     def as_uri(self, include_password: bool = False) -> str:
         """Return the text for banners and logs."""
@@ -103,9 +108,11 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
     ) -> None:
         """Like `mark_as_done`, for a failure. Without a request, this only stores a state, and cancels no step.
 
-        As with Redis, a hook cannot take back its task's success. The worker still can, as for a time limit.
+        A failure normally drops all that was collected for the task. But as with Redis, a hook cannot take back its
+        task's success. The worker still can, as for a time limit.
         """
         collector = collecting.current_collector()
+        # Celery has a `current_task` during a hook, but not when the worker reports a failure afterwards.
         keeps_success = collector is not None and collector.has_succeeded and self.app.current_task is not None
         _note_task_ended(task_id, failed=request is not None and not keeps_success)
         super().mark_as_failure(task_id, exc, traceback, request, *arguments, **options)
@@ -142,6 +149,8 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         row = self._build_state(task_id, result, state, traceback, request)
         if (collector := collecting.collector_if_task_ended()) is None:
             running_collector = collecting.current_collector()
+            # With the age of this run, the write is skipped if an outcome was stored since the run began. The run was
+            # then given up, and must not replace that outcome with its progress.
             age_s = running_collector.age_s if running_collector else None
             own_connection.commit(None, results.write_state(row.id, row.state, row.content, row.expires_s, age_s))
         elif row.id not in collector.states or collector.states[row.id].state != states.SUCCESS:
@@ -172,7 +181,8 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
                 f"the value of task {task_id} has {size} bytes, but at most {MAX_MESSAGE_BYTES} are allowed; store the"
                 " data elsewhere, and return its key"
             )
-        # A state is secondhand if it must not replace a success; see `BackendState`.
+        # A secondhand state never replaces a success. The failure of an operator's retry is marked so too, because the
+        # operator can resolve the original task as succeeded while the retry runs.
         is_own_state = collector is not None and not collector.secondhand and task_id == collector.celery_id
         is_unsuccessful_retry = collector is not None and collector.is_retry and state != states.SUCCESS
         secondhand = not is_own_state or is_unsuccessful_retry
@@ -236,6 +246,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         """
         wait = WaitHint()
 
+        # A hint tells the workers that somebody waits for this result, so that they do not delay it for a batch.
         def after_miss() -> None:
             wait.write_once([stored_id(task_id)])
             if on_interval is not None:
@@ -290,6 +301,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
     def _forget(self, task_id: str) -> None:
         result_id, collector = stored_id(task_id), collecting.current_collector()
         if collector is not None and result_id in collector.states:
+            # The state is not committed yet. With `expires_s=0`, it is written as already expired.
             collector.states[result_id] = msgspec.structs.replace(collector.states[result_id], expires_s=0)
         own_connection.commit(None, [results.forget(result_id, results.TASK_PART)])
 
@@ -343,7 +355,8 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         member_id, succeeded = stored_id(request.id), state == states.SUCCESS
         with members.collector_for(self.app, request) as collector:
             stored = collector.states.get(member_id)
-            # A failure that was marked elsewhere is already stored, and this invisible row would replace it.
+            # A failure gets such a row only in the running task's own collector. One that another process has marked is
+            # already stored, and the expired row would replace it.
             lacks_failure = stored is None and collector is collecting.current_collector()
             lacks_value = stored is None or stored.state != states.SUCCESS
             if (succeeded and lacks_value) or lacks_failure:

@@ -34,13 +34,15 @@ def dsn_from_settings(celery: Any) -> str | None:
     if not url or is_django_app_configured():
         return None
     is_hashable = url.__hash__ is not None
-    return _url_to_dsn(url) if is_hashable else _url_to_dsn.__wrapped__(url)  # the latter bypasses the cache
+    # The cache needs a hashable argument, so any other value goes to the function below the cache, `__wrapped__`.
+    return _url_to_dsn(url) if is_hashable else _url_to_dsn.__wrapped__(url)
 
 
 @lru_cache(maxsize=16)
 def _url_to_dsn(url: object) -> str:
     from receiver.config.url import dsn_of_url  # a sender without the setting needs no SQLAlchemy
 
+    # An error message about this DSN can then name Celery's setting as its source.
     dsns_from_celery.add(dsn := dsn_of_url(url))
     return dsn
 
@@ -66,7 +68,7 @@ def dsn_variable_from_celery(variables: Mapping[str, str]) -> dict[str, str]:
 
 
 def database_variables() -> Mapping[str, str]:
-    """Return the environment from which a sender reads its DSN. It may have nothing else.
+    """Return the variables from which a sender of tasks reads its DSN. If that comes from Celery, it is the only one.
 
     Raises SettingsError and InvalidDSN.
     """
@@ -82,9 +84,11 @@ def database_variables() -> Mapping[str, str]:
 def environment_for_app(celery: Any) -> dict[str, str]:
     """Return a copy of the environment with the app's database. Raises SettingsError and InvalidDSN.
 
-    If the database comes from the app, commands that our messages suggest need that app too, so this notes its name.
+    If the database comes from the app, a command that one of our messages suggests only works with that app. So this
+    makes messages say `receiver -A module:name status` instead of `receiver status`.
     """
     dsn_variable = dsn_variable_from_celery(os.environ)
+    # `advice.program` is what messages write for `receiver`. If it is already set, it stays.
     if dsn_variable and advice.program is None:
         advice.name_app(_import_name_of(celery))
     return {**os.environ, **dsn_variable}

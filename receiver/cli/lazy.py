@@ -16,7 +16,7 @@ _ARGUMENTS_KEY: Final = f"{__name__}.arguments"
 
 
 class LazyCommand(click.Command):
-    """A command whose implementation is named by the string `work`, as `module:function`.
+    """A command whose implementation is named by its argument `work`, as `module:function`.
 
     That function gets all options except --log-level as keyword arguments. The function under the click decorator is
     never called; it only supplies the help text.
@@ -39,7 +39,9 @@ class LazyCommand(click.Command):
         module = implementation.__module__.rpartition(".")[2]
         prepare_process(module, implementation.__name__, ctx.params.get("log_level"))
         with self._parse_again(ctx) as fresh_context:
-            fresh_context.obj = lambda: self._parse_again(ctx).params  # for `work`, which finds Django's settings later
+            # The command `receiver work` loads Django's settings later than the others, so it must parse a third time.
+            # Its `current_options` calls this function.
+            fresh_context.obj = lambda: self._parse_again(ctx).params
             fresh_context.params.pop("log_level", None)
             return fresh_context.invoke(implementation, **fresh_context.params)
 

@@ -1,11 +1,21 @@
 """`receiver quarantine`: list refused events, and have them stored, delivered again or discarded.
 
-The quarantine is the receiver's dead-letter table. It keeps each event that could not be stored, under the id of its
-delivery. A row is OPEN until the event is STORED after all, or DISCARDED by an operator. Meanwhile Orbit keeps sending
-the unacknowledged delivery until its attempts are used up and it is EXPIRED. So most commands here change both the
-table and the delivery in Orbit.
+The quarantine is the receiver's dead-letter table. It keeps each event (a task's result) that could not be stored,
+under the id of its delivery, which is the record in which Orbit, the task server, tracks the sending of that event. A
+row is OPEN until the event is STORED after all, or DISCARDED by an operator. Meanwhile Orbit keeps sending the
+unacknowledged delivery until its attempts are used up and it is EXPIRED. So most commands here change both the table
+and the delivery in Orbit.
 
-Output is a mapping of field names to JSON values (`Members`), and `word` turns a text into such a value.
+There are four ways to try again:
+
+- `retry` stores events here and now, from their copies in the quarantine, and calls the user's handler for them.
+- `resubmit` does so for tasks that no longer have the option `exactly_once`, and sends their work as new tasks.
+- `redeliver` has Orbit send all failed deliveries to the running receiver at once, also the expired ones.
+- `grant` only gives expired deliveries more attempts.
+
+A *cause* is the short text with which Orbit remembers why a delivery has failed, as `receiver status` prints it.
+`everything` is the option --all. Output is a mapping of field names to JSON values (`Members`), which `printer.members`
+prints as one record, and `word` turns a text into such a value.
 """
 
 from __future__ import annotations
@@ -100,9 +110,11 @@ async def show(settings: Settings, delivery_id: str, *, show_event: bool, as_jso
             fail(_unknown_delivery_message(delivery_id), EXIT_FAILURE)
         entry, text = row
         fields = _entry_fields(*await apply_orbit_discards([entry]))
+        # If the event was refused for a conflict, this is the id of the stored event that it contradicts.
         if entry.recorded_event_id is not None:
             stored = await queries.event(entry.recorded_event_id)
             if stored is not None:
+                # If one of the two texts is damaged, say so instead of comparing them.
                 fields |= (
                     damage_field("event", stored.event, is_object=True)
                     or damage_field("refused event", text, is_object=True)
@@ -126,7 +138,11 @@ async def retry(
 
 @with_settings(load_consume_settings)
 async def resubmit(settings: ConsumeSettings, delivery_ids: Sequence[str], *, everything: bool, as_json: bool) -> None:
-    """Store the chosen events of `exactly_once` tasks, and submit an ordinary task instead of running each function."""
+    """Store the chosen events of `exactly_once` tasks, and submit an ordinary task instead of running each function.
+
+    The function of such a task runs in the transaction that stores its result. If a deploy has removed the option
+    meanwhile, the result is refused, and the work is still to be done.
+    """
     _require_ids_or_option(delivery_ids, everything, "--all")
     if not isinstance(app := settings.handler, App):
         fail("RECEIVER_HANDLER must name the App or the Celery app, as for `receiver work`", EXIT_USAGE)
@@ -153,6 +169,7 @@ async def _store_events(
         names = await read_names(lane, settings.scope, subscription)
         quarantine = Quarantine(lane, **settings.scope)
         store = Store(lane, **settings.store_arguments, earlier_names=lambda: names.others)
+        # The list has the newest first, but events are stored in their original order.
         entries = [] if delivery_ids else reversed(await quarantine.list_entries())
         states = await quarantine.read_states(delivery_ids) | {entry.delivery_id: entry.state for entry in entries}
         discarded_in_orbit = await find_orbit_discards(_ids_in_state(QuarantineState.OPEN, states))
@@ -166,7 +183,8 @@ async def _store_events(
                 if "reason" not in result:
                     stored_ids.add(delivery_id)
             printer.members({name: word(value) for name, value in ({"delivery_id": delivery_id} | result).items()})
-        # A replayed event from before the subscription had no delivery, so its event id serves as its delivery id.
+        # `receiver replay` can fetch events from before the subscription existed. They have no delivery, so the
+        # quarantine uses the event's id instead, and Orbit is told of them separately.
         replayed_ids = [
             entry.delivery_id
             for entry in await quarantine.list_entries()
@@ -201,13 +219,19 @@ async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int)
 
 @with_settings(load_settings)
 async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | None, *, strict: bool) -> None:
-    """Discard the chosen events, first in the quarantine and then in Orbit."""
+    """Discard the chosen events, first in the quarantine and then in Orbit.
+
+    A discarded event is never stored. If only Orbit's part fails, that is a warning, or with `strict` an exit code of
+    1.
+    """
     _require_ids_or_option(delivery_ids, cause is not None, "--cause")
     async with Lane(settings.dsn, name="receiver-quarantine") as lane:
         await check_essentials(lane)
         quarantine = Quarantine(lane, **settings.scope)
         await quarantine.discard(*delivery_ids)  # first, so that it takes effect even if Orbit fails
         known_ids = set(await quarantine.read_states(delivery_ids))
+        # Only Orbit can select by cause. It also knows the deliveries that have no row, as when the quarantine was
+        # full.
         if cause is not None or known_ids != set(delivery_ids):
             discard_failed = partial(
                 _discard_failed_deliveries, quarantine=quarantine, delivery_ids=delivery_ids, cause=cause
@@ -226,7 +250,8 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
         print_stderr(f"the result of delivery {delivery_id} is already stored, and a discard does not undo that")
     if cause is not None:
         write_lines(f"discarded={len(known_ids)}")
-    elif not orbit_problem:  # on stderr, because scripts know this form of the command without any output
+    elif not orbit_problem:
+        # This goes to stderr, because scripts rely on an empty stdout when ids are given.
         for delivery_id in _ids_in_state(QuarantineState.DISCARDED, states):
             print_stderr(f"the result of delivery {delivery_id} is discarded")
     problems = [_unknown_delivery_message(delivery_id) for delivery_id in set(delivery_ids) - known_ids]
@@ -282,7 +307,8 @@ async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription 
     except (TransportError, HTTPError) as error:
         if isinstance(error, HTTPError) and error.status not in UNAVAILABLE_STATUSES:
             raise
-        # A repair must not wait for Orbit. The events were delivered to this name and database, which has them.
+        # A repair must not wait for Orbit, so only the database's own records are checked. That is enough, because the
+        # events are in this receiver's quarantine, and so were delivered to this name and database.
         await check_binding(None, lane, settings)
         return None
 

@@ -3,6 +3,9 @@
 It prepares the process, reads the settings, runs a command's coroutine, and turns errors into a message on stderr and
 an exit code. Commands read their settings only from the environment, so those of Django and Celery are exported into it
 first.
+
+Orbit is the task server. An *embedded* one keeps its tables in the application's database, and a command that needs it
+starts it as a child process (a *node*). The *handler* is the user's function for each result.
 """
 
 from __future__ import annotations
@@ -58,8 +61,11 @@ def prepare_process(command: str, function: str, log_level: str | None) -> None:
     `command` and `function` name the command's implementation: a module of this package, and a function in it.
     """
     if command not in LONG_RUNNING_COMMANDS:
+        # Scripts read the output of such a command, so whatever the application prints goes to stderr instead.
         reserve_stdout()
-    if command != "work":  # with --reload, its child must read Django's settings anew
+    # `work` exports the settings itself, later. With --reload, its child would otherwise inherit old values, instead of
+    # reading Django's settings anew.
+    if command != "work":
         stores_results = command in _STORING_COMMANDS or f"{command}.{function}" in _STORING_COMMANDS
         _export_app_settings(stores_results=stores_results)
     if log_level is not None or command in _COMMAND_GROUPS:
@@ -67,7 +73,10 @@ def prepare_process(command: str, function: str, log_level: str | None) -> None:
 
 
 def _export_app_settings(*, stores_results: bool) -> None:
-    """Add Django's settings to the environment, and those of the app in --app."""
+    """Add Django's settings to the environment, and those of the app in --app.
+
+    With `stores_results`, a Django project without a handler is an error, unless --app supplies one.
+    """
     app_option = named_app()
     os.environ.update(
         read_settings(partial(set_up_django_and_read_variables, stores_results=stores_results and not app_option))
@@ -81,7 +90,7 @@ def _export_app_settings(*, stores_results: bool) -> None:
 def export_django_handler() -> None:
     """Export the handler of a Django project, as `prepare_process` does for a command that stores results.
 
-    Exits if the project seems to have forgotten its handler.
+    `receiver doctor` calls this. Exits if the project seems to have forgotten its handler.
     """
     if not named_app():
         os.environ.update(read_settings(partial(set_up_django_and_read_variables, stores_results=True)))
@@ -89,6 +98,7 @@ def export_django_handler() -> None:
 
 def current_options() -> Mapping[str, Any]:
     """Parse the command's options again, so that they reflect the current environment. Raises UsageError."""
+    # `LazyCommand` has put a function that does this into the context's `obj`.
     options: Mapping[str, Any] = click.get_current_context().obj()
     return options
 
@@ -149,7 +159,7 @@ def run_or_exit(coroutine: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE)
     `variable` names the environment variable with the DSN that the coroutine uses, for the message.
     """
     try:
-        separate_loops()
+        separate_loops()  # only under gevent: keep our event loop from being visible to other greenlets
         return loop.run(coroutine)
     except InvalidConfiguration as error:
         coroutine.close()
@@ -157,7 +167,7 @@ def run_or_exit(coroutine: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE)
     except expected_errors() as error:
         fail(explain_error(error, variable), EXIT_FAILURE)
     except (OutputFailed, OSError, click.UsageError):
-        # The launcher and click report them.
+        # The program's entry point reports the first two, and click the third.
         raise
     except KeyboardInterrupt:
         fail("interrupted", EXIT_INTERRUPTED)

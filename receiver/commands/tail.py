@@ -1,6 +1,7 @@
 """`receiver tail`: print events as they are stored, like `tail -f`.
 
-It polls the inbox table, so it sees the events of all running instances of this receiver.
+An event is the message with a task's result. The command polls the inbox table, which has a row for each stored event,
+so it sees the events of all running instances of this receiver.
 """
 
 from __future__ import annotations
@@ -49,6 +50,7 @@ class Tail:
             new_ids, has_gap = newest_ids[:initial_count], False
         else:
             new_ids = [event_id for event_id in newest_ids if event_id not in self._seen_ids]
+            # If all ids of the page are new, there may be more new events than it holds.
             has_gap = len(new_ids) == PAGE_SIZE
         events = await self._queries.events(new_ids)
         self._seen_ids = set(newest_ids)
@@ -60,6 +62,7 @@ async def tail(settings: Settings, lines: int, *, as_json: bool) -> None:
     """Print the last `lines` events, and then new ones until a signal arrives."""
     configure_logging("WARNING")
     with shutdown_signals(STOP_TIMEOUT_S) as shutdown:
+        # `unless` runs the coroutine, and cancels it when a signal arrives.
         await shutdown.unless(_follow(settings, lines, Printer(as_json, one_by_one=True)))
 
 
@@ -82,5 +85,6 @@ async def _follow(settings: Settings, lines: int, printer: Printer) -> None:
                 if has_gap:
                     print_stderr(f"more than {PAGE_SIZE} events at a time; some are left out")
                 for event in events:
+                    # Print one line with the event's fields, the leading ones first.
                     printer.members(shown(event_fields(event), first=LEADING_EVENT_FIELDS))
             await asyncio.sleep(POLL_INTERVAL_S)

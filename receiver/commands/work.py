@@ -1,11 +1,14 @@
 """`receiver work`: run an App's tasks and store their results, in one process.
 
-The process has three parts. The worker runs the tasks. The receiver stores their results. The relay submits the tasks
-that the application has committed to the outbox table. A `Companion` is what another framework, such as Celery, runs
-beside the worker.
+The process has three parts. The worker runs the tasks. The receiver stores their results. The relay takes the tasks
+that the application has committed to the outbox table, and submits them to Orbit, the task server. A `Companion` is
+what another framework, such as Celery, runs beside the worker.
 
 The first SIGTERM or SIGINT starts a drain, in which running tasks and transactions may finish. A second signal stops
 the process at once.
+
+The options have their help texts in `receiver.cli.running`. `http` is the address for health checks and metrics, and
+`page` is that of the dashboard.
 """
 
 from __future__ import annotations
@@ -98,6 +101,8 @@ def work(
     app_names = (name, celery_app, named_app())  # MODULE:APP, and --app after or before the word `work`
     if sum(bool(app_name) for app_name in app_names) > 1:
         raise click.UsageError("name the app only once, as MODULE:APP or with --app")
+    # With --reload, this process only watches files. It runs the same command in a child, and closes a pipe to stop
+    # that. In the child, `reload_pipe` is the other end; without --reload, it is None.
     if reload:
         raise SystemExit(run_with_reload(_stop_timeout_s(_drain_timeout_s(drain, waits_for_tasks=False))))
     reload_pipe = take_reload_pipe()
@@ -108,10 +113,11 @@ def work(
     if scheduler and not beat:
         raise click.UsageError("--scheduler needs --beat")
     if is_debug():
-        os.environ.setdefault(DETAILS_VARIABLE, "1")
+        os.environ.setdefault(DETAILS_VARIABLE, "1")  # with Django's DEBUG, log the texts of exceptions
     if wait:
         wait_for_services(http, reload_pipe)
     settings = read_settings(load_consume_settings)
+    # The receiver's handler is the object that gets each result. Here that is the App, which also has the tasks.
     app = settings.handler
     assert isinstance(app, App)
     if not app.handlers:
@@ -125,13 +131,17 @@ def work(
         prepared = [extension.prepare_worker(app, options) for extension in EXTENSIONS]
         companions = [companion for companion in prepared if companion is not None]
         app.concurrency = concurrency or app.concurrency
-        app.taken()  # only to raise if one of the chosen queues has no task
+        # `taken` lists the tasks of the chosen queues. It is only called because it raises if a queue has none.
+        app.taken()
         registry_of(app).set_processes(processes, max_tasks_per_child, max_memory_per_child)
-        worker_of(app).fork()  # now, before the receiver has threads and connections
+        # If tasks run in child processes, fork now, before the receiver has threads and connections.
+        worker_of(app).fork()
     except InvalidConfiguration as error:
         fail(str(error), EXIT_USAGE)
     settings = dataclasses.replace(settings, slots=app.concurrency)
-    if app.has_bodies:  # `exactly_once` tasks run inside the receiver's transactions
+    # A *body* is the function of an `exactly_once` task. It runs inside one of the receiver's transactions, so
+    # --concurrency must apply to those too.
+    if app.has_bodies:
         settings = dataclasses.replace(settings, max_concurrent_calls=app.concurrency)
     # A reload must not wait for a long task.
     waits_for_tasks = reload_pipe is None and any(companion.waits_for_tasks for companion in companions)
@@ -197,6 +207,7 @@ async def _run_worker_and_receiver(
     async def prepare(monitor: Monitor) -> None:
         for companion in companions:
             await companion.check_start(monitor.lanes)
+        # Orbit has answered before, so silence now means an outage and not a wrong address, and is waited out.
         await retry_while_unavailable(partial(declare_schedules, app, settings), has_answered=True)
 
     @asynccontextmanager
@@ -207,6 +218,7 @@ async def _run_worker_and_receiver(
         takes a task.
         """
         nonlocal has_started
+        # `unless` returns false if a signal arrives before the coroutine has finished.
         if not await shutdown.unless(prepare(monitor)):
             yield
             return
@@ -215,7 +227,9 @@ async def _run_worker_and_receiver(
         gate_of(app).revoked = revoked = RevocationReader(monitor.lanes, settings.credentials.queue_id)
         await revoked.start()
         monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or revoked.problem)
-        monitor.relay.use_worker(worker_of(app))
+        monitor.relay.use_worker(worker_of(app))  # so that it can start new tasks as they are submitted
+        # The gate lets Orbit delay results that nobody waits for. For that, it must know whether any row of the outbox
+        # is blocked, which means that it waits for other tasks.
         gate_of(app).has_blocked = lambda: monitor.relay.has_blocked
         monitor.restart_reason = stall_reason = lambda: app.health.stalled
         banner.show(settings)

@@ -3,11 +3,19 @@
 from typing import Final
 
 DEFAULT_NAME: Final = "task-result-view"
+"""The receiver's name if RECEIVER_NAME is not set. Its rows in our tables have this as their `consumer_name`."""
 DSN_VARIABLE: Final = "ORBIT_RECEIVER_DSN"
+"""The environment variable with the URL (the DSN) of the application's database."""
 URL_SETTING: Final = "receiver_database_url"
-"""A setting of Celery. Celery hides its value in `inspect conf` and `report`, because the name has "database"."""
+"""The setting of Celery that can name the database instead.
+
+Its name contains "database", because Celery hides the values of such settings in `inspect conf` and `report`.
+"""
 PREFIXED_URL_SETTING: Final = "CELERY_RECEIVER_DATABASE_URL"
-"""Celery only finds the setting under this name with a namespace, which Flask-CeleryExt and old projects lack."""
+"""The same setting in upper case, which we also read.
+
+Celery only translates this name if the app has `namespace="CELERY"`, which Flask-CeleryExt and old projects lack.
+"""
 
 dsns_from_celery: Final[set[str]] = set()
 """The DSNs that were made from that setting, so that an error message about one can name its source."""

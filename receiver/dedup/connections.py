@@ -1,9 +1,13 @@
 """Wraps the connection on which `first_time` inserts its key, so that Django's and SQLAlchemy's have one interface.
 
-The connection must be in the caller's open transaction. Neither library is imported unless the caller has done so.
+`first_time` tells whether a message is new, by inserting its key into a table: a duplicate key means that it was
+handled before. The key must commit with the caller's rows, so the connection must be in the caller's open transaction.
+Neither library is imported unless the caller has done so.
 
-MySQL only rolls back the failed statement after error 1062, so the transaction goes on without a savepoint.
-No error here is a RuntimeError, because a caller catches that for a conflict, and then acknowledges the message.
+After a duplicate key (error 1062), MySQL only rolls back the failed statement, so the INSERT needs no savepoint.
+
+No error here is a RuntimeError. `first_time` raises that for a conflict, in which a known key comes with other content.
+A caller that catches it acknowledges the message, which would be lost if the cause were a wrong connection.
 """
 
 from __future__ import annotations
@@ -66,7 +70,9 @@ def wrap_connection(candidate: Any) -> Connection:
 
 
 def run_sync_of(candidate: Any) -> Callable[[Callable[[Any], bool]], Awaitable[bool]] | None:
-    """For an async session or connection, return its `run_sync`."""
+    """Return the `run_sync` of an async session or connection, which calls blocking code with it. Otherwise, return
+    None.
+    """
     if _is_instance(candidate, "sqlalchemy.ext.asyncio", "async_scoped_session"):
         candidate = candidate()
     is_async = any(
@@ -93,7 +99,8 @@ class _DjangoConnection:
         from django.db import DatabaseError
         from django.db.transaction import mark_for_rollback_on_error
 
-        # As after an error of the ORM. A caller who caught a deadlock would otherwise commit rows without the key.
+        # Let an error doom the `atomic` block, as one of the ORM does. A deadlock rolls the transaction back, so a
+        # caller who caught it and went on would otherwise commit later rows without the key.
         with mark_for_rollback_on_error(self._connection.alias):
             try:
                 self.fetch(sql, values)
@@ -149,7 +156,11 @@ def _is_sqlite(vendor: str) -> bool:
 
 @lru_cache(256)
 def _qualify_tables(sql: str, database: str | None) -> str:
-    """Add the database to our table names, so that keys stay in it even if the caller has changed to a tenant's."""
+    """Prefix our table names with the configured database.
+
+    An application with a database for each tenant switches its connection with `USE`, but the keys must stay in one
+    place.
+    """
     return qualify_tables(sql, database.replace("%", "%%")) if database else sql
 
 

@@ -1,6 +1,7 @@
 """Import the module `tasks` of each installed Django app, so that its tasks are registered with the project's App.
 
-The App does this when it is first used to run something. Its extensions add the tasks of Celery and of `django.tasks`.
+The App is our registry of the tasks that `receiver work` runs. It calls `discover` when it is first used to run
+something. The *extensions* are the internal plugins that add the tasks of Celery and of `django.tasks` to it.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ def discover(project: App) -> None:
     for extension in EXTENSIONS:
         extension.before_discovery(project)
     for config in apps.get_app_configs():
+        # Our own app has a tasks.py too, but that is the backend for `django.tasks`.
         if config.name != "receiver.django" and module_has_submodule(config.module, "tasks"):
             _import_tasks(f"{config.name}.tasks", is_library="site-packages" in Path(config.path).parts)
     for extension in EXTENSIONS:
@@ -39,6 +41,8 @@ def discover(project: App) -> None:
 def _import_tasks(module: str, *, is_library: bool) -> None:
     """Import a tasks.py. A library's failure is only logged: its module may need Celery, which the project may lack."""
     try:
+        # `load_named` takes `module:attribute`, and every module has `__name__`. It turns any error of the import into
+        # NotFound.
         load_named(f"{module}:__name__")
     except NotFound as error:
         if not is_library:

@@ -16,6 +16,13 @@ Otherwise, a cache would not know that an earlier call has changed a row.
 
 Django has no interface for using a foreign connection, so this relies on its internals. `make test-django` runs it with
 the oldest and the newest supported version.
+
+Of a `CallScope`, this module uses:
+
+- `dbapi`, the receiver's connection. Its `fail` keeps the event from being stored, and `refuse` also raises NotAllowed.
+- `thread`, in which the call's blocking code runs. With `keep_alive`, it stays for the work after the COMMIT.
+- `django_state`, in which this module keeps the call's `_AtomicBlock`.
+- `end_callbacks`, which run when the handler has ended, and `outcome_callbacks`, which run when the transaction has.
 """
 
 from __future__ import annotations
@@ -96,7 +103,9 @@ class _ConnectionStore:
         if call is None or call.django_state is None or name != call.django_state.alias:
             return getattr(self._original_store, name)
         if call.django_state.call is not call:
-            call.dbapi.send("")  # the block has passed to the next call, so this raises, and reports the late use
+            # The shared block has passed to the next call, so this code has outlived its handler. Any statement on the
+            # ended call's connection reports that mistake and raises NotAllowed, so send an empty one.
+            call.dbapi.send("")
         return call.django_state.wrapper
 
     def __setattr__(self, name: str, value: object) -> None:
@@ -116,8 +125,9 @@ async def _share_transaction(call: CallScope, earlier_calls: Sequence[CallScope]
     call.thread = block.call.thread  # in a shared block, this is the thread of the previous call
     block.call = call
     call.end_callbacks.append(block.end_call)
-    # The ORM's async methods share one thread. A call that waits there for a row would block the call that has locked
-    # it. Leaving `async with ThreadSensitiveContext()` would wait for the thread, even after a timeout.
+    # By default, asgiref runs all of the ORM's async methods in one thread. A call that waits there for a row would
+    # block the call that has locked it. So each call gets a context with its own thread. That is set directly, because
+    # leaving `async with ThreadSensitiveContext()` would wait for the thread, even after a timeout.
     SyncToAsync.thread_sensitive_context.set(context := ThreadSensitiveContext())
     SyncToAsync.context_to_thread_executor[context] = call.thread
     AsyncToSync.executors.current = None  # otherwise, asgiref would prefer the thread of an async test
@@ -209,11 +219,12 @@ class _AtomicBlock:
             _wait_for_old_session(self.alias, outcome.wait_sql)
         if not outcome.committed:
             self.hooks = []
-        CURRENT_CALL.set(self.call)  # until the block commits or rolls back
+        # `Atomic.__exit__` looks its connection up, and must get our wrapper. `_DriverConnection.commit` resets this.
+        CURRENT_CALL.set(self.call)
         if outcome.committed is False:
             self._atomic.__exit__(RolledBack, RolledBack(), None)
         else:
-            self._wrapper.needs_rollback = False  # only a late use can have set it
+            self._wrapper.needs_rollback = False  # only a use after the handler's end can have set it by now
             self._atomic.__exit__(None, None, None)
 
 
@@ -247,6 +258,7 @@ def _run_hook(call: CallScope, function: Callable[[], object], *, robust: bool) 
     except BaseException as error:
         log_callback_error(error)
         if isinstance(error, NoTransaction):
+            # The function has tried to submit a task after the COMMIT, so that task is lost. Tell the operator.
             call.report(Mistake(MistakeKind.LATE_TASK, line_of(error)))
         if not robust:
             raise
@@ -329,6 +341,8 @@ def _make_wrapper_class(original_class: type) -> type:
 
         def savepoint_rollback(self, sid: str) -> None:
             # If the handler catches a database error inside an inner `atomic`, Django silently rolls that block back.
+            # This shows as a recorded error while no exception is propagating. Fail the event, or it would be stored
+            # without the block's rows.
             if self.rollback_exc is not None and sys.exception() is None:
                 self.rollback_exc.add_note(_CAUGHT_ERROR_ADVICE)
                 self._block.call.dbapi.fail(self.rollback_exc)
@@ -372,7 +386,7 @@ class _Cursor(Cursor):
         super().__init__(dbapi)
         self._driver = driver
         escape = dbapi.escape
-        # Django writes this prefix itself.
+        # Django writes `_binary` before a binary parameter itself, so it must not appear twice.
         self.escape = self.literal = lambda value: escape(value).removeprefix("_binary ")
 
     def query(self, sql: str | bytearray) -> None:

@@ -27,6 +27,8 @@ def create_tables(version: int, _apps: Any, editor: Any) -> None:
     if connection.alias != database_alias() or connection.vendor != "mysql":
         return
     existing_tables = connection.introspection.table_names()
+    # `ddl()` creates the tables of the first schema, and each of the `STEPS` adds a table of a later version. `ddl_for`
+    # adapts a statement to a server that is only compatible with MySQL.
     later_tables = [step.statement.sql().decode() for step in STEPS if step.version <= version]
     for sql in (*ddl(), *later_tables):
         if table_created_by(sql) not in existing_tables:
@@ -34,7 +36,7 @@ def create_tables(version: int, _apps: Any, editor: Any) -> None:
 
 
 def create_unless_migrated(using: str) -> None:
-    """Create all tables if the project has switched the app's migrations off."""
+    """Create all tables if the project has switched the app's migrations off, as tests can with MIGRATION_MODULES."""
     if MigrationLoader.migrations_module("receiver")[0] is None:
         with connections[using].schema_editor() as editor:
             create_tables(STEPS[-1].version, None, editor)

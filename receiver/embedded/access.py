@@ -1,8 +1,8 @@
 """Decide whether a command uses an embedded or a separate Orbit, and give it the settings for the embedded one.
 
 An embedded Orbit is the task server as a child process (a node), with its tables in the application's database.
-Installing it records its queue in that database. A separate Orbit is named by settings such as its URL. `variables` are
-the environment variables, or a mapping like them.
+Installing it writes the id of its queue into the table `receiver_state`, and it is then called *recorded*. A separate
+Orbit is named by settings such as its URL. `variables` are the environment variables, or a mapping like them.
 """
 
 from __future__ import annotations
@@ -55,8 +55,10 @@ def is_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
         return False
     is_recorded = read_embedded_queue_id(variables) is not None
     if not is_recorded and has_embedded_tables(variables):
-        # A backup that is being loaded may be about to bring the record back. That must not count as a wrong setting,
-        # because a supervisor does not restart a worker after one. The check fails until the backup is loaded.
+        # Orbit's tables without the record can mean that a backup is being loaded, which has not reached
+        # `receiver_state` yet. Returning False would lead to an error about wrong settings, after which a supervisor
+        # does not restart a worker. With `check`, `migrate` changes nothing, but raises EmbeddedFailed until the backup
+        # is loaded. If it passes, read the record again.
         migrate(variables, check=True)
         is_recorded = read_embedded_queue_id(variables) is not None
     if asked_for and not is_recorded:

@@ -2,7 +2,9 @@
 
 `receiver init`, `receiver migrate` and Django's `migrate` call these functions. The server's own program, in a child
 process, creates the tables. Then the id of its queue is recorded in `receiver_state`, so the receiver's own tables must
-exist. `variables` are the environment variables, or a mapping like them.
+exist. `variables` are the environment variables, or a mapping like them. The alternative is a *separate* Orbit, which
+runs as a service with its own database. The *outbox* is the table in which the application's tasks wait until a worker
+submits them to Orbit.
 
 The functions block, and are safe to repeat. They raise EmbeddedFailed, DatabaseError, and the errors of wrong settings.
 """
@@ -64,7 +66,10 @@ def read_embedded_queue_id(variables: Mapping[str, str]) -> str | None:
 
 
 def has_embedded_tables(variables: Mapping[str, str]) -> bool:
-    """Return whether the database has tables of an embedded Orbit, whether or not it is recorded."""
+    """Return whether the database has tables of an embedded Orbit, whether or not it is recorded.
+
+    This looks for `FENCE_TABLE`, which is the first of those tables that a backup brings back.
+    """
     return bool(
         _with_connection(
             variables, lambda lane: RowReader(lane, {}, CALL_TIMEOUT_S).fetch(_HAS_TABLE, name=FENCE_TABLE)
@@ -107,7 +112,8 @@ async def _record_as_embedded(transaction: Transaction, queue_id: str) -> None:
         return
     if await transaction.fetch_one(ANY_FOR_OTHER_QUEUE, {"queue_id": queue_id}) is not None:
         raise EmbeddedFailed(_STILL_SENDING)
-    # A worker only submits an outbox row that names no queue if no other queue has a receiver in the database.
+    # An outbox row may name no queue. It then goes to the only queue whose results this database receives. While the
+    # separate Orbit's queue is still recorded, there would be two, and such rows would not be submitted.
     await transaction.execute(FORGET_OTHER_QUEUES, {"queue_id": queue_id})
     await write_embedded_queue(transaction, queue_id)
 

@@ -1,4 +1,4 @@
-"""Encrypt and decrypt the arguments and results of tasks with `encrypted=True`, with the keys that `keys` reads.
+"""Encrypt and decrypt the arguments and results of tasks with `encrypted=True`, using the keys in the settings.
 
 A *ciphertext* is ASCII: the id of its key, a colon, and in base64 a nonce followed by the cipher's output. Stored tasks
 have this format, so it may never change.
@@ -20,7 +20,7 @@ from receiver.records.outbox.inserts import DIGEST_LENGTH
 
 RESTORE_KEY_ADVICE: Final = f"Put that key back into {KEYS_SETTING}, and restart the workers."
 _MAX_DIGESTS: Final = 7
-"""The digests are stored in one label of a task, and this many fit into it."""
+"""`argument_digests` is stored in one label (a short text) of the task, and this many digests fit into it."""
 _NONCE_BYTES: Final = 16
 _OVERHEAD_BYTES: Final = 64
 """An upper bound for what the key's id, the nonce and the cipher's tag add to a ciphertext."""
@@ -38,7 +38,8 @@ def encrypt(plaintext: bytes, *, repeatable_for: str | None = None) -> str:
     """Encrypt with the first configured key, and return the ciphertext. Raises InvalidConfiguration.
 
     The nonce is random, so equal plaintexts have different ciphertexts. With `repeatable_for`, it is derived from that
-    name instead, so that the same name and plaintext give the same ciphertext.
+    name instead, so that the same name and plaintext give the same ciphertext. A schedule's payload needs that, or each
+    restart of a worker would change the schedule.
     """
     key = _require_keys()[0]
     if repeatable_for is None:
@@ -56,8 +57,11 @@ def decrypt(ciphertext: str) -> bytes:
     key = next((candidate for candidate in configured_keys() if candidate.id == key_id), None)
     if key is None:
         missing = KeyMissing(f"{KEYS_SETTING}: lacks the key {key_id!a}, with which this was encrypted")
-        missing.add_note(Advice(f"it needs the encryption key {key_id!a}"))  # only this is logged for a result
-        missing.subject = key_id if key_id.isalnum() else ""  # a damaged text can begin with anything
+        # If this fails the handling of a result, the receiver logs only the Advice, and not the exception's message.
+        missing.add_note(Advice(f"it needs the encryption key {key_id!a}"))
+        # The failure's cause then reads `KeyMissing(SUBJECT)`. A damaged text can begin with anything, so only a
+        # plausible id is shown.
+        missing.subject = key_id if key_id.isalnum() else ""
         raise missing
     try:
         data = b64decode(ciphertext.partition(":")[2])
@@ -79,9 +83,10 @@ def max_ciphertext_length(plain_bytes: int) -> int:
 def argument_digests(task_key: str, arguments: bytes) -> str:
     """Return a keyed digest of a task's arguments for each encryption key, separated by spaces.
 
-    `task_key` is the task's idempotency key. Two tasks with the same one have the same arguments if they share a
-    digest. So they can be compared without an encryption key, and across a key rotation. Tasks with different
-    idempotency keys never share a digest. Raises InvalidConfiguration.
+    `task_key` is the task's idempotency key. When that is submitted twice, the two calls must be compared, but their
+    ciphertexts always differ. They have the same arguments if they share a digest. That comparison needs no encryption
+    key, and still works after a key was added or removed. Tasks with different idempotency keys never share a digest.
+    Raises InvalidConfiguration.
     """
     text = b"arguments\n" + task_key.encode(errors="surrogatepass") + b"\n" + arguments
     return " ".join(key.digest(text).hex()[:DIGEST_LENGTH] for key in _require_keys()[:_MAX_DIGESTS])

@@ -2,6 +2,8 @@
 
 As for all other settings, an environment variable overrides Django's setting. They are read on each use, because a test
 can override them, and a module with tasks can be imported before Django's settings are loaded.
+
+There can be several keys, so that they can be rotated: the first one encrypts, and any of them can decrypt.
 """
 
 from __future__ import annotations
@@ -101,7 +103,8 @@ def should_encrypt(name: str, option: object) -> bool:
 def _from_environment(values: tuple[str, ...]) -> tuple[Key, ...]:
     """Return the keys for the values of `KEYS_VARIABLES`: the keys themselves, or the path of a file with them.
 
-    The result is cached, so a file is read only once, because a worker tells Orbit only at its start which keys it has.
+    The result is cached, so a file is read only once. That is intended: a worker tells Orbit, the task server, at its
+    start which keys it has, so its keys must not change afterwards.
     """
     text = Environment(dict(zip(KEYS_VARIABLES, values, strict=True))).optional_secret(KEYS_SETTING)
     return _parse_keys(tuple(text.split(",")) if text else ())

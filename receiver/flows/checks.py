@@ -1,13 +1,15 @@
 """Poll the tasks that were submitted with `after=[keys]`, and release those that need not wait any longer.
 
-Such a task is a `blocked` row of the outbox. Its *join* counts the tasks that it waits for, its *members*. The receiver
-calls `JoinChecker.check_due` regularly, which creates the join for a new row, and counts the members that were missed.
+Such a task is a `blocked` row of the outbox, the table from which tasks are sent to Orbit. To *release* it means to
+unblock that row. The keys are the idempotency keys of other tasks. Its *join* counts the tasks that it waits for, its
+*members*. The receiver calls `JoinChecker.check_due` regularly, which creates the join for a new row, and counts the
+members that were missed.
 
 A member is normally counted by the transaction that stores its result. But that cannot see a join that is created later
-or at the same moment, and a receiver of 0.6.0 counts nothing. Nor does any result say that the outbox has refused a
-member. So the outbox and the *views* (the table `receiver_task_views`, with each task's last stored state) are also
-read: when the join is created, and again whenever its age has doubled. No lock could replace that, and none is taken on
-the members' rows.
+or at the same moment, and a receiver of release 0.6.0 counts nothing. And a member whose outbox row was refused never
+runs, so it has no result at all. So the outbox and the *views* (the table `receiver_task_views`, with each task's last
+stored state) are also read: when the join is created, and again whenever its age has doubled. No lock could cover all
+these cases, so none is taken on the members' rows.
 
 Two kinds of row are *urgent*, and are checked in every round: one that was cancelled, and one that could not be
 released because the application had locked it.
@@ -44,7 +46,10 @@ _CALL_TIMEOUT_S: Final = 10.0
 _MAX_MEMBERS_PER_BATCH: Final = 1000
 """About so many members are checked in one transaction, unless one row has more."""
 _TYPICAL_KEY_BYTES: Final = 35
-"""A new row only tells the length of its list of keys, `new_bytes`. With this, its members are estimated."""
+"""The assumed length of a key, to estimate how many members a row has before its join exists.
+
+`DueRow.new_bytes` is the length of the row's list of keys. It is 0 once the join exists, so it also marks a row as new.
+"""
 
 
 class JoinChecker:
@@ -73,7 +78,7 @@ class JoinChecker:
         Raises DatabaseError. Safe to cancel and to repeat.
         """
         due = []
-        for queue_id in (self._queue_id, NO_QUEUE):
+        for queue_id in (self._queue_id, NO_QUEUE):  # a row that names no queue is ours too
             # Rows are claimed in a transaction of their own, because the check must lock a join before its row. If the
             # check fails, the row is due again later.
             due += await self._lanes.run(partial(_claim_due_rows, queue_id), budget_s=_CALL_TIMEOUT_S)
@@ -83,6 +88,7 @@ class JoinChecker:
 
     async def check(self, key: str, queue_id: str) -> None:
         """Check one row, whether or not it is due. Raises DatabaseError. Safe to cancel and to repeat."""
+        # The row may have no join yet, and any size above 0 has it treated as new.
         await self._check_all([blocked.DueRow(key, queue_id, new_bytes=1)])
 
     async def _check_all(self, rows: Sequence[blocked.DueRow]) -> None:
@@ -116,6 +122,7 @@ class JoinChecker:
         )
         updates = _find_member_updates(members.rows)
         cancelled = {after_join_id(key, queue_id) for (key,) in revoked.rows}
+        # READY means that the members are complete, but the row was locked when it should have been released.
         ready = [join.id for join in map(Join._make, stored_joins.rows) if join.state == JoinState.READY]
         locked = await changes.lock(tx, cancelled.union(updates, ready))
         for join in locked:
@@ -125,8 +132,11 @@ class JoinChecker:
             if is_cancelled and await joins.release(tx, join, may_be_replay=False):
                 await changes.close(tx, join)
         uncancelled = [join for join in locked if join.id not in cancelled]
+        # `may_be_replay`: if the row was written while an old result was processed again, its task may have run before.
+        # It is then set aside until `compare` has asked Orbit.
         released = await joins.count_members(tx, uncancelled, updates, may_be_replay=True)
         if released or cancelled:
+            # Wake the relay, which sends the outbox's rows, as soon as this transaction has ended.
             tx.when_over(lambda _: note_write())
         return bool(released)
 
@@ -169,10 +179,13 @@ async def _initialize_join(tx: Transaction, join: Join, row: blocked.DueRow) -> 
         await tx.execute(transitions.REFUSE_BLOCKED, {**row_id, "reason": DAMAGED.reason})
         after_option = None
     if after_option is None:
+        # UNKNOWN is the state of a join that `lock_or_create` has only just made. Without keys, it is of no use.
         if join.state == JoinState.UNKNOWN:
             await changes.close(tx, join)
         return
-    run = join.run + (join.state != JoinState.UNKNOWN)  # a key can be used again after a discard
+    # If the join has existed before, the row's key is being used again after a discard. A new `run` number then
+    # separates the new members from the old ones.
+    run = join.run + (join.state != JoinState.UNKNOWN)
     member = {"join_id": join.id, "run": run, "added": False, "position": None, "state": PENDING}
     keys = sorted(set(after_option.keys))
     join_values: dict[str, Any] = {"id": join.id, "any_end": after_option.any_end, "run": run, "size": len(keys)}
@@ -185,14 +198,15 @@ async def _initialize_join(tx: Transaction, join: Join, row: blocked.DueRow) -> 
 def _find_member_updates(rows: Iterable[Sequence[Any]]) -> dict[str, dict[str, joins.MemberUpdate]]:
     """Return the members of which the outbox or a view knows more than their join, by join and member. No I/O.
 
-    A view only gives a member its first outcome, or its success. The join may already know of an operator's retry that
-    has failed.
+    A success always counts. Any other state only counts if the join has not yet learned one from a result, because that
+    can be newer: it may come from an operator's retry, which has failed too.
     """
     observed_states: dict[tuple[str, str, str], set[str]] = defaultdict(set)
     for join_id, member_id, known_state, row_state, reason, view_state in rows:
         observed_states[join_id, member_id, known_state].add(_member_state(row_state, reason, view_state))
     updates: dict[str, dict[str, joins.MemberUpdate]] = defaultdict(dict)
     for (join_id, member_id, known_state), states in observed_states.items():
+        # A member can have several rows, for several queues or receiver names. A success wins, and PENDING loses.
         state = SUCCEEDED if SUCCEEDED in states else min(states - {PENDING}, default=PENDING)
         is_known_from_result = known_state not in {PENDING, MISSING, "REFUSED", "DISCARDED"}
         if state != known_state and (state == SUCCEEDED or not is_known_from_result):
@@ -201,7 +215,12 @@ def _find_member_updates(rows: Iterable[Sequence[Any]]) -> dict[str, dict[str, j
 
 
 def _member_state(in_outbox: str | None, reason: str | None, in_view: str | None) -> str:
-    """Return a member's state by one row of the outbox, and by the view of that row's task."""
+    """Return a member's state by one row of the outbox, and by the view of that row's task.
+
+    MISSING means that there is no task to wait for. The three reasons are about a result that was refused: an operator
+    has discarded it, or has resubmitted its work as a new task. That task is UNFOLLOWED if it cannot be traced back to
+    the member. A row `is_set_aside` if it is refused or discarded, and so is not sent.
+    """
     if in_outbox is None or reason == successors.UNFOLLOWED:
         return MISSING
     if reason == successors.RESUBMITTED:

@@ -3,11 +3,16 @@
 The outcome is all that Celery would write when the task finishes: states for the result backend, the next tasks of its
 canvas, and reports to chords. The worker only collects it, and puts it into the field `end` of the result. The
 transaction that stores the result writes it; see `commit_hook`. Until then, none of it has happened. Its tasks already
-have their idempotency keys, so a replay writes the same tasks, whatever code it runs.
+have their idempotency keys, so a replay, which processes an old result again, writes the same tasks, whatever code it
+runs.
 
-Such a result begins with the marker field of `receiver.app.exactly_once`, because every release that knows Celery
-refuses a marked result that it has no function for. So a receiver that cannot write an outcome never acknowledges it.
-For the same reason, unknown fields are refused. Stored results have this format, so it may only get further fields.
+A result with an outcome is `{"$exactly_once": "TASK_ID celery-end", "end": {...}, ...}`. Its first field, the *marker*,
+is borrowed from `receiver.app.exactly_once`, although the task need not have that option. The reason is older
+receivers: every release that knows Celery refuses a marked result whose format it does not know. So a receiver that
+cannot write an outcome never acknowledges it. For the same reason, unknown fields are refused. Stored results have this
+format, so it may only get further fields.
+
+A chord is a group of tasks (its *header*) with a callback (its *body*). The *outbox* is the table of tasks to send.
 """
 
 from __future__ import annotations
@@ -53,7 +58,10 @@ class BackendState(_StrictStruct):
 
 
 class MemberReport(_StrictStruct):
-    """Says that a task of a chord's header has finished. `chord` is the id of the header's group."""
+    """Says that a task of a chord's header has finished.
+
+    `chord` is the id of the header's group, and `position` is the task's index in it. `secondhand` is as for a state.
+    """
 
     chord: Id
     id: Id
@@ -65,7 +73,10 @@ class MemberReport(_StrictStruct):
 class OutboxStep(_StrictStruct):
     """A task to send, as a row of the outbox.
 
-    One with a `reason` is set aside as a possible duplicate; see `receiver.records.outbox.replayed`.
+    `key` is its idempotency key, `handler` its name in Orbit, `request` its JSON, and `sha256` the digest of that. The
+    row is backdated by `head_start_s`, which decides its place in the order of sending. `trace` is the context for
+    distributed tracing. A step with a `reason` is not sent, but set aside as a possible duplicate; see
+    `receiver.records.outbox.replayed`.
     """
 
     key: Id
@@ -88,9 +99,9 @@ class NewChord(_StrictStruct):
 class TaskOutcome(_StrictStruct):
     """All that is written with one result.
 
-    `closed` names the chords whose bodies are among the steps, and which so no longer need their headers' values. The
-    time `at` orders the states of one task id. It defaults to that of the result, and is set if the outcome is about an
-    earlier one.
+    `closed` names the chords whose bodies are among the steps, and which so no longer need their headers' values. If
+    one task id gets several states, the time `at` says which is the latest. It defaults to the time of the result that
+    carries the outcome. An internal task that reports another task's earlier result sets it to the time of that result.
     """
 
     states: list[BackendState] = field(default_factory=list)
@@ -146,10 +157,14 @@ def parse_result(event: Event) -> ResultWithOutcome:
 
 
 def has_only_states(result: str) -> bool:
-    """Whether a marked result has an outcome that writes nothing but rows of the result backend."""
+    """Whether a marked result has an outcome that writes nothing but rows of the result backend.
+
+    The worker asks this to learn whether Orbit may delay the result, because no further task depends on it.
+    """
     try:
         outcome = _decode(result).end
-    except msgspec.ValidationError:  # it hands a payload back
+    except msgspec.ValidationError:
+        # The other kind of marked result: that of an `exactly_once` task, whose function has yet to run.
         return False
     return not (outcome.members or outcome.steps or outcome.chords or outcome.closed)
 

@@ -1,7 +1,8 @@
 """Tracks the work that the user's handler passes to a thread or to a thread pool.
 
-`watch` needs to know to which handler call a statement belongs, to detect a write through another connection. But
-threads and pools do not inherit context variables. So this module patches both, to set `BACKGROUND_WORK`.
+The handler is called for each task's result, and should only write in the transaction that stores it. The module
+`watch` detects a write through another connection, and so must know to which call of the handler a statement belongs.
+But threads and pools do not inherit context variables. So this module patches both, to set `BACKGROUND_WORK`.
 
 Only that one variable is passed on. With the whole context, a thread would also get the Django connection that uses the
 event's transaction, and the application's own variables, and so behave differently than it does outside of a handler.
@@ -35,7 +36,10 @@ runs each job in the caller's context, so those jobs do not see this variable.
 
 
 class BackgroundWork:
-    """One job of a pool, or a whole thread, that `call` has started. `lines` is the stack at that moment."""
+    """One job of a pool, or a whole thread, that `call` has started.
+
+    `lines` is the stack at that moment, so that a report can name the handler's line.
+    """
 
     def __init__(self, call: CallScope) -> None:
         self.call = call
@@ -77,6 +81,8 @@ def install_thread_hooks() -> None:
 
     @wraps(start)
     def start_marked(self: Thread) -> None:
+        # The receiver's own threads for handlers (THREAD_NAME) already get the call's context. A thread with an `ident`
+        # was started before, and `start` is about to refuse it.
         if (call := _active_call()) is not None and self.name != THREAD_NAME and self.ident is None:
             # A pool's thread is not marked, because it later runs the jobs of other callers too.
             target = getattr(self, "_target", None)
@@ -99,9 +105,10 @@ def _active_call() -> CallScope | None:
 def _mark_thread(thread: Thread, work: BackgroundWork) -> None:
     """Replace the `run` method of this one thread, so that `BACKGROUND_WORK` is set in it."""
     run, members = thread.run, vars(thread)
+    # Other code may have replaced `run` on this instance too. That replacement is put back when the thread starts.
     instance_override = {"run": run} if "run" in members else {}
 
-    def run_marked(*_: object) -> None:  # Sentry's hook passes the thread
+    def run_marked(*_: object) -> None:  # Sentry wraps `run`, and passes the thread as an argument
         del members["run"]  # this breaks the reference cycle between the thread and this function
         members.update(instance_override)
         work.run(run)

@@ -1,7 +1,8 @@
 """Tracks whether the running code acts for an encrypted task, so that the tasks which it sends are encrypted too.
 
-Each run of a task, and each call of a result function, has an `EncryptionScope` in a context variable. Code that
-decrypts data for it calls `note_decrypted`. Code that sends or stores its data asks `has_decrypted`.
+Each run of a task, and each call of a result function (the user's function that handles a task's result), has an
+`EncryptionScope` in a context variable. Code that decrypts data for it calls `note_decrypted`. Code that sends or
+stores its data asks `has_decrypted`.
 """
 
 from __future__ import annotations
@@ -17,7 +18,8 @@ from typing import Final
 class EncryptionScope:
     """The state of one run of a task, or of one call of a result function.
 
-    It is mutable because the hooks that run after the COMMIT have a copy of the context from before the function ran.
+    The variable holds this mutable object, and not a bool, because hooks such as `on_commit` run in a copy of the
+    context that was made before the function ran. Through the shared object, they still see that it has decrypted data.
     """
 
     is_encrypted: bool = False

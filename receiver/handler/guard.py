@@ -1,11 +1,15 @@
 """Decides whether a statement of the user's handler may be sent to MySQL. No I/O.
 
 The handler runs inside the transaction that stores its event, and other events share that transaction and connection.
-`dbapi` passes each statement here, with its parameters filled in, before it sends it.
+An event is a task's result. The module `dbapi`, which is the handler's connection, passes each statement here, with its
+parameters filled in, before it sends it.
 
 Only statements that are known not to commit pass. DDL, CALL, LOCK TABLES, SET and many others can commit (MySQL manual,
 "Statements That Cause an Implicit Commit"), and the event would then be stored without the rest of the handler's rows.
 Functions and triggers need no check, because MySQL does not let them end a transaction.
+
+In this module, `sql` is a statement as it is sent. `code` is that statement in upper case, with its strings and
+comments masked, so that a search only finds real SQL.
 """
 
 from __future__ import annotations
@@ -66,6 +70,7 @@ class Savepoint:
 
     `unflushed` is what `StatementGuard.unflushed` returned when the savepoint was set. `has_outside_write` is true once
     a task or thread that is not inside the savepoint has written, because a rollback would then undo that write too.
+    `rollbacks` counts the rollbacks to it, so that `on_commit` functions that were added before one can be dropped.
     """
 
     unflushed: frozenset[int] | None
@@ -79,6 +84,10 @@ class StatementGuard:
 
     `unflushed` returns the ids of the objects that the ORM session has yet to write, or None while the session itself
     sets a savepoint.
+
+    The code that creates the handler's SQLAlchemy session replaces that function. It exposes a handler that rolls back
+    to a savepoint behind the session's back: if the pending objects differ from those at the savepoint, the session no
+    longer agrees with the database.
     """
 
     def __init__(self, sql_mode: str) -> None:
@@ -145,7 +154,10 @@ class StatementGuard:
         return None
 
     def reset_statements(self) -> list[str]:
-        """Return the statements that remove the @variables and named locks of the checked statements."""
+        """Return the statements that remove the @variables and named locks of the checked statements.
+
+        Otherwise, the next event on this connection would inherit them.
+        """
         statements = ["DO RELEASE_ALL_LOCKS()"] if self._has_named_locks else []
         if self._variables:
             statements.append("SET " + ", ".join(f"{name} = NULL" for name in sorted(self._variables)))
@@ -153,7 +165,7 @@ class StatementGuard:
 
 
 def is_write(sql: str) -> bool:
-    """Whether a statement can change rows."""
+    """Whether a statement can change rows. The module `watch` asks this about statements on other connections."""
     return _is_write_code(_quoted_or_comment_regex(backslashes=True, ansi=False).sub(" ", sql).upper())
 
 

@@ -1,7 +1,9 @@
 """Mistakes of the user's handler that are only reported, while its event is still stored.
 
-Most are writes that do not commit together with the event, and so can be doubled or lost. `Mistakes` collects and logs
-them in the process. `receiver.observe.mistakes` takes them from there and stores them, so that an operator sees them.
+The handler is the function that the receiver calls for each task's result (an *event*), in the transaction that stores
+it. Most mistakes are writes that do not commit together with the event, and so can be doubled or lost. `Mistakes`
+collects and logs them in the process. `receiver.observe.mistakes` takes them from there and stores them, so that an
+operator sees them.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ class MistakeKind(StrEnum):
     LATE_WRITE = "late_write"
     LATE_TASK = "late_task"
     SAME_HANDLER = "same_handler"
-    LEFT_OUT = "left_out"
+    LEFT_OUT = "left_out"  # the receiver has run without the handler
 
 
 _TEXTS: Final = {

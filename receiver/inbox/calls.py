@@ -1,12 +1,18 @@
 """Runs the calls of the user's handler in one transaction of the inbox, and enforces their time limit.
 
+The inbox stores each task's result (an *event*), and calls the user's *handler* for it in the same transaction.
 `HandlerCalls` times the calls for a group, which is the batch of events that share the transaction. `GroupSizer`
-chooses the size of later groups from those times. The handler itself is behind `Dispatcher`.
+chooses the size of later groups from those times. The handler itself is behind `Dispatcher`. An event's *type* is the
+name of its task, which is in the field `event.handler`, and has nothing to do with the user's handler.
+
+After a call was stuck, as on a locked row, the events behind it may be stuck too. So the module `queue` first gives
+each a *short try*, in which its call is interrupted as soon as it takes unusually long.
 
 When the time is up, the running statement is cancelled, but that only drops its connection. MySQL goes on with it and
 keeps the transaction's locks, so the session is killed. An account may kill its own sessions. But an id only means the
 same session on the same run of the same server, and some proxies have ids of their own. In any doubt, nothing is
-killed. OceanBase needs no KILL, because it ends the statement of a lost connection by itself.
+killed. OceanBase, a server that is compatible with MySQL, needs no KILL, because it ends the statement of a lost
+connection by itself.
 """
 
 from __future__ import annotations
@@ -44,8 +50,7 @@ MAX_CALLS: Final = 64
 """The most calls of the handler in one transaction. A handler waits for the answer to each statement, so several small
 groups at once are faster: MySQL works for one group while the handler runs for another."""
 SHORT_TRY_S: Final = 0.05
-"""The least time for an event in a short try, in which a call is interrupted as soon as it takes unusually long; see
-`queue`. The client enforces it, because MySQL's lock timeout is at least 1 s."""
+"""The least time for an event in a short try. Our timer enforces it, because MySQL's lock timeout is at least 1 s."""
 COMMIT_RESERVE_S: Final = 0.25
 """The end of the transaction's time that is kept for the COMMIT, and that the handler may not use."""
 KILL_TIMEOUT_S: Final = 2.0
@@ -58,7 +63,7 @@ _MAX_TYPES: Final = 10_000
 _UPTIME: Final = Statement("SHOW GLOBAL STATUS LIKE 'Uptime'")
 _SESSIONS: Final = Statement("SHOW PROCESSLIST")
 _KILL: Final = Statement("KILL %s", ("id",))
-_NOT_KILLED: Final = frozenset({1094, 1095})  # it has ended meanwhile; it is not ours
+_NOT_KILLED: Final = frozenset({1094, 1095})  # KILL's errors for a session that has ended, and for another account's
 
 _log: Final = get_logger(__name__)
 
@@ -95,7 +100,8 @@ class Dispatcher(Protocol):
     ) -> None:
         """Make one call, and add it to `waiting` if it must learn how the transaction ends.
 
-        Raises HandlerFailed and StatementFailed, and NeedsSavepoint unless the call is `undoable`.
+        Raises HandlerFailed and StatementFailed, and NeedsSavepoint unless the call is `undoable`, which means that it
+        begins with a savepoint.
         """
 
     async def conclude(self, transaction: Transaction, events: Sequence[Event]) -> None:
@@ -147,6 +153,7 @@ class HandlerCalls:
         """The id of the transaction's MySQL session, and the identity of its server."""
         self.overrun: BaseException | None = None
         """The exception that ended a call at its time limit, or None."""
+        # The calls that must learn how the transaction ends, as for their `on_commit` callbacks.
         self._waiting: list[Any] = []
         self._undoable = False
         self.current: Sequence[Event] = ()
@@ -178,7 +185,9 @@ class HandlerCalls:
             outcome = TransactionOutcome(committed=True)
         except CommitUnconfirmed as error:
             outcome = TransactionOutcome(None, wait_sql())
-            if self._waiting:  # if the next try finds the events stored, nothing tells by whose transaction
+            if self._waiting:
+                # If the next try finds the events stored, it cannot tell whether this transaction or another process
+                # has stored them. So the callbacks are not run later either.
                 reason = "the COMMIT got no answer; they only run if the handler is called again"
                 _log.warning("on_commit callbacks not run", reason=reason, connection_id=error.connection_id)
             raise
@@ -200,10 +209,13 @@ class HandlerCalls:
         try:
             return await lane.run(work, budget_s=self._deadline - self._now())
         except Exception as error:
+            # Any error but a call's timeout is raised as it is.
             if self.overrun is None or not self.current:
                 if isinstance(error, HandlerFailed):
                     await self._kill_abandoned_session(lane)  # it may have cancelled a statement itself
                 raise
+        # A call has run out of time. That is only the handler's fault if the database was answering, and the call had a
+        # fair amount of time. Otherwise, NotCommitted makes the caller try the transaction again.
         if not await self._kill_abandoned_session(lane):
             raise NotCommitted(None, Kind.RECONNECT, Stage.WORKING, "no answer in time")
         if self._allowed_s < MIN_HANDLER_TIME_S:
@@ -227,6 +239,7 @@ class HandlerCalls:
                     self._allowed_s = min(self._allowed_s, sum(map(self._short_s, call_events)))
                     limit.reschedule(started_at + self._allowed_s)
                 await self._timed_call(transaction, call_events, limit, started_at)
+        # The events that needed no call count as handled too.
         self.handled_events += len(events) - sum(map(len, events_by_call))
 
     async def _timed_call(
@@ -268,6 +281,8 @@ class HandlerCalls:
         Return false if the database or the network was at fault, and not the handler.
         """
         failure = None if self._transaction is None else self._transaction.failure
+        # Only a statement that was cancelled or lost its connection can still be running. Such a failure is transient,
+        # and has no error number from the server.
         if failure is None or failure.errno is not None or not failure.kind.is_transient:
             return True
         try:
@@ -291,6 +306,8 @@ class HandlerCalls:
         for listed_id, _, _, _, command, time_s, *_ in await other.fetch(_SESSIONS):
             if listed_id == session_id:
                 await other.execute(_KILL, {"id": session_id})
+                # If the server was still working, or has only just finished, the handler's statement was slow. If it
+                # has been idle for long, the statement or its answer was lost on the way.
                 return bool(command != "Sleep" or time_s < IDLE_SESSION_S)
         return True
 
@@ -318,10 +335,12 @@ class GroupSizer:
         if calls.handled_events:
             self._s_per_event = calls.took_s / calls.handled_events
         if error is None and calls.handled_events:
+            # One call can handle several events, so convert the limit for calls into one for events.
             limit_by_calls = MAX_CALLS * calls.handled_events // max(calls.returned_calls, 1)
             limit_by_time = int(GROUP_TARGET_S / max(self._s_per_event, 1e-6))
             self.group_size = min(LARGEST_GROUP, limit_by_calls, limit_by_time, 2 * self.group_size)
         elif calls.overrun is not None:
+            # The group ran out of time. Scale what it managed within the limit down to the target.
             self.group_size = int(calls.handled_events * GROUP_TARGET_S / GROUP_LIMIT_S)
         elif calls.current:  # all calls before the failing one were in vain
             self.group_size //= 2

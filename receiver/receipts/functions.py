@@ -1,7 +1,9 @@
 """Gives a function a name that can be stored, and tells whether the application still has a function of that name.
 
-When `once` or `first_time` is called without a key, the function's name is stored beside its receipt. `notes` uses it
-in a later attempt to tell a function that a deploy has renamed from a second function of the same task.
+`once` and `first_time` commit a *receipt* with a function's rows, so that a later attempt of the task skips the
+function. For a call without a key, the function's name is stored beside the receipt. A later attempt may call a
+function of another name, and the module `notes` must then decide whether to skip it. If the stored function is gone, a
+deploy has renamed it, and its work is done. If it still exists, the new one may be a second function of the same task.
 """
 
 from __future__ import annotations
@@ -52,6 +54,7 @@ def _name_of(code: CodeType) -> str:
 
 
 def _functions_in(code: CodeType) -> Iterator[CodeType]:
+    """Yield the code of all functions and classes that are defined in this code, at any depth."""
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
             yield constant

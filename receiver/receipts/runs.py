@@ -1,11 +1,22 @@
 """`Run`, the state that all calls of `once` and `first_time` share during one attempt of a task.
 
-It says under which name their receipts are stored, and when the attempt must stop instead of committing more. A receipt
-is the row by which a later attempt knows that a call has committed.
+`once` and `first_time` make a piece of work commit only once, although its task can be attempted several times. A call
+with a key is a *step*, of which a task can have many. `Run` says under which name their receipts are stored, and when
+the attempt must stop instead of committing more. A receipt is the row by which a later attempt knows that a call has
+committed.
 
 Receipts belong to a history: a task together with all its retries. A history is named by the operation key (the
 idempotency key) of its first task. An operator's retry keeps that key, and so does a task that is submitted again
 because Orbit has lost it. An id of Celery would not do, because an application can use it again.
+
+An attempt is stopped by one of these exceptions. `attempt.record_stop` returns it, and also records it, so that it
+decides the attempt's outcome even if the task catches it.
+
+- GaveWay: the worker is shutting down, nothing is half done, and another worker will go on.
+- CancelledOnRequest: somebody has cancelled the task, and nothing is half done.
+- WorkerInterrupted: the worker has interrupted the child process that runs the task.
+- Stopped: the attempt may not go on for any other reason, as after losing its lease, and its effect is unknown.
+- Conflict: a call has other content than the one that an earlier attempt has committed.
 """
 
 from __future__ import annotations
@@ -67,13 +78,19 @@ class Run:
         self.is_wholly_in_once = False
         """Whether the task is known to be wholly inside `once`, so that it calls no other function without a key."""
         self.places_without_key: dict[str, object] = {}
-        """For each scope, the line that has called `first_time` without a key."""
+        """For each value of `scope`, the line that has called `first_time` without a key. A second line is refused."""
         self.failed_without_key: set[str] = set()
-        """The functions whose calls without a key were rolled back."""
+        """The functions whose calls without a key were rolled back. The module `notes` gives a later function its own
+        receipt.
+        """
 
     @cached_property
     def scope(self) -> str:
-        """Tells apart tasks with the same key, as of two applications. It is stored, so it may never change."""
+        """The task's name and the digest of its payload, which are part of each receipt's identity.
+
+        They tell apart two tasks with the same idempotency key, as from two applications. The text is stored, so it may
+        never change.
+        """
         payload_sha256 = hashlib.sha256(strict.canonical(self.attempt.payload)).hexdigest()
         return f"{self.attempt.handler.capability.handler} {payload_sha256}"
 
@@ -103,9 +120,11 @@ class Run:
             raise logged_error(f"{used_by} needs the task's key, which this Orbit does not send; upgrade it")
 
     def require_same_content(self, stored: str | None, given: str | None, call: str) -> None:
-        """Raise Conflict if two digests differ. The attempt then commits nothing more, and cannot succeed.
+        """Raise Conflict if this call's content differs from that of the committed call with the same key.
 
-        The work is divided in another way now, so any further step could repeat rows.
+        `stored` and `given` are digests of the two contents, and `call` describes the call for the message. A
+        difference means that the work is now divided into other steps, so any further step could repeat rows. The
+        attempt therefore commits nothing more, and cannot succeed.
         """
         if differs(stored, given):
             message = (
@@ -122,6 +141,8 @@ class Run:
         While its worker drains, as in a deploy, an idempotent task stops between two steps, and goes on in another
         worker.
         """
+        # An idempotent task that works in steps leaves nothing half done when it is interrupted. Tell Orbit's runner
+        # so.
         self.attempt.can_stop_anywhere |= is_step and self.is_idempotent
         self.check_before_commit()
         should_hand_over = (
@@ -148,27 +169,36 @@ class Run:
             return CancelledOnRequest
         if self.attempt.ends_its_process:
             return WorkerInterrupted
-        # After a freeze, the clock knows first that the lease is over. Retention may have removed receipts by then.
+        # The lease is the time for which Orbit has given the task to this worker. A process that was suspended can run
+        # on before it is told that its lease is over, so `is_overdue` also asks the clock. It must not commit then,
+        # because the task's receipts may already have been deleted as old, and a step would be repeated.
         return Stopped if self.context.cancelled.is_set() or self.attempt.is_overdue() else None
 
     def _variables(self) -> Mapping[str, str]:
+        """Return the environment variables that name the database. Celery's subclass overrides this."""
         return os.environ
 
     def _can_resume_elsewhere(self) -> bool:
+        """Whether the task has an attempt left, in which another worker can go on."""
         return self.context.attempt_number < self.context.max_attempts
 
 
 def current_run(used_by: str = "once") -> Run | None:
     """Return the run of the calling task, or None outside of a task. Raises RuntimeError if that is in doubt."""
     if (attempt := ATTEMPT.get()) is None:
-        is_result_function = ORIGIN.get() is not None  # the inbox applies that once
+        # ORIGIN is set in a result function, which needs no receipt, because the inbox commits it only once anyway.
+        is_result_function = ORIGIN.get() is not None
+        # A new thread does not inherit ATTEMPT. So while any attempt is RUNNING in this process, a call from another
+        # thread may belong to it, and must not go without a receipt.
         if RUNNING and not is_result_function and threading.current_thread() is not threading.main_thread():
             raise logged_error(_IN_THREAD_MESSAGE.format(used_by))
         return None
     if attempt not in RUNNING:
         raise logged_error(AFTER_END_MESSAGE.format(used_by))
     if Run not in attempt.state:
-        if attempt.handler.capability.payload_version == CELERY:  # a task that only runs Celery's hooks
+        # A Celery task has its Run before its function is called. So a Celery message without one is an internal task
+        # that only runs the hooks of a task that has ended.
+        if attempt.handler.capability.payload_version == CELERY:
             raise logged_error(IN_HOOK_MESSAGE.format(used_by))
         attempt.state.setdefault(Run, Run(attempt))
     run: Run = attempt.state[Run]

@@ -1,11 +1,13 @@
 """The transaction in which `once(session=...)` runs a function and stores its receipt, on an engine of SQLAlchemy.
 
-It takes a connection from the application's pool, and begins the real transaction on it. While the function runs,
-`binding` makes its sessions use that connection, and `guarded` turns their commits into savepoints. A receipt is the
-row that commits with the function's rows, so that a later attempt skips the function.
+It takes a connection from the application's pool, and begins the real transaction on it. While the function runs, a
+`Binding` makes its sessions use that connection, which is called *covering* them, and a `CommitGuard` turns their
+commits into savepoints. (`_bind` is something else: SQLAlchemy's word for the engine or connection of a session.) A
+receipt is the row that commits with the function's rows, so that a later attempt skips the function.
 
 With an async engine, this code runs in SQLAlchemy's greenlet, where each statement awaits. It is safe to cancel:
-SQLAlchemy discards a connection whose statement was interrupted, and the receipt settles an interrupted COMMIT.
+SQLAlchemy discards a connection whose statement was interrupted, and after an interrupted COMMIT, the receipt shows
+whether it has taken effect.
 """
 
 from __future__ import annotations
@@ -48,10 +50,11 @@ _standard_log: Final = getLogger("receiver.once")
 class SessionTransaction:
     """Implements `receiver.receipts.transaction.Transaction`.
 
-    `passed` is the session that the function's caller has given it, or None.
+    `source` wraps what the application has given as `session=`: a sessionmaker, or a scoped session. `passed` is the
+    session that the function's caller has given it, or None.
     """
 
-    wants_rollback = False
+    wants_rollback = False  # SQLAlchemy has nothing like Django's `set_rollback`
     advice_if_open = (
         "commit or roll back the session first, read a streamed result to its end, and do not pass a session yourself"
     )
@@ -66,14 +69,15 @@ class SessionTransaction:
         self._connection: Connection | None = None
         self._binding: Binding | None = None
         self._had_autocommit = False
+        # The functions that write the tasks which the function has sent. They run just before the COMMIT.
         self._task_writers: list[deferred_tasks.Writer] = []
         self._stale_instances: WeakSet[Any] = WeakSet()
 
     @property
     def is_open(self) -> bool:
-        """Whether the caller has a transaction. That of a scoped session that has only read does not count.
+        """Whether the caller has a transaction of its own, which `begin` must not end.
 
-        `begin` can end such a transaction without harm.
+        A scoped session that has only read does not count, because `begin` can end its transaction without harm.
         """
         if self._passed_session is not None:
             return True
@@ -104,15 +108,18 @@ class SessionTransaction:
         return isinstance(outer, SessionTransaction) and self._outer_binding() is not None
 
     def call_without_receipt(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Call a function without a receipt."""
+        """Call a function that needs no receipt, as outside of a task, or inside another `once` that has one."""
         try:
             if (outer := self._outer_binding()) is not None:
+                # Inside another `once`, join its transaction.
                 outer.cover(self._session, self._source.factory)
                 with self._in_session(is_nested=True):
                     return self._source.call(function, self._session_argument, args, kwargs)
             if not self._has_mysql_engine or self.is_open:
+                # We cannot begin a transaction of our own, so use the session's.
                 with self._in_session(is_nested=False):
                     return self._source.call(function, self._session_argument, args, kwargs)
+            # Otherwise, do the same as in a task, only without the receipt.
             self.begin()
             value = self.call(function, args, kwargs)
             self.prepare_commit()
@@ -127,7 +134,9 @@ class SessionTransaction:
             raise logged_error("once needs a session that is bound to an Engine for MySQL, to commit a task's receipt")
         if (run := current_run()) is not None:
             _warn_if_other_database(self._bind.engine.url.database, run.database)
-        if self._session.in_transaction():  # it has only read, but has an old snapshot, and perhaps the only connection
+        if self._session.in_transaction():
+            # The session has only read. End that transaction, because it has an old snapshot, and may hold the only
+            # connection of the pool.
             try:
                 self._session.commit()
             finally:
@@ -176,7 +185,10 @@ class SessionTransaction:
         """Do nothing, because the session has called its listeners in its own `commit()`."""
 
     def roll_back(self, *, reconnect: bool = False) -> None:
-        """Roll back, and return the connection to its pool. A repeated call gets its session anew."""
+        """Roll back, and return the connection to its pool. With `reconnect`, close the connection instead.
+
+        A session that this object has made is closed, so the next try of the function gets a new one.
+        """
         connection, self._connection = self._connection, None
         binding, self._binding = self._binding, None
         try:
@@ -191,7 +203,10 @@ class SessionTransaction:
 
     @contextmanager
     def separate_connection(self) -> Iterator[Transaction]:
-        """Yield another connection. Our own is back in the pool by now, so a pool of one is enough."""
+        """Yield a transaction on another connection, as for killing a session that blocks our receipt.
+
+        The caller has rolled back before, which has returned our own connection. So a pool of one is enough.
+        """
         other = SessionTransaction(self._source)
         try:
             other.begin()
@@ -219,6 +234,7 @@ class SessionTransaction:
         return isinstance(self._bind, Engine) and self._bind.dialect.name == "mysql"
 
     def _outer_binding(self) -> Binding | None:
+        """Return the Binding of an enclosing call of `once`, if this call's session can share its connection."""
         binding = current_binding()
         return binding if binding is not None and binding.can_cover(self._session, self._bind) else None
 
@@ -226,7 +242,8 @@ class SessionTransaction:
     def _in_session(self, *, is_nested: bool) -> Iterator[None]:
         """Run a block without a receipt in the session's own transaction, or in a savepoint of the caller's.
 
-        The function's `commit()` can end that transaction, and so the savepoint.
+        The function can call `commit()` itself, which ends the savepoint too. `innermost` therefore checks afterwards
+        what is left to commit or roll back. `is_nested` says that the caller is another `once`.
         """
         session = self._session
         is_mysql = self._bind.dialect.name == "mysql"
@@ -242,6 +259,7 @@ class SessionTransaction:
                 tasks = stack.enter_context(deferred_tasks.deferring_tasks()) if is_mysql else []
                 yield
             for write in tasks:
+                # An enclosing `once` takes the task over for its own COMMIT. Without one, write it now.
                 if not deferred_tasks.defer_task(write):
                     write(self._session.connection(bind_arguments={"bind": self._bind}))
             innermost().commit()
@@ -257,7 +275,9 @@ class SessionTransaction:
             with suppress(SQLAlchemyError):
                 if not (discard or connection.invalidated):
                     if is_unfinished and not connection.in_transaction():
-                        connection.begin()  # SQLAlchemy believes that the session has ended the transaction
+                        # The function's session has ended SQLAlchemy's transaction, but the guard has kept MySQL's
+                        # open. Without a `begin`, SQLAlchemy would send no ROLLBACK.
+                        connection.begin()
                     connection.rollback()
                     if self._had_autocommit:
                         connection.exec_driver_sql("SET autocommit = 1")

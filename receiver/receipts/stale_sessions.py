@@ -1,8 +1,9 @@
 """Kills the MySQL session of an earlier attempt of a task that still locks a receipt of `once`.
 
-A receipt is the row that `once` inserts at the start of its transaction. If the worker's host goes silent, MySQL keeps
-that transaction open for hours, and the next attempt's INSERT waits for it. `call.py` calls this when such a wait has
-timed out. A time limit on the session would not do, because it would also end a function that is only slow.
+`once` commits a function's rows only once. For that, it inserts a row, the receipt, at the start of its transaction. A
+*session* here is a connection as the MySQL server sees it. If the worker's host goes silent, MySQL keeps that
+transaction open for hours, and the next attempt's INSERT waits for it. `call.py` calls this when such a wait has timed
+out. A time limit on the session would not do, because it would also end a function that is only slow.
 """
 
 from __future__ import annotations
@@ -24,24 +25,29 @@ _standard_log: Final = getLogger("receiver.once")
 def kill_stale_session(transaction: Transaction, row: Mapping[str, Any], function_name: str) -> None:
     """Kill the session that has inserted this row's receipt, but has not committed it.
 
-    The next INSERT tells how its transaction has ended.
+    `row` has the values of the receipt that this attempt has tried to insert. Nothing is returned: the caller repeats
+    its INSERT, which shows whether the other transaction has committed after all.
 
     Two attempts can both be alive, so only the later one kills the other. Their ids begin with the time, and so sort by
     it.
     """
     try:
         with transaction.separate_connection() as other:
+            # A receipt that only a dirty read sees belongs to an open transaction. It names its session and its
+            # attempt.
             holder = _read_receipt("READ UNCOMMITTED", other, row)
             if holder is None or _read_receipt("READ COMMITTED", other, row) is not None:
                 return
-            if holder.attempt_id <= row["attempt_id"]:  # it can be this attempt's own lost connection
+            # The ids are equal if the holder is this attempt's own lost connection.
+            if holder.attempt_id <= row["attempt_id"]:
                 _standard_log.warning(
                     "once: ending MySQL session %d, in which attempt %s still holds the receipt of %s",
                     holder.session_id,
                     holder.attempt_id,
                     function_name,
                 )
-                # A proxy could take a plain KILL for one of its own sessions.
+                # A proxy could intercept a plain KILL, and apply the id to one of its own sessions. As a prepared
+                # statement, it reaches the server.
                 other.execute(receipts.PREPARE_KILL, {"kill": f"KILL CONNECTION {holder.session_id:d}"})
                 other.execute(receipts.EXECUTE_KILL, {})
     except Exception as error:

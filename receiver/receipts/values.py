@@ -1,7 +1,8 @@
 """Serializes the keys and the return values of `once`. No I/O.
 
-They are stored in a receipt, the row from which a later attempt of the task gets the value instead of calling the
-function. Later releases read old receipts, so forms may be added, but never changed.
+`once` commits a function's rows only once, although its task can be attempted several times. The key and the value are
+stored in a receipt, the row from which a later attempt of the task gets the value instead of calling the function.
+Later releases read old receipts, so forms may be added, but never changed.
 
 A value is JSON in ASCII, in which a list begins with a tag. `dump` takes the first of these that gives the value back:
 
@@ -9,11 +10,16 @@ A value is JSON in ASCII, in which a list begins with a tag. `dump` takes the fi
 | ---------------------------------- | ------------------------------------------------------------------------------ |
 | `["tuple", 1, ["Decimal", "9.9"]]` | plain values, each with the name of its class                                  |
 | `["json", its JSON]`               | any other value, which is read as the function's return annotation says        |
-| as the first, with these members   | `["enum", module, class, name]`, and `["record", class or null, its JSON]`     |
+| `["list", ["enum", ...], ...]`     | like the first, but with parts that are enums or records; see below            |
 | `["lost", why]`                    | a value that would come back changed, so that only the first call can have it  |
 
-`["unset", tree, form]` and `["encrypted", ciphertext]` wrap another form. A reader fails on an unknown tag.
-The stored text cannot name code to run: a record's class must be in the annotation, and an enum is only looked up.
+*Plain* are JSON's own types, Python's collections, and the types in `_CODECS`. A *record* is an instance of a
+dataclass, an attrs class, a Struct or a Pydantic model. In the third form, these parts are `["enum", module, class,
+name]` and `["record", class or null, its JSON]`.
+
+Two tags wrap another form: `["encrypted", ciphertext]`, and `["unset", tree, form]`, whose tree lists the fields of
+Pydantic models that were never set. A reader fails on an unknown tag. The stored text cannot name code to run: a
+record's class must be in the annotation, and an enum is only looked up.
 """
 
 from __future__ import annotations
@@ -69,7 +75,10 @@ class Unreadable(ValueError):
 
 
 class Stored(NamedTuple):
-    """A value's stored form, and what the first call returns."""
+    """A value's stored form in `text`, and in `value` what the first call returns.
+
+    That is the value as it is read back, so that the first attempt and later ones get the same.
+    """
 
     text: str
     value: Any
@@ -114,13 +123,18 @@ def load(text: str, function: Callable[..., object]) -> Any:
     try:
         return reader.read(form)
     except Unreadable:
-        if reader.returns_nothing:  # the function has been corrected since, because `dump` would have refused it
+        # `dump` refuses such a value for a function with `-> None`. So the function has been changed since to return
+        # nothing, and its callers no longer need the old value.
+        if reader.returns_nothing:
             return None
         raise
 
 
 def difference_in_worker(value: object, function: Callable[..., object]) -> str | None:
-    """Return the end of a sentence about what a worker would do to this value, or None if it would keep it."""
+    """Return the end of a sentence about what a worker would do to this value, or None if it would keep it.
+
+    An eager task, as in a test, stores no receipt, and just gets the original value. It warns with this text instead.
+    """
     reader = _Reader(function)
     try:
         stored = _serialize(value, reader)
@@ -206,6 +220,7 @@ class _Reader:
 def _serialize(value: object, reader: _Reader) -> Stored:
     """Return the stored form of a value, without encryption. Raises ValueError."""
     with suppress(TypeError, RecursionError):
+        # `_refuse` raises TypeError at the first part that is not plain, which leads to the last line.
         form = _tag(value, _refuse)
         if not _fits_size_limit(_compact_json(form, ensure_ascii=False)):
             raise ValueError(_TOO_LARGE)
@@ -224,13 +239,16 @@ def _serialize_complex(value: object, reader: _Reader) -> Stored:
         raise ValueError(_UNREADABLE)
     parts = list(_written_parts(value))
     secret = next((part for part in parts if _is_secret(part)), None)
-    if secret is not None and _PYDANTIC_MASK in _compact_json(forms[0]):  # a model's own serializer can write it out
+    # Pydantic writes a mask instead of a secret, which is then lost. But a model's own serializer can write the real
+    # value, so this only counts if the mask is in the JSON.
+    if secret is not None and _PYDANTIC_MASK in _compact_json(forms[0]):
         loss = f"its {class_name(secret)} is a secret, which is not stored"
     else:
         for form in forms:
             if isinstance(outcome := _check_round_trip(value, form, reader), Stored):
                 return outcome
             loss = outcome.text
+    # `_sa_instance_state` marks an object of SQLAlchemy's ORM. That is refused, instead of being stored as lost.
     if any(is_record(part) and hasattr(part, "_sa_instance_state") for part in parts):
         raise ValueError("it has an instance of a mapped class")
     return Stored(_compact_json(["lost", loss]), value, loss)
@@ -259,6 +277,7 @@ def _check_round_trip(value: object, form: object, reader: _Reader) -> Stored | 
     try:
         loaded = reader.read(json.loads(_compact_json(form)))
         for change in changes(value, loaded, reader.hint):
+            # A documented conversion, such as a subclass that becomes its base, is accepted.
             if not change.is_conversion:
                 return change
     except Unreadable as error:
@@ -301,6 +320,7 @@ def _tag_complex(value: Any, reader: _Reader) -> object:
         return ["enum", cls.__module__, cls.__qualname__, value.name]
     if not is_record(value) and (base := as_base(value)) is not value:
         return _tag(base, lambda part: _tag_complex(part, reader))
+    # A record is read back as its nearest class that the return annotation names, or else as plain JSON.
     names = [base.__qualname__ for base in cls.__mro__[:-1] if reader.classes.get(base.__qualname__) is base]
     return ["record", names[0] if names else None, payload_of(value).decode()]
 

@@ -5,6 +5,9 @@ The *inbox* has a row for each stored result event, and a task's *view* is the r
 Tables that older releases have created have no index by time. There, the newest and oldest events can only be found by
 a full scan. So the server aborts these queries after two seconds, and `TooLarge` says what to do. The web page repeats
 its queries, so it only runs them if the index exists or there are few rows: see `TableStats.searchable`.
+
+A receiver's rows are selected by its name (`consumer_name`) and its queue. An event's `key` is the idempotency key of
+its task. NotCommitted is the general error of the database layer, which also reads raise.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ MAX_UNINDEXED_ROWS: Final = 10_000
 """A table with at most this many rows can be searched at any time without an index."""
 
 _TIME_INDEX_COLUMNS: Final = "consumer_name,queue_id,accepted_at,"
+"""The columns with which an index by time begins. The last comma makes a prefix test match whole names only."""
 # Otherwise, the numbers can be a day old.
 _USE_FRESH_STATISTICS: Final = Statement("SET SESSION information_schema_stats_expiry = 0")
 _SELECT_SIZES: Final = (
@@ -49,6 +53,7 @@ _TASK_TABLES: Final = (
 )
 _FLOW_TABLES: Final = ("receiver_results", "receiver_joins", "receiver_members")
 SIZES: Final = Statement(f"{_SELECT_SIZES} {_EVENT_TABLES}")
+"""The estimated rows and bytes of the tables with events. `receiver prune` and `receiver verify` read it."""
 _ALL_SIZES: Final = Statement(f"{_SELECT_SIZES} {_EVENT_TABLES + _TASK_TABLES + _FLOW_TABLES}")
 
 
@@ -60,7 +65,10 @@ class TooLarge(Exception):
 
 
 class StoredEvent(NamedTuple):
-    """A row of the inbox. `event` is the text of the event."""
+    """A row of the inbox. `event` is the event's JSON, and `sha256` its digest.
+
+    `applied` is false for an event that was stale, because the task's view already had a later state.
+    """
 
     event_id: str
     event: str
@@ -139,6 +147,8 @@ class Queries:
         indexed = "by_key" in dict(await self._rows.fetch(event_sql.INDEXES))
         if not indexed and (await self.tables()).sizes["receiver_inbox"].rows > MAX_UNINDEXED_ROWS:
             raise TooLarge
+        # The index `by_key` has a checksum of the field `key` in the event's JSON, so the query needs that field as it
+        # is written there.
         rows = await self._search(event_sql.IDS_BY_KEY, member=f'"key":{msgspec.json.encode(key).decode()},"')
         return await self.events([event_id for (event_id,) in rows])
 

@@ -1,10 +1,10 @@
 """Detect that a backup (an SQL dump) is being loaded into the database of a running receiver.
 
 A dump replaces one table after the other. So a result that is stored meanwhile can end up twice or not at all. To
-prevent that, the table that a dump replaces first has one row for each receiver, the *fence*. It holds a time, which
-receivers keep raising. Each transaction that stores events reads the fence at its end. If the row exists, and is not
-lower than this process has seen it before, the restore had not begun when the transaction wrote. The restore will then
-replace either all of the transaction's rows or none.
+prevent that, the table that a dump replaces first has one row for each receiver, the *fence*. It holds a time,
+`raised_at`, which receivers keep moving forward ("raising the fence"). Each transaction that stores events reads the
+fence at its end. If the row exists, and is not lower than this process has seen it before, the restore had not begun
+when the transaction wrote. The restore will then replace either all of the transaction's rows or none.
 
 Nothing in the database shows when a restore is over. An operator declares that, by starting a receiver or running a
 replay. Until then the process pauses, whatever happens to the row or the server. `receiver.restore.fence_state` has the
@@ -12,6 +12,11 @@ rules for both the beginning and the end.
 
 If Orbit is embedded in the same database, the process ends instead of pausing, and the Orbit node of the next process
 waits for the restore.
+
+An *event* is a task's result, and the *handler* is the user's function that writes its own rows for each. A *replay*
+fetches old events from Orbit, the task server, again. To *pause* means to raise `Refusal`, which makes the receiver
+store nothing until the fence can be raised again. The *loss check* regularly asks whether the database still has every
+event that the receiver has acknowledged to Orbit. A *reading* is the fence's row as one query has seen it.
 """
 
 from __future__ import annotations
@@ -45,7 +50,7 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 AFTER_STORING_S: Final = 1.0
-"""The fence is raised this long after an event was stored."""
+"""The fence is raised this long after an event was stored, so that a dump from before that event has a lower one."""
 NO_FENCE_EFFECT: Final = "a restore under a running receiver is not noticed, and can double or lose your rows"
 NO_FENCE_ADVICE: Final = "run `receiver migrate`, and grant SELECT, INSERT and UPDATE on the table 0_receiver_fence"
 
@@ -79,7 +84,9 @@ class Fence:
         self._scope = settings.scope
         self._halt = halt
         self._can_pause = settings.handler is not None and halt is None
-        # The end of a restore replaces this object, so a query that was sent before cannot begin the pause again.
+        # What this process knows of the fence: `seen` is its last good reading, and `restoring` says that a restore was
+        # noticed. It is None before `resume`, and if the table is missing. The end of a restore replaces the whole
+        # object, so the late answer to an earlier query only changes the old one, and cannot begin the pause again.
         self._state: FenceState | None = None
         self._events_stored = asyncio.Event()
         self._warned = False
@@ -95,6 +102,8 @@ class Fence:
         async def work(transaction: Transaction) -> FenceReading | None:
             await transaction.execute(fence.RESUME, self._scope)
             reading = await self._read(transaction)
+            # If `receiver_state` is usable, leave the reading there. An instance that has noticed the restore, but has
+            # not marked the row as paused yet, learns from it that the restore is over.
             if await state.find_obstacle(transaction) is None:
                 await state.write(transaction, self._scope, _RESUMED_NAME, msgspec.json.encode(reading).decode())
             return reading
@@ -106,7 +115,7 @@ class Fence:
             _log.warning("no fence", effect=NO_FENCE_EFFECT, todo=NO_FENCE_ADVICE)
 
     def guard(self, transaction: Transaction) -> None:
-        """With `halt`, make the transaction begin by reading the fence, and halt if it is lower for whatever reason.
+        """With `halt`, make the transaction begin by reading the fence, and halt if it is missing, paused or lower.
 
         The relay, which submits the outbox's rows to Orbit, needs this too. It would otherwise mark a row as sent,
         although the restore removes the row's task.
@@ -138,6 +147,7 @@ class Fence:
         """
         if self._can_pause and (fence_state := self._state) is not None:
             ((server, number),) = await transaction.fetch(fence.READ_SERVER)
+            # The id differs after a restart or a failover. CHECK_TABLES then fails if a table is missing.
             if fence.server_run_id(server, number) != fence_state.seen.server_run:
                 with self._noting_errors(fence_state):
                     await transaction.fetch(fence.CHECK_TABLES)
@@ -162,14 +172,18 @@ class Fence:
             raise Refusal(_RESTORING_REASON)
 
     def note_complete(self) -> None:
-        """Record that the check for lost events has found every acknowledged event."""
+        """Record that the loss check has found every acknowledged event. `check_loss` judges a later loss by that."""
         if self._state is not None:
             self._state.note_complete(time.monotonic())
 
     async def check_loss(self, lanes: LanePool) -> None:
-        """React to missing events. With a handler, raise Refusal if only a restore can explain them."""
+        """React when the loss check misses events. With a handler, raise Refusal if only a restore can explain that.
+
+        A failover can lose events too. But a server that has kept running since the last complete check cannot.
+        """
         if self._can_pause and (fence_state := self._state) is not None:
             await self.advance(lanes)  # first, because only a write is sure to notice a failover
+            # This may decide that a restore is running. The second `advance` then marks the row, and raises Refusal.
             fence_state.note_loss(await lanes.read(self._read_last_resume, budget_s=CALL_TIMEOUT_S))
             await self.advance(lanes)
 
@@ -193,6 +207,9 @@ class Fence:
         if (reading := await self._read_and_note(transaction, fence_state)) is None:
             return None, False
         is_over = fence_state.restoring and fence_state.is_over(reading, await self._read_last_resume(transaction))
+        # Both statements move the row's time to at least `seen`, the highest that this process knows. A dump may
+        # replace the row after it was read, so both have a condition. RAISE only changes a row that is not paused and
+        # not below `least`, or it would hide a restore. PAUSE only changes a row that still has the time `found`.
         values: dict[str, str | datetime] = {**self._scope, "seen": fence_state.seen.raised_at}
         if is_over or not fence_state.restoring:
             await transaction.execute(fence.RAISE, values | {"least": reading.raised_at if is_over else lowest_allowed})
@@ -206,7 +223,8 @@ class Fence:
     def _noting_errors(self, fence_state: FenceState) -> Iterator[None]:
         """Record what a database error says about a restore.
 
-        If this fence can pause the receiver, an error about a table becomes a Refusal.
+        If this fence can pause the receiver, an error about a table becomes a Refusal. With `halt`, the process ends
+        here if the block has noticed a restore.
         """
         try:
             yield
@@ -224,7 +242,8 @@ class Fence:
                 self._halt()
 
     async def _read_and_note(self, transaction: Transaction, fence_state: FenceState) -> FenceReading | None:
-        # Take this first, because a time that is committed during the query may be above the query's answer.
+        # The reading is compared with what was known before the query. Another transaction can raise the fence during
+        # the query, and the answer would look too low against that newer time.
         before = fence_state.seen
         reading = await self._read(transaction)
         fence_state.note(before, reading)

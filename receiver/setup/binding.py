@@ -1,7 +1,10 @@
 """Bind a subscription in Orbit to one receiver, so that a misconfigured process cannot take its events.
 
-The *binding* has the receiver's name, the identity of its database, and whether it uses a handler. The first start
-creates it, later starts check it, and `receiver bind` replaces it.
+Orbit, the task server, delivers each result (an *event*) of a subscription to only one process. A process with the
+wrong database or without the *handler*, the user's function for results, would acknowledge events that then never reach
+the user's rows. The *binding*, which Orbit stores, prevents that. It has the receiver's name, the identity of its
+database, and whether it uses a handler. The first start creates it, later starts check it, and `receiver bind` replaces
+it.
 
 A database is identified by a random id in `receiver_state`, which replicas and dumps take with them. A dump from before
 the first start has no id. It is identified by its location instead: the same server and database name as at the last
@@ -9,6 +12,8 @@ start. Orbit also remembers whether there is a handler, because such a dump does
 
 Everything here is safe to cancel and to repeat. The id is committed before it is sent to Orbit, and on both sides the
 first writer wins.
+
+A *node* is a server process of Orbit, and a `Lane` is a connection to MySQL.
 """
 
 from __future__ import annotations
@@ -73,7 +78,8 @@ class DatabaseIdentity(NamedTuple):
     """The identity of a receiver's database, and whether it has recorded that the receiver uses a handler.
 
     `location` is a hash of the server's UUID, its port and the database's name. `unusable` is the reason why
-    `receiver_state` cannot be used, or None. `embedded` says that the database has an Orbit of its own.
+    `receiver_state` cannot be used, or None. `embedded` says that an Orbit keeps its own tables in this database,
+    instead of running as a separate service.
     """
 
     location: str
@@ -155,12 +161,15 @@ async def bind(
     await _require_own_name(lane, settings)
     handler, database_id = settings.handler is not None, database.database_id
     if database_id is None or handler != database.handler:
+        # A database without an id that matches a binding is a restored early dump, so it gets its old id back.
         proposed = new_id() if bound is None else bound.database_id
-        # Never False here: an instance with a handler can be starting at the same moment.
+        # Record a handler, but never its absence: an instance with a handler can be starting at the same moment, and
+        # its record must stay. Only `rebind` removes it.
         database_id = await _store_identity(lane, settings, proposed, handler=handler or None)
     request = _bind_request(settings, database_id, database.location)
     if request.binding() != bound:
         bound = _binding_of(await none_if_unsupported(client.bind_subscription(settings.subscription_id, request)))
+        # Orbit answers with the binding that it now has, which is another receiver's if that was quicker.
         _require_match(bound, database._replace(database_id=database_id), settings)
         if bound is None:
             _log.warning("no binding", reason=NODE_CANNOT_BIND, effect=NO_BINDING_EFFECT, todo="upgrade Orbit")
@@ -171,7 +180,10 @@ async def bind(
 async def rebind(
     client: OrbitClient, lane: Lane, settings: ConsumeSettings, before: Subscription
 ) -> Subscription | None:
-    """Replace the subscription's binding with these settings. With an older Orbit, change only the database."""
+    """Replace the subscription's binding with these settings, and return the changed subscription.
+
+    If Orbit is too old to have bindings, only update the records in the database, and return None.
+    """
     database = await read_database_identity(lane, settings)
     if database.unusable is not None:
         raise BindingRefused(database.unusable, MIGRATE_ADVICE)
@@ -182,7 +194,8 @@ async def rebind(
     # This follows Orbit's answer, so that a credential that may not rebind cannot make the database forget its handler.
     await _store_identity(lane, settings, database_id, handler=request.handler)
     old_binding = _binding_of(before)
-    # A node of 0.2.0 does not remember the name.
+    # Orbit adds the old name to the subscription's earlier names, but a node of release 0.2.0 does not. So it is added
+    # here, if a handler has processed results under it.
     extra_names = (
         [old_binding.name] if old_binding and old_binding.handler and old_binding.name != settings.consumer_name else []
     )
@@ -195,7 +208,9 @@ async def _store_names(
 ) -> None:
     """Store the receiver's earlier names, and move their quarantined events to the current name.
 
-    Instances that still run under an earlier name then pause.
+    The inbox stores events under the receiver's name, so after a rename, the earlier names tell which results are
+    already handled. Instances that still run under one of them pause once it is stored. The quarantine is the table of
+    refused events. `also` are earlier names that neither Orbit nor the database has yet.
     """
     queue_id = settings.scope["queue_id"]
     all_names = await names.read_names(lane, settings.scope, subscription, also)
@@ -206,7 +221,7 @@ async def _store_names(
                 names.record_names, queue_id=queue_id, subscription_id=settings.subscription_id, names=all_names
             )
             await _commit(lane, work)
-    if all_names.others:
+    if all_names.others:  # the earlier names without the current one
         await if_migrated(_commit(lane, partial(names.take_over_refused, queue_id=queue_id, names=all_names)))
 
 
@@ -263,6 +278,7 @@ async def none_if_unsupported(call: Awaitable[T]) -> T | None:
 
 
 def _require_match(bound: Binding | None, database: DatabaseIdentity, settings: ConsumeSettings) -> None:
+    """Raise BindingRefused for what `find_mismatch` finds, or if the settings bypass the database's embedded Orbit."""
     if database.embedded and not settings.embedded:
         raise BindingRefused(
             "the database has an embedded Orbit, but ORBIT_URL names another one, and two cannot share an outbox",

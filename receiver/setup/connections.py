@@ -1,6 +1,9 @@
 """Warn at a receiver's start if it could use up the connections that its MySQL account may have.
 
 The application usually shares that account, so it would be locked out too.
+
+The process can have three kinds of connection: the receiver's, which stores results; those of an *embedded node*, which
+is the task server Orbit as a child process on the same database; and one for each task that runs at once.
 """
 
 from __future__ import annotations
@@ -19,7 +22,8 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 USUAL_CONNECTIONS: Final = 11
-"""The most connections of a receiver that has no limit, no page and no replay."""
+"""The most connections that a receiver opens without RECEIVER_MAX_CONNECTIONS, a web page, or a replay of old results.
+"""
 
 _LIMIT: Final = sql("SELECT @@max_user_connections")
 """The account's own limit, or else the server's for each account, or 0. Reading it needs no privilege."""
@@ -32,9 +36,10 @@ async def warn_of_limit(lane: Lane, settings: ConsumeSettings) -> None:
     limit = 0
     with suppress(NotCommitted):  # advice must not stop a start, and the checks after it notice an outage
         limit = int((await lane.read(lambda tx: tx.fetch(_LIMIT), budget_s=CALL_TIMEOUT_S))[0][0] or 0)
+    # `allowance.most` is the limit that the receiver keeps to. The node's connections are 0 if it is not embedded.
     own_connections = settings.allowance.most if settings.embedded or settings.max_connections else USUAL_CONNECTIONS
     own_connections += settings.node_connections
-    configured = settings.max_connections
+    configured = settings.max_connections  # RECEIVER_MAX_CONNECTIONS, or None
     fewest = MIN_CONNECTIONS * (2 if settings.embedded else 1)
     if configured is not None and configured < fewest:
         effect = f"the receiver and its embedded node need {MIN_CONNECTIONS} each, so they have up to {fewest}"
@@ -60,6 +65,7 @@ def advice_for_limit(limit: int, own: int, slots: int, *, fewest: int, chosen: b
     """
     if limit == 0 or (own + slots) * (1 if chosen else 2) < limit:
         return None
+    # The highest value of `own` with which two processes stay below the limit, but at least `fewest`.
     fitting = max(fewest, (limit - 1) // 2 - slots)
     raise_limit = "raise the account's MAX_USER_CONNECTIONS"
     if fitting + slots >= limit:

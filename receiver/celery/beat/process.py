@@ -4,6 +4,10 @@ A worker starts a new child for each *turn*, which is one term as the elected le
 from a fork server of their own, like the children that run tasks. That server is also a watchdog: it kills the child
 when a tick takes too long, even while the worker is frozen, and when the worker has died. Killing is the usual way to
 stop the child too, because it has nothing to save.
+
+A *run* is one due execution of a periodic task, and a *tick* is one round of the scheduler's loop. The leader holds a
+*lease* in MySQL. The worker and the child exchange pickled messages over the socket `links.jobs`. The deadlines are in
+`Times`, which is memory that both share with the fork server.
 """
 
 from __future__ import annotations
@@ -74,7 +78,10 @@ class SchedulerProcess:
     @classmethod
     @contextmanager
     def started(cls, server: ForkServer, scope: Mapping[str, str], token: str) -> Iterator[SchedulerProcess]:
-        """Start the child for a turn. Call `kill` before this context ends."""
+        """Start the child for a turn. Call `kill` before this context ends.
+
+        `scope` has the receiver's name and queue, which select its rows. `token` is the turn's id in the lease.
+        """
         _set_deadline(server.times, START_TIMEOUT_S)
         links, child_sockets = server.start_child(_SLOT)
         try:
@@ -98,7 +105,7 @@ class SchedulerProcess:
         """Kill the child, and wait until it is gone. Safe to cancel."""
         while self._exit is None:
             self._server.times.set(_SLOT, kill_at=0)  # repeated, because the child sets deadlines too
-            self._server.look()
+            self._server.look()  # makes the server read the deadlines now
             await self.wait_for_end(_KILL_RETRY_S)
 
     async def _wait_for_exit(self) -> None:
@@ -149,6 +156,7 @@ class _Turn:
 
     def on_tick(self, pause_s: float) -> None:
         _set_deadline(self._times, pause_s + TICK_TIMEOUT_S)
+        # The scheduler only pauses if no further run is due.
         if pause_s and not self._has_reported_caught_up:
             self._has_reported_caught_up = True
             self._link.sendall(frame(_CaughtUp()))

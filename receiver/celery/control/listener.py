@@ -1,7 +1,8 @@
 """The worker's side of Celery's remote control: poll the table `receiver_control` for commands, and write the replies.
 
-`node.ControlNode` executes each command, in a thread of its own. The connections (lanes) that are used here count
-towards the receiver's connection limit.
+`node.ControlNode` executes each command, in a thread of its own. A *lane* is a connection to MySQL. Polls use the pool
+of the receiver, which is the part of this process that stores results, and replies use a lane of their own. Both count
+towards the receiver's connection limit, the `allowance`.
 """
 
 from __future__ import annotations
@@ -65,6 +66,7 @@ class Listener:
         self._stalled = stalled
         self._shut_down = shut_down
         self._started_at = time.monotonic()
+        # When each command was read, by its id. Rows stay in the table until they expire, so each poll excludes these.
         self._seen_at: dict[str, float] = {}
         self._has_warned = False
 
@@ -74,7 +76,8 @@ class Listener:
         async with self._writer:
             polling = asyncio.create_task(self._run(), name="receiver-control")
             try:
-                with self._allowance.keeping_one_more():  # keep the connection open, or each reply would log in
+                # The allowance closes idle connections. Let it keep one more, or each reply would have to log in again.
+                with self._allowance.keeping_one_more():
                     yield
             finally:
                 polling.cancel()
@@ -96,7 +99,7 @@ class Listener:
         """Answer the new commands, and return the pause before the next poll."""
         self._forget_expired()
         rows = await if_migrated(self._lanes.read(self._read_new_commands, budget_s=QUERY_TIMEOUT_S))
-        if rows is None:
+        if rows is None:  # the table is missing, or the account may not read it
             return UNAVAILABLE_PAUSE_S
         for message_id, queue_id, text in rows:
             self._seen_at[message_id] = time.monotonic()
@@ -106,6 +109,7 @@ class Listener:
             finally:
                 if self._node.wants_shutdown:  # only now, because the shutdown could cancel the reply
                     self._shut_down()
+        # After a full page, more commands may be waiting.
         return 0 if len(rows) == table.PAGE_SIZE else POLL_INTERVAL_S
 
     def _forget_expired(self) -> None:
@@ -129,12 +133,13 @@ class Listener:
     async def _send_reply(self, queue_id: str, reply: Reply) -> None:
         write = partial(_write_row, table.new_row_parameters(queue_id, reply.ticket, reply.text))
         await retry_transient(partial(self._writer.run, write, budget_s=QUERY_TIMEOUT_S), tries=2, pause_s=0)
-        # Only a write resets this. A read-only server allows polls, and would cause a warning for each command.
+        # Warn again of the next failure. A successful poll is not enough for that: a read-only server allows polls, so
+        # each command would then cause a warning.
         self._has_warned = False
 
 
 async def _write_row(row: dict[str, Parameter], transaction: Transaction) -> None:
-    """Overwrite an expired row of the table if there is one, and add a row otherwise."""
+    """Overwrite an expired row of the table if there is one, and add a row otherwise. So nothing needs a DELETE."""
     if expired := await transaction.fetch_one(table.LOCK_EXPIRED):
         (slot,) = expired
         await transaction.execute(table.OVERWRITE, row | {"slot": slot})

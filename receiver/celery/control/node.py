@@ -57,18 +57,23 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         self._list_running = list_running
         self._count_waiting = count_waiting
         self._reply: Reply | None = None
+        # Set by the command `shutdown`. The listener acts on it after it has written the reply.
         self.wants_shutdown = False
 
     def execute(self, text: str) -> Reply | None:
         """Execute a stored command if it is for this worker. This blocks, and raises if the text cannot be read."""
         message = to_kombu_message(json.loads(text), self.mailbox.accept)
         self._reply = None
-        self._celery.clock.forward()
+        self._celery.clock.forward()  # Celery's logical clock, which its own worker also advances for each command
         self.handle_message(message.payload, message)
         return self._reply
 
     def handle_message(self, body: dict[str, Any], message: Any = None) -> object:
-        """Run a command if it is addressed to this worker. The command that counts a queue is addressed to all."""
+        """Run a command if it is addressed to this worker.
+
+        Our own command that counts a queue's tasks has its own name as its destination, so that workers of older
+        releases ignore it. Without that destination, kombu takes it as addressed to all workers.
+        """
         if body.get("destination") == [counting.COUNT_COMMAND]:
             body = body | {"destination": None}
         return super().handle_message(body, message)
@@ -77,8 +82,10 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         """Return what the command's handler returns. kombu turns an exception into a reply."""
         check_command_supported(method)
         if method in revoking.COMMANDS:
+            # With our transport, `revoke` writes a row in the caller's process, and needs no worker.
             return nok("a revocation is written by its sender")
         if peers.is_peer_query(method, arguments):
+            # A starting worker asks the others which tasks they run, and whether they use our result backend.
             return peers.build_reply(self._celery, has_backend=backend.is_used_by(self._celery))
         if method == counting.COUNT_COMMAND:
             return ok(self._count_waiting(arguments["queue"]))
@@ -116,7 +123,7 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         return [
             self._describe_task(message, pid, started_at, safe=safe)
             for message, pid, started_at in self._list_running()
-            if message["headers"]["task"] in self._celery.tasks  # an unknown one is about to go back to Orbit
+            if message["headers"]["task"] in self._celery.tasks  # an unknown one is about to go back to its queue
         ]
 
     def _describe_task(self, message: Message, pid: int, started_at: float, *, safe: bool) -> dict[str, Any]:

@@ -1,13 +1,14 @@
-"""Find out whether any hook or signal receiver listens for the success of a Celery task with `exactly_once=True`.
+"""Find out whether any hook or signal handler listens for the success of a Celery task with `exactly_once=True`.
 
-Such a task runs in the receiver's transaction, so its hooks and signals run after the commit, in a second, internal
-task: the *announcement*. If nobody listens, that task is saved, and `log_after_commit` writes the line that Celery
-would have logged in it.
+The function of such a task, its *body*, is not run by the worker. It runs in the transaction in which the receiver
+stores the task's result. So its hooks and signals must run after the commit, in a second, internal task: the
+*announcement*. If nobody listens, that task is not sent, and `log_after_commit` writes the line that Celery would have
+logged in it.
 
 The worker calls `has_listeners` and puts the answer into the task's result, instead of leaving it to the receiver, for
 two reasons. The worker has the listeners that an announcement would reach, also those that are only connected in a
-child process. And a result never changes, so a replay sends the same announcements as the first delivery, whatever code
-it has.
+child process. And a result never changes, so a *replay*, which processes old results again, sends the same
+announcements as the first delivery, whatever code it has.
 """
 
 from __future__ import annotations
@@ -34,17 +35,17 @@ def has_hooks(task: Any) -> bool:
 
 
 def has_listeners(task: Any) -> bool:
-    """Whether Celery's tracer would call a hook, or a signal's receiver, after a success of this task."""
+    """Whether Celery's tracer would call a hook, or a signal handler, after a success of this task."""
     if has_hooks(task) or signals.task_success.has_listeners(task):
         return True
     handlers = signals.task_postrun._live_receivers(task)  # noqa: SLF001 - no public method says who listens
-    # Celery's own receiver for Django only closes connections, and is also called after the body.
+    # Celery's own handler for Django does not count. It only closes connections, and is called after the body anyway.
     return any(getattr(handler, "__func__", None) is not DjangoWorkerFixup.on_task_postrun for handler in handlers)
 
 
 def log_after_commit(request: Any, value: object, runtime_s: float) -> None:
     """Log Celery's line for a success once the running body has committed. A replay does not repeat the line."""
-    call = CURRENT_CALL.get()
+    call = CURRENT_CALL.get()  # the receiver's call of the body
     if call is None or REPLAYED_TASK.get() is not None or not trace.logger.isEnabledFor(logging.INFO):
         return
     fields = {
@@ -55,10 +56,11 @@ def log_after_commit(request: Any, value: object, runtime_s: float) -> None:
         "args": request.argsrepr,
         "kwargs": request.kwargsrepr,
     }
-    context = copy_context()  # it names the task in the record
+    context = copy_context()  # the log record takes the task's name from the context variables
 
     def log(ending: TransactionOutcome) -> None:
         if ending.committed and call.succeeded:
             context.run(trace.info, trace.LOG_SUCCESS, fields)
 
+    # These callbacks run when the transaction has ended. False means on the event loop, and not in the body's thread.
     call.outcome_callbacks.append((log, False))

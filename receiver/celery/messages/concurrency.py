@@ -1,7 +1,7 @@
 """Turn the option `concurrency_key` of a Celery task or call into a concurrency key of Orbit, the task queue.
 
-Orbit runs the tasks that have the same key one at a time. `conversion` asks for the key of each message that is sent.
-The option can be given in two places:
+Orbit runs the tasks that have the same key one at a time. A *key function* is a function that computes it from a task's
+arguments. The module `conversion` asks for the key of each message that is sent. The option can be given in two places:
 
 - On a call, as in `apply_async(concurrency_key=...)`. It is then a property of the message.
 - On a task, as a string or as a function of the task's arguments. That is evaluated for each message, because a step of
@@ -52,7 +52,8 @@ def with_inherited_option(celery: Any, message: Message) -> Message:
 
 
 def _option_of_retried_call(headers: Mapping[str, Any]) -> object:
-    """Return the option of the running task's call if the message is its retry. Celery drops unknown options there."""
+    """Return the option of the running task's call if the message is its retry. Celery's `retry` drops it."""
+    # The tracker has the request of the running task. A retry has the same id and name.
     tracker = steps.CURRENT_TRACKER.get()
     if tracker is None or any(headers[name] != tracker.request[name] for name in ("id", "task")):
         return None
@@ -110,7 +111,8 @@ def _declared_option(task: Any) -> object:
         return value
     if isinstance(value, staticmethod):
         return value.__func__
-    # Celery's decorator makes a class of its options, in which a function looks like a method.
+    # `@app.task(concurrency_key=function)` makes a class with the options as its attributes, so the function looks like
+    # a method. Only such a generated class has `__wrapped__`, which tells it from one that the application wrote.
     class_attributes = vars(task.__class__)
     is_option = OPTION in vars(task) or (OPTION in class_attributes and "__wrapped__" in class_attributes)
     return value if is_option and callable(value) else None
@@ -118,6 +120,7 @@ def _declared_option(task: Any) -> object:
 
 def _reason_to_ignore(task: Any, value: object) -> IgnoredSetting | None:
     """Return the warning for an option that can never apply to this task, or None."""
+    # Such a task's function runs when its result is stored. By then, the task has ended in Orbit, and freed its key.
     if getattr(task, "exactly_once", False):
         return _exactly_once_warning(task.name)
     if callable(value) and not _can_be_called(value, task):
@@ -212,7 +215,7 @@ def _call_key_function(
     try:
         return function(*args, **kwargs)
     except TypeError:
-        if _can_bind(signature, args, kwargs):
+        if _can_bind(signature, args, kwargs):  # the arguments fit, so the error is from the function's own code
             raise
     _warn_once(_wrong_parameters_warning(task.name))
     return None

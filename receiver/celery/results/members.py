@@ -5,6 +5,8 @@ With our result backend, a row in MySQL (the chord's *join*) counts these report
 
 Usually the member's own run makes the report. But a member can also be a step that will never be reached, and any
 process can complete one with `mark_as_done`. Such a report is called *secondhand*.
+
+A *frozen* signature is one whose task ids Celery has already chosen.
 """
 
 from __future__ import annotations
@@ -35,6 +37,8 @@ def collector_for(celery: Any, request: Any) -> Iterator[OutcomeCollector]:
     stores a result counts members.
     """
     current = collecting.current_collector()
+    # The report is part of the outcome if it is made while the running task finishes, if that task only exists to
+    # report an outcome, or if it is the member itself.
     if current is not None and (current.has_ended or current.secondhand or current.celery_id == request.id):
         yield current
         return
@@ -42,6 +46,8 @@ def collector_for(celery: Any, request: Any) -> Iterator[OutcomeCollector]:
     yield collector
     if celery in celery_apps():  # with another transport, Celery polls its chords
         headers = {"task": getattr(request, "task", None) or "celery.chord", "id": request.id}
+        # What is too large for the internal task (the carrier) is written first. `with_delayed_pruning` keeps those
+        # rows from being deleted as unused before the task exists.
         outcome, transactions = packing.pack(collector, headers, packing.AVAILABLE_BYTES)
         for writes in transactions:
             own_connection.commit(None, large.with_delayed_pruning(writes))
@@ -98,7 +104,10 @@ def requests_for_last_tasks(
 
 
 def requests_for_all_tasks(canvas: Mapping[str, Any] | Iterable[Any] | None) -> Iterator[Any]:
-    """Yield a Celery request for each task in one or more frozen signatures, except links. None names a chord."""
+    """Yield a Celery request for each task in one or more frozen signatures, except links.
+
+    Unlike those of `requests_for_last_tasks`, these requests have only an id and a name, and belong to no chord.
+    """
     if not isinstance(canvas, Mapping):
         for signature in canvas or ():
             yield from requests_for_all_tasks(signature)

@@ -1,11 +1,17 @@
 """Run Celery's hooks, signals and next steps for a task outcome that Celery's tracer has not seen.
 
-That happens if a worker died, a task was revoked or timed out, an operator decided its result, or an `exactly_once`
-task ran in the receiver's transaction. An internal task, the *announcement*, is then sent with the original message and
-the outcome; see `announcing`. This module runs it.
+The tracer is Celery's function that calls a task and then does all that. It sees no outcome if a worker died, a task
+was revoked or timed out, an operator decided its result, or an `exactly_once` task ran in the transaction that stores
+its result. An internal task, the *announcement*, is then sent with the original message and the outcome; see
+`announcing`. This module runs it.
 
 An `outcome` here is the field `end` of that message: a dict with Orbit's `state` and error `code`, and possibly the
 task's value, its exception, or the `signal` that has terminated it.
+
+Three methods of the base class do the reporting. `_trace` runs the tracer with a stand-in for the task's function,
+which returns the known value or raises the known error. `_fail` and `_time_out` do what Celery's worker does for a
+failure outside of the tracer. In the contexts `_tracking_steps` and `_propagating_first_sent`, next steps get
+repeatable idempotency keys, and inherit when the work was first sent, for revocations.
 """
 
 from __future__ import annotations
@@ -54,22 +60,32 @@ class AnnouncementRun(TracedRun):
         `key` is the idempotency key of the task that has ended. If its `exactly_once` transaction has already committed
         the state and the next steps, only the hooks and signals are left to do.
         """
-        if outcome.get(COMMITTED):
+        if outcome.get(COMMITTED):  # the next steps are already sent, so hide them from the tracer
             self._request_dict.update(callbacks=None, chain=None, chord=None)
+        # Give the callbacks and errbacks the same ids as in any other attempt.
         steps.freeze_nested_links(self._task.app, self._request_dict, steps.lineage_of(self._message, key).link_id_seed)
         with self._tracking_steps(key, collector.task_id), self._propagating_first_sent(outcome.get("key")):
             self._announce(outcome, final_states={states.SUCCESS})
-        if outcome.get(COMMITTED) and self._stores_result:  # with `ignore_result`, only a hook can have stored a state
+        # The task's state is already committed, so drop the copy that the tracer has just stored. With `ignore_result`,
+        # the tracer stores none, so a collected state is a hook's, and stays.
+        if outcome.get(COMMITTED) and self._stores_result:
             collector.states.pop(stored_id(self._request.id), None)
 
     def _announce(self, outcome: Mapping[str, Any], *, final_states: Collection[str]) -> None:
-        """Call the code of Celery that fits the outcome. A failure is skipped if one of `final_states` is stored."""
+        """Call the code of Celery that fits the outcome.
+
+        A failure is not announced if the result backend already has one of `final_states` for the task. With another
+        backend, a stored failure means that Celery has already reported it. With ours, in which a task's final state
+        only commits together with its result, only a stored success counts.
+        """
         task, request = self._task, self._request
         if outcome["state"] == "SUCCEEDED":
             self._announce_success(values.decode_return_value(outcome, task.app.conf))
         elif self._stores_result and self._stored_state() in final_states:
-            # Only the worker's report was lost, or an operator's retry was quicker. But the state can also be that of
-            # an earlier task with this id, so a chord is told all the same. It ignores this if it has the success.
+            # The task has finished in Celery after all: only the worker's report to Orbit was lost, or an operator's
+            # retry has overtaken this announcement. But the stored state can also be that of an earlier task with the
+            # same id, and a chord would then wait for ever. So the chord is told of the failure, which it ignores if it
+            # has the success.
             if collecting.current_collector() is not None and self._request_dict.get("chord"):
                 task.backend.on_chord_part_return(
                     Context(self._request_dict), states.FAILURE, _worker_lost_error(outcome)
@@ -84,6 +100,8 @@ class AnnouncementRun(TracedRun):
             request.time_start = time.time()  # or Celery would wait until the task begins
             request.terminate(_NO_POOL, outcome["signal"])
         elif outcome["state"] == "CANCELLED" or outcome["code"] == REVOKED:
+            # Let Celery find the id in its set of revoked tasks. `receive` then reports the revocation, and raises
+            # Withdrawn, which is meant to stop a task before it runs.
             revoked.add(request.id)
             with suppress(Withdrawn):
                 self.receive()

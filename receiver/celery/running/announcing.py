@@ -1,12 +1,16 @@
 """Send announcements, and run the internal tasks of our Celery result backend.
 
 An *announcement* is an internal task that runs Celery's hooks, signals and next steps for an outcome which Celery's
-tracer has not seen, as after a crash or an operator's decision. Its message is that of the original task, with the
-outcome in the field `end`. The receiver sends it when it stores such a result, and a worker runs it with
-`announcement.AnnouncementRun`.
+tracer (its function that calls a task) has not seen, as after a crash or an operator's decision. Its message is that of
+the original task, with the outcome in the field `end`. The receiver sends it when it stores such a result, and a worker
+runs it with `announcement.AnnouncementRun`.
 
 Two other internal tasks also use the field `end`, and any worker can run them: the task that sends a chord's callback
 (see `results.chords`), and one that carries a part of a large outcome (see `results.packing`).
+
+An `OutcomeCollector` gathers the states and next steps that such a task produces, so that they commit with its result.
+It is `secondhand` here, which means that they do not come from the run of the task that they are about. A *key* is
+always a task's idempotency key.
 """
 
 from __future__ import annotations
@@ -50,7 +54,8 @@ CHORD_INCOMPLETE: Final = "CHORD_INCOMPLETE"
 async def send_announcement(tx: Transaction, event: Event, task: Any, *, has_backend: bool) -> None:
     """Send the announcement of a result, in the transaction that stores it.
 
-    `has_backend` says whether the task uses our result backend.
+    `has_backend` says whether the task uses our result backend. The announcement is then marked so that only a worker
+    with that backend takes it. Nothing is sent if the original message is gone and cannot be replaced.
     """
     outcome: dict[str, object] = {"state": event.state, "code": event.error_code}
     if event.state == "SUCCEEDED":
@@ -61,7 +66,8 @@ async def send_announcement(tx: Transaction, event: Event, task: Any, *, has_bac
     if has_backend:
         outcome |= {"key": event.key, "at": event.occurred_at.isoformat()}
         if message is None and "id" in event.labels:
-            # A restore has removed the message. Its chain is lost with it, but its state can still be right.
+            # A restore of the database has removed the message from the outbox. The rest of the task's chain is lost
+            # with it, but a message without arguments is enough to store the task's state in the result backend.
             message_fields = {
                 "headers": {"task": task.name, "id": event.labels["id"]},
                 "queue": routed_queue_of(task.app, task.name),
@@ -106,9 +112,12 @@ def run_for_any_worker(celery: Any, message: Message, context: TaskContext) -> o
     if end["state"] == packing.CARRIED and "part" in end:
         return build_result(packing.unpack_carried_part(end), context.task_id)
     if end["state"] != chords.JOINED or "callback" not in end:
+        # Neither kind of task has its data. So this is only the summary of a large message, whose rows are gone.
         raise WorkerFailure(large.MESSAGE_MISSING, details={"table": "receiver_bodies"})
     collector = OutcomeCollector(context.task_id, celery_id="", secondhand=True)
     key = context.key or context.task_id
+    # The chord's real task has the key in the message. A copy under another key only reports that the chord has failed
+    # or was cancelled, and needs no complete chord.
     if key == end["key"] and not _is_callback_due(end["chord"], key):
         return None
     return run_and_attach_outcome(
@@ -125,7 +134,10 @@ def _is_callback_due(chord: str, key: str) -> bool:
     """
     rows = own_connection.fetch(SELECT_STATE_AND_KEY, {"join_id": chord_join_id(chord)})
     state, stored_key = rows[0] if rows else (JoinState.UNKNOWN, None)
-    is_sent_again = stored_key not in {key, None}  # the members are then those of the new run
+    # If the join names another task, the chord was sent again with the same id, and its members are those of the new
+    # one.
+    is_sent_again = stored_key not in {key, None}
+    # RELEASED means that all members have succeeded. CLOSED means that nobody needs the members any more.
     if is_sent_again or state not in {JoinState.RELEASED, JoinState.CLOSED}:
         raise WorkerFailure(CHORD_INCOMPLETE, retryable=not is_sent_again, details={"chord": chord})
     return bool(state == JoinState.RELEASED)

@@ -1,7 +1,8 @@
 """Make Celery's eager calls (`apply()`, `task_always_eager`) behave as tasks do in our worker.
 
-An eager call then awaits an `async def` task, keeps the secrets of an encrypted task, and passes a transaction to an
-`exactly_once` task that has the parameter `tx`. `eager_hook` wraps `apply`, so that it enters `eager_call`.
+An eager call then awaits an `async def` task, lets an encrypted task pass its encryption on to the tasks that it sends,
+and gives a transaction to a task with the option `exactly_once` and the parameter `tx`. In a worker, such a task gets
+the transaction that stores its result. The module `eager_hook` wraps `apply`, so that it enters `eager_call`.
 """
 
 from __future__ import annotations
@@ -39,14 +40,16 @@ _standard_log: Final = logging.getLogger("receiver.celery")  # a test has the ap
 def eager_call(task_or_canvas: Any, args: Any, kwargs: Any, options: Mapping[str, object]) -> Iterator[None]:
     """Surround `apply` of a task, a chain or a chord whose app has our transport. Raises InvalidConfiguration."""
     celery = task_or_canvas.app
-    # A search among the arguments evaluates lazy objects, so it is only made if it can find an encrypted task.
+    # The call counts as encrypted if these values contain the signature of an encrypted task. Searching the arguments
+    # evaluates lazy objects among them, so they are only included if the app has such a task at all.
     searched_values = [task_or_canvas, dict(options), (args, kwargs) if encrypted.has_encrypted_tasks(celery) else None]
     with encrypted.track_eager_call(celery, task_or_canvas.name, options.get(ENCRYPTED), searched_values):
-        if isinstance(task_or_canvas, Signature):  # each of its tasks comes here too
+        if isinstance(task_or_canvas, Signature):  # a chain or a chord, which calls `apply` for each task
             yield
             return
         _prepare_all_tasks(celery)
         awaiting.prepare_hooks(task_or_canvas)  # a test may have mocked them during an earlier call
+        # Celery's tasks `map` and `starmap` only call another task, so that one's name counts.
         name = (
             celery.signature(kwargs["task"]).task
             if task_or_canvas.name in MAP_TASKS and kwargs
@@ -64,7 +67,9 @@ def eager_call(task_or_canvas: Any, args: Any, kwargs: Any, options: Mapping[str
 def _warn_before_commit(name: str) -> None:
     """Warn if a task runs eagerly while its sender has an open transaction, in which a worker would not run it.
 
-    The task cannot be put off until the commit, because `.delay()` returns its outcome.
+    The task cannot be put off until the commit, because `.delay()` returns its outcome. A sender has such a transaction
+    in two cases: inside `with joining(session):`, which is the `block`, and inside `once(session=...)`, which defers
+    its tasks until its COMMIT.
     """
     if (block := blocks.current_block()) is None:
         if is_deferring_tasks():
@@ -76,7 +81,7 @@ def _warn_before_commit(name: str) -> None:
 
 def _prepare_all_tasks(celery: Any) -> None:
     """Prepare all tasks, because Celery calls errbacks and the tasks of maps without `apply`."""
-    aio_pool.bypass_tracer()
+    aio_pool.bypass_tracer()  # use Celery's own tracer, even if the library celery-aio-pool has replaced it
     for task in [task for task in celery.tasks.values() if task not in _prepared_tasks]:
         if not inspect.isroutine(task.run):
             continue  # a test has mocked it, and would remove our wrapper with its mock
@@ -92,7 +97,8 @@ def _with_tx(name: str, function: Callable[..., object]) -> Callable[..., object
 
     @wraps(function)
     def call(*args: object, **kwargs: object) -> object:
-        # As in a worker, a direct call of another task gets no `tx`.
+        # Only the task that `apply` was called for gets a `tx`. If it calls another task as a plain function, that gets
+        # none, as in a worker.
         is_applied = awaiting.EAGER_TASK_NAME.get() == name
         if not is_applied or "tx" in inspect.signature(function).bind_partial(*args, **kwargs).arguments:
             return function(*args, **kwargs)
@@ -101,7 +107,8 @@ def _with_tx(name: str, function: Callable[..., object]) -> Callable[..., object
         with eager_transaction.open_transaction() as tx:
             try:
                 return function(*args, **kwargs, tx=tx)
-            except Ignore as error:  # it commits, as in a worker
+            except Ignore as error:
+                # An ignored task commits, as in a worker. So the exception is only raised after the block.
                 ignored = error
         raise ignored
 

@@ -1,5 +1,7 @@
 """Run an ordinary Celery task with Celery's tracer and its time limits, and translate the outcome for Orbit.
 
+The tracer is Celery's function that calls a task with its signals and hooks, and sends its next steps.
+
 Orbit is the task server that has given the task to this worker. The outcome reaches it in one of these ways:
 
 - A return value is a success.
@@ -11,6 +13,10 @@ Orbit is the task server that has given the task to this worker. The outcome rea
 A task's *successors* are its retry or its replacement. Its *lineage* is what the idempotency keys of its next steps are
 derived from; see `messages.steps`. There is only a *collector* with our result backend, where it gathers the task's
 state and next steps so that they commit together.
+
+Two contexts of the base class surround all code that can send tasks. In `_tracking_steps`, next steps get the same
+idempotency keys in every attempt, so that each is sent once. In `_propagating_first_sent`, they inherit when the work
+was first sent, which decides whether a revocation applies to them.
 """
 
 from __future__ import annotations
@@ -41,6 +47,8 @@ if TYPE_CHECKING:
     from orbit.sdk.runner.handlers import TaskContext
 
 _REQUEUES_WITHOUT_PAUSE: Final = 10
+"""A message that was requeued more often than this is delayed each further time, so that it cannot loop at full speed.
+"""
 
 
 class TaskExecution(TracedRun):
@@ -49,9 +57,11 @@ class TaskExecution(TracedRun):
     def require_concurrency_key(self, context: TaskContext) -> None:
         """Send the message again if it lacks its concurrency key, as from a sender that only knows the task's name.
 
-        Raises Withdrawn then, and WorkerFailure if the key cannot be computed.
+        Orbit runs the tasks with the same concurrency key one at a time, but only if the key was sent with them. Raises
+        Withdrawn if the message is sent again, and WorkerFailure if the key cannot be computed.
         """
         celery, key = self._task.app, context.key or context.task_id
+        # The task already has a key, and is not `exactly_once`, for which keys do not hold.
         if context.concurrency_key is not None and find_exactly_once_task(celery, self._message) is None:
             return
         try:
@@ -73,13 +83,14 @@ class TaskExecution(TracedRun):
         task, request, conf = self._task, self._request, self._task.app.conf
         soft_limit_s = parse_time_limit(request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit)
         request.on_accepted(os.getpid(), time.monotonic())
-        # An errback can have been sent as a task for its exactly_once, which a deploy has removed since.
+        # An errback with `exactly_once` is sent as a task, instead of being called inline. If a deploy has removed that
+        # option since, it arrives here, and must get the arguments of an inline call.
         args = errbacks.restore_arguments(task, self._request_dict, request.args)
         key = context.key or context.task_id
         lineage = steps.lineage_of(self._message, key)
         tracking_steps = partial(self._tracking_steps, key, context.task_id)
         self._assign_link_ids(lineage)
-        kwargs = receipts.begin_run(task, self._message, lineage, request.kwargs)
+        kwargs = receipts.begin_run(task, self._message, lineage, request.kwargs)  # lets the task use `once`
         try:
             with (
                 tracking_steps(),
@@ -96,7 +107,7 @@ class TaskExecution(TracedRun):
                 self._send_again(lineage)
             raise Withdrawn(REQUEUED) from None
         except TimeLimitReached as error:
-            receipts.note_failure()
+            receipts.note_failure()  # `once` commits nothing more in this attempt
             with tracking_steps():  # it calls the errbacks
                 self._time_out()
             exceeded = TimeLimitExceeded(self._hard_limit_s).with_traceback(error.__traceback__)
@@ -108,6 +119,7 @@ class TaskExecution(TracedRun):
             return value
         with tracking_steps():
             request.on_success((True, value, runtime))  # Celery's pool also reports a failure by this method
+        # Celery's request has set `_should_requeue` in the call above, if it wants the message back in its queue.
         if info.state == states.REJECTED and self._should_requeue:
             with tracking_steps(), self._propagating_first_sent(context.key):
                 self._send_again(lineage)
@@ -115,10 +127,14 @@ class TaskExecution(TracedRun):
         # `value` is Celery's ExceptionInfo now. It is `internal` if the exception has come from outside of the task's
         # function, as from a hook or the result backend.
         if info.state == states.FAILURE and value.internal:
-            # A hook that raises after a failure has changed nothing about the work, unless it has sent a retry.
+            # If the function itself has failed before a hook raised, the task is an ordinary failure with the
+            # function's error. That does not hold if a retry was sent, or if the result backend still lacks the final
+            # state.
             own_error = None if successors else receipts.error_of_function()
             if own_error is not None and (not self._stores_result or self._has_outcome()):
                 raise self._translate_failure(states.FAILURE, own_error)
+            # If our result backend has collected how the task has ended, that is reported below. Otherwise, nothing
+            # says whether the work was done.
             if collecting.collector_if_task_ended() is None:
                 if successors:  # they go on with the work, so an operator's retry would double it
                     raise Withdrawn(RETRIED, failures.failure_details(info.retval))
@@ -139,6 +155,7 @@ class TaskExecution(TracedRun):
         if state == states.RETRY:
             cause = error.exc if isinstance(error.exc, Exception) else error
             return Withdrawn(RETRIED, failures.failure_details(cause))
+        # DeclaredFailure is the WorkerFailure which says that the task has raised an exception.
         failure = DeclaredFailure(error, retryable=self._should_requeue)
         failure.details = failures.failure_details(error)
         if state == states.REJECTED and self._stores_result and not self._has_outcome():
@@ -156,7 +173,10 @@ class TaskExecution(TracedRun):
         return state in states.READY_STATES
 
     def _send_again(self, lineage: steps.Lineage, *, has_run: bool = True) -> None:
-        """Requeue the message as a new task of Orbit, because one task only has a limited number of attempts."""
+        """Requeue the message as a new task of Orbit, because one task only has a limited number of attempts.
+
+        Without `has_run`, the task's function was not called, so this does not count as one of its requeues.
+        """
         requeue_count = self._message.get(steps.REQUEUES_FIELD, 0) + (1 if has_run else 0)
         first_sent_fields = first_sent.fields_for_new_message(self._message["headers"], self._request.id)
         submission = build_submission(

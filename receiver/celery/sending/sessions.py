@@ -1,7 +1,11 @@
 """Insert a Celery task into the outbox table through the application's session or connection of SQLAlchemy.
 
-This is the last step for a task that is sent inside `with joining(session):` or `@once(session=...)`. The connection
-may have changed to a tenant's database with `USE`. `receiver.outbox.tenants` says whose outbox gets the task then.
+This is the last step for a task that is sent inside `with joining(session):` or `@once(session=...)`. A worker later
+sends the outbox's rows to the queue, so the task only exists if the application's transaction commits.
+
+An application with a database for each tenant may have switched its connection with `USE`. RECEIVER_SHARED_OUTBOX then
+says whose outbox gets the task: with 1 that of the workers' database, and with 0 that of the current one. If it is not
+set, the task goes into the current database, with a warning if that is not the workers'.
 """
 
 from __future__ import annotations
@@ -31,12 +35,20 @@ if TYPE_CHECKING:
 
 
 def write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> Any:
-    """Execute `before`, and then the INSERT of a row, whose result this returns. Raises what the session raises."""
+    """Execute the statements in `before`, and then insert the task's `row` into the outbox. Raises what the session
+    raises.
+
+    `before` has the writes that must commit with the task, such as the parts of a large message. If `row` is None,
+    there are only those. Return the result of the INSERT, or None.
+    """
     try:
-        # `build_insert` changes its row, which is written again if a savepoint takes it back.
+        # `build_insert` changes its row, so it gets a copy. The original is written again if a savepoint undoes this.
         return _write(session, None if row is None else dict(row), before)
     except BaseException:
-        excuse_newest_statement()  # as after a cancellation or a timeout in the pool
+        # An INSERT from `build_insert` warns if it is never executed, because its task would be lost silently. That can
+        # happen here, as after a cancellation or a timeout in the pool. But the caller gets the exception, so switch
+        # the warning off.
+        excuse_newest_statement()
         raise
 
 
@@ -78,7 +90,8 @@ class _ConnectionExecutor:
 def _write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> Any:
     """Write into the workers' outbox if all tenants share it, and otherwise into that of the current database."""
     shared = tenants.is_shared()  # None if the application has not said
-    # A result function cannot leave the receiver's database.
+    # CURRENT_CALL is set in a function that handles a task's result. That runs on the receiver's own connection, which
+    # is always in the workers' database.
     uses_current_database = shared is False or CURRENT_CALL.get() is not None
     database = None if uses_current_database else _configured_database(needed=bool(shared))
     for sql, values in before:
@@ -91,8 +104,9 @@ def _write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionW
         return session.execute(insert)
     if shared:
         return session.execute(insert, execution_options={"schema_translate_map": {None: database}})
-    # In any database but the workers', this INSERT has NULL for its handler, and is refused. The task is then written
-    # there anyway, with a warning. So the usual case needs no second statement to find out the current database.
+    # The application has not said which outbox it wants, so it must be warned if this is not the workers' database. To
+    # save a query in the usual case, the INSERT itself tests that: in any other database, it gives NULL to the column
+    # `handler` (the task's name), which MySQL refuses. The plain INSERT then follows, with the warning.
     handler_or_null = func.IF(func.lower(func.database()) == func.lower(database), row["handler"], null())
     try:
         return session.execute(insert.values(handler=handler_or_null))

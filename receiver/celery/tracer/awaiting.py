@@ -1,7 +1,8 @@
 """Support `async def` Celery tasks and hooks, by wrapping them so that their coroutines are run to completion.
 
 Celery itself would take a task's coroutine for its return value, and would drop that of a hook. A worker calls
-`prepare_task` for each task when it starts, and so does an eager call. `loops` has the event loop.
+`prepare_task` for each task when it starts, and so does an eager call. An eager call is one that runs in the caller's
+process, as with `apply()`. The module `loops` has the event loop.
 
 Only Celery's own call of a task is awaited. Any other caller, such as `await my_task()` in another task, gets the
 coroutine. The wrapper goes directly around the task's function, so that the wrappers of `autoretry_for` and `pydantic`
@@ -52,7 +53,10 @@ _prepared_tasks: Final[WeakSet[Any]] = WeakSet()
 
 
 def prepare_task(task: Any) -> None:
-    """Let Celery's calls of an async task or hook await it. Plain ones stay as they are. Call this before tracing."""
+    """Let Celery's calls of an async task or hook await it. Plain ones stay as they are.
+
+    Call this before Celery builds the task's tracer, the function that calls it with its hooks.
+    """
     if task in _prepared_tasks:
         return
     _prepared_tasks.add(task)
@@ -61,7 +65,9 @@ def prepare_task(task: Any) -> None:
     function, cls = getattr(task, name), task.__class__
     if not (_may_be_async(function, set()) or inspect.iscoroutinefunction(cls.__call__)):
         return
-    if not cls.__call__.__module__.startswith("celery."):  # `task_has_custom` also counts a worker's own patch
+    # Test for a custom `__call__` by its module. Celery's `task_has_custom` would also count the one that Celery's own
+    # worker patches in.
+    if not cls.__call__.__module__.startswith("celery."):
         cls.__call__ = _wrap_custom_call(cls.__call__)
     elif (cell := _find_pydantic_cell(function)) is not None:
         cell.cell_contents = _wrap_function(task, cell.cell_contents)
@@ -81,7 +87,8 @@ def prepare_hooks(task: Any) -> None:
 def share_request(task: Any) -> None:
     """Let a coroutine see the `self.request` and `current_task` of the thread that waits for it.
 
-    Celery keeps these for each thread or greenlet, but a coroutine can run in other threads.
+    Celery keeps these for each thread or greenlet, but a coroutine can run in other threads. So this replaces the
+    function by which Celery's two stacks identify the current thread.
     """
     task.request_stack.__ident_func__ = _task_stack.__ident_func__ = _request_thread_id
 
@@ -91,7 +98,7 @@ def _wrap_hook(task: Any, name: str) -> None:
     instance_hook = vars(task).get(name)
 
     class Awaiting(partial[object]):
-        """A partial, because `iscoroutinefunction` looks through one."""
+        """Inherits from `partial`, which `iscoroutinefunction` looks through, so the hook still counts as async."""
 
         def __call__(self, /, *args: object, **kwargs: object) -> object:
             caller = sys._getframe(1).f_globals.get("__name__", "")  # noqa: SLF001 - documented
@@ -157,9 +164,11 @@ def _claim_call(task: Any) -> bool:
     only Celery's if it comes directly from one of `_INLINE_CALLER_MODULES`.
     """
     request = task.request
+    # `called_directly` is Celery's mark for a plain function call. `receiver_was_called` is our own.
     if not (request.called_directly or request.get("receiver_was_called")):
         request.receiver_was_called = True
         return request.is_eager or not is_exactly_once(task)  # a worker refuses an async exactly_once task
+    # Find the real caller, by skipping the frames of wrappers.
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
         module = frame.f_globals.get("__name__", "")
         if module in _INLINE_CALLER_MODULES:
@@ -173,7 +182,7 @@ def _wrap_function(task: Any, function: Callable[..., object]) -> Callable[..., 
     """Wrap a task's function, so that Celery's own call awaits it."""
 
     class Awaiting(partial[object]):
-        """A partial, because `iscoroutinefunction` looks through one, and a caller may ask that about `run`."""
+        """Inherits from `partial`, which `iscoroutinefunction` looks through, so `task.run` still counts as async."""
 
         def __call__(self, /, *args: object, **kwargs: object) -> object:
             is_from_celery = _claim_call(task)
@@ -194,7 +203,9 @@ def _wrap_custom_call(original: Callable[..., Any]) -> Callable[..., object]:
             return value
         if _may_be_async(original, set()):
             return _run_to_completion(value)
-        value.close()  # now, it would run after the COMMIT or outside of the lock that `__call__` may have
+        # A plain `__call__` may hold a transaction or a lock around the task, and has already left that. Running the
+        # coroutine now would do the work outside of it.
+        value.close()
         raise TypeError(_NOT_AWAITED_MESSAGE.format(task.name))
 
     return call
@@ -214,12 +225,18 @@ def _run_to_completion(value: Any) -> object:
 
 
 def _choose_runner() -> Callable[[Any], object]:
-    """Return the function that runs a coroutine here. An eager call with asgiref loaded needs `caller_thread`."""
-    # A sender needs none of the runner, and an application without Django may have no asgiref.
+    """Return the function that runs a coroutine here.
+
+    That is usually the one of `loops`. But in an eager call, the coroutine's `sync_to_async` calls can need the very
+    thread that waits for it, which would be a deadlock. `caller_thread` lets that thread serve them while it waits.
+    """
+    # These imports are late, because a process that only sends tasks needs none of the worker's modules, and an
+    # application without Django may have no asgiref.
     from orbit.sdk.runner.processes.limits import OwnLimits
     from receiver.celery.tracer import loops
 
-    # A child's main thread must run the child's loop, on which time limits work.
+    # In a child process of the worker, where `OwnLimits.current` is set, the main thread must run the child's loop,
+    # because time limits only work there.
     is_in_child = OwnLimits.current is not None and threading.current_thread() is threading.main_thread()
     if EAGER_TASK_NAME.get() is None or is_in_child or "asgiref.sync" not in sys.modules:
         return loops.run_coroutine

@@ -1,9 +1,9 @@
-"""Run the coroutine of an async Celery task from the blocking code of Celery's tracer.
+"""Run the coroutine of an async Celery task from Celery's tracer, the blocking function that calls a task.
 
 A process uses the same event loop for all tasks, because async clients are bound to the loop on which they were made. A
 child process of the worker runs that loop in its main thread, where the signals for time limits work. In any other
 process, all threads share a loop that has a thread of its own. That is never the worker's own loop, so a task that
-blocks cannot stall the renewal of leases.
+blocks cannot stall the messages by which the worker keeps its leases on the running tasks.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ _BLOCKS_SHARED_LOOP: Final = ContextVar("receiver_celery_blocks_loop", default=F
 def run_coroutine(coroutine: Coroutine[Any, Any, object]) -> object:
     """Return the coroutine's value or raise its exception. It shares the caller's context variables."""
     call, running_loop = _CoroutineCall(coroutine), asyncio._get_running_loop()  # noqa: SLF001
+    # `OwnLimits.current` is only set in a child process of the worker.
     if running_loop is None and OwnLimits.current is not None and threading.current_thread() is threading.main_thread():
         _run_in_child(call)
         return call.result()
@@ -51,12 +52,15 @@ def run_coroutine(coroutine: Coroutine[Any, Any, object]) -> object:
     try:
         future.result()
     finally:
-        future.cancel()
+        future.cancel()  # in case the wait was interrupted; a finished future ignores it
     return call.result()
 
 
 class _CoroutineCall:
-    """Runs a coroutine, and keeps its value or exception. A SystemExit that reached the loop would stop it."""
+    """Runs a coroutine, and keeps its value or exception for the waiting caller.
+
+    No exception reaches the event loop, because a SystemExit would stop that for all tasks.
+    """
 
     def __init__(self, coroutine: Coroutine[Any, Any, object]) -> None:
         self._coroutine = coroutine
@@ -67,6 +71,8 @@ class _CoroutineCall:
 
     async def run(self) -> None:
         """Await the coroutine, and then end what it was still waiting for. A cancellation becomes its exception."""
+        # The loop outlives this task. Leftovers are what the coroutine can leave running on it: the other members of a
+        # `gather` that has failed, and calls in threads whose wait was cut short.
         leftovers = Leftovers()
         try:
             self._value = await self._coroutine
@@ -74,12 +80,13 @@ class _CoroutineCall:
             self.error = error
         self._context, self.has_outcome = copy_context(), True
         attempt = ATTEMPT.get()
+        # If the worker has interrupted this child, it is about to exit, and its threads end with it.
         await leftovers.end(waits_for_threads=attempt is None or not attempt.ends_its_process)
 
     def result(self) -> object:
         """Return the value or raise the exception, and give the coroutine's context variables to the caller."""
         for variable, value in self._context.items():
-            variable.set(value)  # for the hooks, as after a plain task
+            variable.set(value)  # so that the task's hooks see them, as they do after a plain task
         if self.error is not None:
             raise self.error
         return self._value
@@ -117,10 +124,11 @@ def _run_in_child(call: _CoroutineCall) -> None:
             handler(*arguments)
         except BaseException as error:
             if call.has_outcome:
-                return  # only the clean-up is left, which a hard limit can still cut short
+                return  # the coroutine has finished in time; only a hard limit may interrupt the clean-up
             if task is not None and asyncio.current_task(loop) is task:
-                raise  # it may be blocking, and never reach an `await`
-            interruptions.append(error)  # a callback of the loop would swallow it
+                raise  # the coroutine itself is running; it may be blocking, and never reach an `await`
+            # The loop is idle, or runs other code, which would swallow the exception. Keep it, and cancel instead.
+            interruptions.append(error)
             loop.call_soon_threadsafe(cancel_coroutine)
 
     with _wrapping_soft_limit_handler(on_signal):
@@ -128,9 +136,10 @@ def _run_in_child(call: _CoroutineCall) -> None:
         while not task.done():
             try:
                 loop.run_until_complete(task)
-            except asyncio.CancelledError as error:  # before its first step, or after its last
+            except asyncio.CancelledError as error:
+                # `call.run` catches a cancellation, unless that comes before its first step or after its last.
                 call.error = error
-            except BaseException as error:  # noqa: BLE001 - that of another signal, as for a hard limit
+            except BaseException as error:  # noqa: BLE001 - raised by another signal's handler, as for a hard limit
                 interruptions.append(error)
                 call.error = call.error or asyncio.CancelledError()
                 cancel()
@@ -138,7 +147,9 @@ def _run_in_child(call: _CoroutineCall) -> None:
         last_interruption = interruptions[-1]
         if isinstance(call.error, asyncio.CancelledError):
             call.error = last_interruption.with_traceback(call.error.__traceback__)
-        elif not isinstance(last_interruption, Exception):  # a task may only ignore its soft limit
+        elif not isinstance(last_interruption, Exception):
+            # The coroutine has caught its cancellation. It may do so for a soft limit, which is an Exception, but not
+            # for a hard limit or the worker's interrupt.
             call.error = (
                 last_interruption if call.error is None else last_interruption.with_traceback(call.error.__traceback__)
             )

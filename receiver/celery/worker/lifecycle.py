@@ -1,10 +1,12 @@
 """Make `receiver work` look like Celery's worker: apply its settings, send its signals, and run its bootsteps.
 
-Orbit's runner, and not Celery, fetches and runs the tasks. The command creates a `Worker` if the application has a
-Celery app, awaits `check_start`, and then runs the tasks inside `serving`. The *drain* is its graceful shutdown, which
-Celery calls a warm shutdown.
+The runner of Orbit, our task queue, and not Celery, fetches and runs the tasks. The command creates a `Worker` if the
+application has a Celery app, awaits `check_start`, and then runs the tasks inside `serving`. The *drain* is its
+graceful shutdown, which Celery calls a warm shutdown.
 
-In `Worker`, `self.app` is the Celery app, as Celery requires, and `self._app` is our `App`.
+In `Worker`, `self.app` is the Celery app, as Celery requires, and `self._app` is our `App`. `registry_of(app)` has the
+runner's settings for that App. *Bootsteps* are the plugins of Celery's worker, and its *blueprint* starts and stops
+them.
 """
 
 from __future__ import annotations
@@ -67,7 +69,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
     """
 
     Blueprint = bootsteps.Blueprint
-    waits_for_tasks = True
+    waits_for_tasks = True  # tells `receiver work` that, as in Celery, a drain lasts until the running tasks end
 
     def __init__(self, app: App, options: WorkOptions) -> None:
         preflight.warn_if_untested()
@@ -91,7 +93,8 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
                 logfile=None,
                 use_eventloop=False,  # so that the timer gets a thread
             )
-        # In Celery, the consumer sends `worker_ready`, so this sender has its members too.
+        # In Celery, the sender of `worker_ready` is the consumer. Here it is this object, so it needs the consumer's
+        # attributes that signal handlers use.
         self.controller, self.pid, self.task_consumer = self, os.getpid(), self.consumer.task_consumer
         self._set_up_pool(solo="solo" in pool, concurrency_option=options.concurrency)
         for setting_name, todo in _find_ineffective_settings(celery, pool, uses_processes=self._uses_processes):
@@ -102,11 +105,12 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
             signals.worker_before_create_process.send(sender=self)
 
     def _finish_setup(self) -> None:
-        """Send `celeryd_after_setup`, and take the queues that its receivers have added or removed."""
+        """Send `celeryd_after_setup`, and take the queues that its handlers have added or removed."""
         app, queues = self._app, self.app.amqp.queues
         initial_queues = set(queues.consume_from)
         signals.celeryd_after_setup.send(sender=self.hostname, instance=self, conf=self.app.conf)
         added, removed = queues.consume_from.keys() - initial_queues, initial_queues - queues.consume_from.keys()
+        # Without --queues, `app.queues` is empty, which means all queues, and so includes the added ones.
         if app.queues or removed:
             app.queues = sorted({*(app.queues or app.queue_names), *added} - removed)
         self.task_consumer.queues = [queues[name] for name in sorted(app.queues or app.queue_names) if name in queues]
@@ -195,6 +199,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         """
         remote_control = self._remote_control(shutdown, settings, lanes)
         beat = nullcontext() if self._beat is None else self._beat.taking_turns(shutdown, settings, lanes)
+        # Bootsteps can block and use Django's ORM. `fresh_connections` closes its stale connections around the call.
         await asyncio.to_thread(fresh_connections()(self.blueprint.start), self)
         try:
             async with remote_control, self._sending_ready_and_shutdown_signals(shutdown), beat:
@@ -231,7 +236,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         await _send_signal(signals.worker_ready, sender=self)
         signalling = asyncio.create_task(signal_shutting_down(), name="receiver-celery-signals")
         try:
-            with denied_join_result():
+            with denied_join_result():  # as in Celery's worker, a task may not wait for a result with `get()`
                 yield
         finally:
             shutdown.drain.set()
@@ -239,7 +244,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
 
 
 async def _send_signal(signal: Any, **signal_arguments: object) -> None:
-    """Send a Celery signal in a thread, because its receivers may block, and may use Django's ORM."""
+    """Send a Celery signal in a thread, because its handlers may block, and may use Django's ORM."""
     if signal.receivers:
         await asyncio.to_thread(fresh_connections()(signal.send), **signal_arguments)
 
@@ -262,7 +267,8 @@ def _add_unknown_queues(app: App) -> None:
         todo = f"nothing if your calls name them; otherwise use {', '.join(sorted(app.queue_names))}"
         _log.warning("queues without a route", queues=", ".join(unknown), todo=todo)
     queues = app.celery.amqp.queues
-    # This includes the `queue_name` of an app's task, because a call of a Celery task can name the same queue.
+    # Celery must also know a queue that only our own `@app.task(queue_name=...)` names, because a call of a Celery task
+    # can name the same queue.
     for name in sorted(set(app.queues or ()) - queues.keys()):
         queues.add(queues.new_missing(name))
 

@@ -1,7 +1,8 @@
 """The SQL with which `receiver prune` finds and deletes old rows of `receiver_bodies`.
 
-That table has the Celery messages that are too large for a task's payload, each in numbered parts. `written_at` of part
-0 is the message's age. Nothing here waits for a lock, and the functions are safe to cancel.
+That table has the Celery messages that are too large for a task's payload, each in numbered parts. Such a message is
+called a *body*, and is identified by its digest, `sha256`. `written_at` of part 0 is the message's age. Nothing here
+waits for a lock, and the functions are safe to cancel.
 """
 
 from dataclasses import replace
@@ -18,8 +19,13 @@ SELECT_OLD: Final = sql(
     " AND written_at >= $at AND (written_at > $at OR sha256 > $after) AND written_at < $before"
     " ORDER BY written_at, sha256 LIMIT $most"
 )
-"""A page of `OldBody` rows. A message without a queue matches an outbox row of any queue, because the row of a
-canvas step has the queue of the result that has sent it, even if its message names none."""
+"""A page of `OldBody` rows: at most `$most` messages that were written before `$before`.
+
+`$at` and `$after` are the time and the digest of the previous page's last row. `in_outbox` says whether the outbox, the
+table of sent tasks, has a row with the message's idempotency key. A message whose `queue_id` is empty matches such a
+row in any queue. That is for the next step of a Celery canvas: its row gets the queue of the task before it, even if
+its message names none.
+"""
 SELECT_PART_SIZES: Final = sql(
     "SELECT part, LENGTH(content) FROM receiver_bodies WHERE sha256 = $sha256 ORDER BY part DESC"
 )
@@ -32,6 +38,11 @@ LOCK_PARTS: Final = replace(
     ),
     oceanbase_text=sql(f"{_SELECT_PARTS} {_LOCK_THESE}").text,
 )
+"""Lock some parts of a message, and leave out those that another transaction has locked.
+
+The table is joined with itself to also lock each row's entry in the index `by_time`. A DELETE needs that lock too, and
+would otherwise wait for it. OceanBase, a server that is compatible with MySQL, gets the statement without the join.
+"""
 REMOVE_PART: Final = sql("DELETE FROM receiver_bodies WHERE sha256 = $sha256 AND part = $part")
 _RESET_AGE: Final = sql("UPDATE receiver_bodies SET written_at = UTC_TIMESTAMP(6) WHERE sha256 = $sha256 AND part = 0")
 
@@ -46,7 +57,11 @@ class OldBody(NamedTuple):
 
 
 async def reset_age(body: OldBody, tx: Transaction) -> None:
-    """Set a message's time to now, so that its retention begins. Do nothing if the message is locked."""
+    """Set a message's time to now, so that its retention begins. Do nothing if the message is locked.
+
+    A message that is written before its task has a time in the future, so that it is not deleted as unused. Pruning
+    calls this once the task is in the outbox.
+    """
     if await tx.fetch(LOCK_PARTS, {"sha256": body.sha256, "parts": [0]}):
         await tx.execute(_RESET_AGE, {"sha256": body.sha256})
 
@@ -54,8 +69,8 @@ async def reset_age(body: OldBody, tx: Transaction) -> None:
 async def delete_parts(body: OldBody, parts: list[int], tx: Transaction) -> int:
     """Delete some parts of a message, and return their number.
 
-    Delete nothing if a replay is writing the message again, or has done so. A writer begins with part 0, so the lock
-    and the time of that part tell.
+    A replay of old results can send the same message again, which is then needed again. Its writer begins with part 0.
+    So nothing is deleted if that part is locked or has a new time, or if one of the other parts cannot be locked.
     """
     wanted = {0, *parts}
     locked = dict(await tx.fetch(LOCK_PARTS, {"sha256": body.sha256, "parts": sorted(wanted)}))

@@ -2,11 +2,12 @@
 
 A *replay*, as after a restore from a backup, calls the application's result function again for a result that was
 already acknowledged. That function has run before, so Orbit should already have the tasks that it submits. If Orbit
-lacks one, the first call may have sent the same work under another key, and sending it now would run it twice.
+lacks one, the first call may have sent the same work under another idempotency key, and sending it now would run it
+twice.
 
-So such a row is written as `refused`, which the relays of all releases leave alone, and the replay compares it with
-Orbit (`receiver.restore`). Its `reason` says how far that has come. Stored rows have these texts, so they may not
-change.
+So the outbox row of such a task is written in the state `refused`. The relay, which submits the outbox's rows to Orbit,
+leaves that state alone in all releases. The replay then asks Orbit whether it has the task (`receiver.restore`). Its
+`reason` says how far that has come. Stored rows have these texts, so they may not change.
 """
 
 from typing import Final

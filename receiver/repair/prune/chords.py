@@ -5,8 +5,9 @@ deletes abandoned chords, and `receiver status` uses the same search to find sta
 
 A chord's own rows only list the members that have already finished, so they cannot answer the question. But every task
 that can lead to a member's outcome has the id of the chord's group in its message: the member itself, an earlier task
-in the member's chain, or the callback of an inner chord. And every task has a row in the outbox for as long as it can
-run or be retried. So this module searches the messages of all tasks that have not succeeded for that id.
+in the member's chain, or the callback of an inner chord. And every task has a row in the outbox, the table of sent
+tasks, for as long as it can run or be retried. So this module searches the messages of all tasks that have not
+succeeded for that id.
 """
 
 from __future__ import annotations
@@ -38,7 +39,10 @@ T = TypeVar("T")
 
 PAGE_SIZE: Final = 1000
 MAX_SENDING_TIME: Final = timedelta(days=1)
-"""A message that cannot be searched may belong to any chord, unless it was sent this long after its last change."""
+"""How long after a chord's last change its tasks are assumed to have been sent, at the latest.
+
+A message that cannot be searched keeps a chord, unless it was sent more than this much later than that change.
+"""
 
 _SEARCHABLE_TYPES: Final = frozenset(
     {"application/json", "application/x-python-serialize", "application/x-msgpack", "application/x-yaml"}
@@ -54,7 +58,10 @@ _READ_PARTS: Final = pyformat_sql(READ_PARTS)
 
 
 class IncompleteChord(NamedTuple):
-    """A chord whose members have not all finished. `key` is that of the chord's own blocked row in the outbox."""
+    """A chord whose members have not all finished.
+
+    `key` is the idempotency key of the outbox row that will send its callback, and is *blocked* until then.
+    """
 
     group_id: str
     key: str | None
@@ -108,6 +115,7 @@ def decode_for_search(message: Mapping[str, Any]) -> MessageText:
         if compression == _ZLIB and (plain := _decompress(body)) is not None:
             body, compression = plain, None
         text += body
+    # The internal task that sends a chord's callback carries that, serialized, in the field `end`.
     if callback := message.get("end", {}).get("callback"):
         content_types.append(callback["type"])
         text += b64decode(callback["value"])
@@ -167,6 +175,7 @@ async def read_message(rows: RowReader, request: bytes, decode: Callable[[Mappin
         if task.get("payload_version") != PAYLOAD_VERSION:
             return None
         message = task["payload"]
+        # A large message is only a reference, whose field `stored` has the digest of its rows in `receiver_bodies`.
         if "stored" in message and (parts := await rows.fetch(_READ_PARTS, sha256=str(message["stored"]["sha256"]))):
             message = json.loads(b"".join(part for (part,) in parts))
         return decode(message)
@@ -175,6 +184,7 @@ async def read_message(rows: RowReader, request: bytes, decode: Callable[[Mappin
 
 
 def _decrypt_and_decode(message: Mapping[str, Any]) -> MessageText:
+    """Like `decode_for_search`, after decrypting. Without the encryption key, only the open fields can be searched."""
     try:
         return decode_for_search(decrypt_message(message))
     except KeyMissing:

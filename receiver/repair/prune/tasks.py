@@ -1,7 +1,11 @@
 """Lock and delete the events and views of old tasks, in the caller's transaction.
 
-The inbox has the events of each task, and its view is a row with its latest state. `receiver prune --tasks` and
-retention first call `describe_events` to form batches. For each batch, they call `lock_removable` and `delete_rows`.
+The inbox is the table with the events (the results) of each task. A task's *view* is a row with its latest state, and
+the number of events that were applied to it. `receiver prune --tasks` and retention, which prunes automatically, first
+call `describe_events` to form batches. For each batch, they call `lock_removable` and `delete_rows`.
+
+The *quarantine* is the table of refused events, and `has_quarantine` says whether the database has it. A *key* is a
+task's idempotency key. `scope` has the receiver's name and queue, which select its rows.
 """
 
 from __future__ import annotations
@@ -26,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class _EventFields(msgspec.Struct):
-    """The members of a stored event's JSON that pruning needs."""
+    """The fields of a stored event's JSON that pruning needs."""
 
     task_id: str
     occurred_at: str
@@ -40,8 +44,9 @@ _event_decoder: Final = msgspec.json.Decoder(_EventFields)
 class EventInfo(NamedTuple):
     """What pruning knows about a stored event.
 
-    `resubmitted_key` is the key of an earlier task that this one replaces. `size` counts all bytes that are deleted
-    with the event: its own, those of its view, and those of its copies in the quarantine.
+    `retry_of` is the id of the task that this one retries. `resubmitted_key` is the key of an earlier task whose
+    refused result an operator has resubmitted as this task. `size` counts all bytes that are deleted with the event:
+    its own, those of its view, and those of its copies in the quarantine.
     """
 
     event_id: str
@@ -60,8 +65,9 @@ class EventInfo(NamedTuple):
 class LockedRemoval(NamedTuple):
     """The locked rows that can be deleted.
 
-    `newest` is the `occurred_at` of the newest event among them. `keys` are the keys of the tasks whose views are among
-    them, and `task_of_event` maps event ids to task ids.
+    `removal` has the ids of those events and views, and in `counts` the new numbers of applied events for the views
+    that stay. `newest` is the `occurred_at` of the newest event among them. `keys` are the keys of the tasks whose
+    views are among them, and `task_of_event` maps event ids to task ids.
     """
 
     removal: Removal
@@ -98,9 +104,8 @@ async def lock_removable(
 ) -> LockedRemoval:
     """Lock these events and their views, and find those of tasks that have not changed since `before`.
 
-    A task stays while the quarantine (the dead-letter table) has an open entry about it, because an operator must
-    compare the refused event with the stored ones. It also stays until the next pass if another transaction has locked
-    its rows.
+    A task stays while the quarantine has an open entry about it, because an operator must compare the refused event
+    with the stored ones. It also stays until the next pass if another transaction has locked its rows.
     """
     refused = await tx.fetch(quarantine.OPEN_IDS, scope) if has_quarantine else []
     contested: set[str | None] = set()  # the ids of both events and tasks
@@ -115,7 +120,7 @@ async def lock_removable(
             fields = _event_decoder.decode(text)
             occurred_at_of[event_id], _ = parse_any_time(fields.occurred_at, "occurred_at")
         except (msgspec.MsgspecError, InvalidValue):
-            continue  # no receiver has written this
+            continue  # no receiver writes such a row, so it is damaged, and is not deleted
         if contested.isdisjoint({event_id, fields.task_id}):
             events.append(OldEvent(event_id, fields.task_id, bool(applied)))
             keys_of_task[fields.task_id] = fields.key, (fields.labels or {}).get(successors.RESUBMITTED_KEY_LABEL)
@@ -124,6 +129,7 @@ async def lock_removable(
         rows = await tx.fetch(view_sql.LOCK_OLD, {**scope, "before": before, "task_ids": sorted(keys_of_task)})
         for task_id, last_event_id, applied_events, is_old in rows:
             views[task_id] = OldView(last_event_id, applied_events, bool(is_old))
+    # Events only go if their view is old, and a view only goes together with the last of its events.
     removal = plan_removal(events, views)
     newest = max((occurred_at_of[event_id] for event_id in removal.events), default=None)
     keys_of_views = [key for task_id in removal.views for key in keys_of_task[task_id] if key]

@@ -1,5 +1,9 @@
 """`receiver verify --platform`: compare the receiver's tables with Orbit, to find what either side has lost.
 
+Orbit is the task server. It sends each task's result as an *event*, and tracks that in a *delivery*. The *inbox* is the
+table of stored events, and the *outbox* that of sent tasks. *Retention* deletes old events from Orbit, and
+`removed_until` is the time up to which it has done so.
+
 Each event that Orbit no longer delivers should be in the inbox. Each view, which is the row with a task's latest state,
 should match Orbit's copy of its event. And Orbit should have each task that the outbox has submitted.
 """
@@ -47,6 +51,7 @@ async def compare_inbox(
     Events that an operator has discarded or pruned need not be stored. A page of deliveries is read before the inbox,
     so an event that is stored meanwhile causes no fault. Raises OrbitError and NotCommitted.
     """
+    # This request only tests whether Orbit can list its old events. If it is too old for that, the answer is None.
     old_events_page = await none_if_unsupported(client.list_replay(subscription_id))
     if old_events_page is None:
         yield [Fault(Problem.NOT_COMPARED, "Orbit's node is too old to compare the views; upgrade it")]
@@ -56,6 +61,7 @@ async def compare_inbox(
     async for deliveries in delivery_pages(client, subscription_id):
         settled = [delivery for delivery in deliveries if delivery.state in _DETAILS]
         stored = await reader.stored_event_ids(scope, [delivery.event_id for delivery in settled])
+        # Exempt are the events that were pruned, discarded, or stored under an earlier name of the receiver.
         exempt = await check.find_exempt([delivery.event_id for delivery in settled if delivery.event_id not in stored])
         faults = {
             delivery.event_id: Fault(
@@ -67,6 +73,7 @@ async def compare_inbox(
             for delivery in settled
             if delivery.event_id not in stored and delivery.event_id not in exempt
         }
+        # A delivery names neither the task nor its idempotency key, so take those from the event, for the report.
         async for event in fetch_events(client, subscription_id, [] if old_events_page is None else list(faults)):
             if fault := faults.get(event.event_id):
                 faults[event.event_id] = fault._replace(task_id=event.task_id, key=event.key)
@@ -94,6 +101,7 @@ async def _compare_views(
     # An earlier subscription may have filled the same tables.
     subscriptions = (await client.list_subscriptions()).subscriptions
     others = {subscription.subscription_id for subscription in subscriptions} - {subscription_id}
+    # `verify` has read the views once before, so `again` keeps them from being counted twice.
     async for views in reader.view_pages(scope, again=True):
         unknown = {view.last_event_id: view for view in views if _ID.fullmatch(view.last_event_id)}
         faults = []
@@ -120,8 +128,10 @@ async def _find_views_ahead(
 ) -> list[Fault]:
     """Check views whose last events Orbit does not have. Return a fault for each that retention does not explain."""
     keys_and_times = await reader.keys_and_times(scope, views_by_event)
-    # Ask for this time after the events, because retention goes on meanwhile. The task id only keeps the page short.
+    # Ask for `removed_until` only now, after the events, because retention goes on meanwhile. It comes with a page of
+    # events that is not needed, so the filter by any one task keeps that short.
     removed_until = (await client.list_replay(subscription_id, task_id=any_task_id)).removed_until or ""
+    # If the inbox has lost a view's event, and the view is gone now too, pruning has just deleted both.
     without_event = {view.task_id for event_id, view in views_by_event.items() if event_id not in keys_and_times}
     pruned_meanwhile = without_event - (await reader.views_of(scope, without_event)).keys()
     faults = []
