@@ -1,11 +1,13 @@
 """Encrypt and decrypt the payload and the result of an App's task that has the option `encrypted`.
 
-The stored payload is a JSON object whose only field has the ciphertext. The id of the encryption key is part of the
-task's handler version, so Orbit only gives the task to a worker that has this key.
+The stored payload is a JSON object whose only field has the ciphertext. A worker registers each task function, its
+*handler*, under a name and a version, and Orbit only gives it tasks for those. The id of the encryption key is made
+part of that version, so a task only goes to a worker that has the key.
 
-The stored result is wrapped in the format of `receiver.flows.outcome`, even if it has no follow-up work. A receiver of
-0.6.0 refuses that format, and so never passes a ciphertext to a function as if it were the value. Stored tasks have
-both formats, so fields may only be added to them.
+The encrypted result is wrapped with `build_result(TaskOutcome(), ...)`. That format of `receiver.flows.outcome` is
+meant for results with follow-up work, and is used here without any. The reason is that a receiver of release 0.6.0,
+which cannot decrypt, refuses the format, and so never passes a ciphertext to the application as if it were the value.
+Stored tasks have this format and that of the payload, so fields may only be added to them.
 """
 
 from __future__ import annotations
@@ -56,8 +58,9 @@ _decode_payload: Final = msgspec.json.Decoder(_Payload).decode
 class PerKeyHandlers:
     """Registers each of an App's handlers once more for each encryption key.
 
-    That is deferred to `add_missing`, because Django may have no settings yet when a task is defined. Unencrypted tasks
-    get such handlers too: one can be the next step of an encrypted task, or can just have lost the option.
+    That is deferred to `add_missing`, because the keys can be in Django's settings, which may not be loaded yet when a
+    task is defined. Tasks without the option `encrypted` get such handlers too, because they can still arrive
+    encrypted: when an encrypted task has sent them, or when a deploy has just removed the option.
     """
 
     def __init__(self) -> None:
@@ -81,7 +84,11 @@ class PerKeyHandlers:
 
 
 def encrypt_submission(name: str, payload: object, key: str, options: Options) -> tuple[object, Options]:
-    """Return the encrypted payload and the options to store. Raises InvalidRequest and InvalidConfiguration."""
+    """Return the encrypted payload and the options to store. Raises InvalidRequest and InvalidConfiguration.
+
+    `key` is the task's idempotency key here, and not an encryption key. No two ciphertexts are equal, so a label gets
+    digests of the arguments, by which a repeated submission is recognised as the same task.
+    """
     text = _canonical_json(payload)
     labels = {**(options.get("labels") or {}), DIGEST_LABEL: argument_digests(key, canonical_arguments(name, text))}
     return _as_stored(encrypt(text), options | {"labels": labels})
@@ -133,13 +140,17 @@ def handler_for_key(handler: RegisteredHandler, key_id: str) -> RegisteredHandle
 
 
 def with_decryption(handler: RegisteredHandler) -> RegisteredHandler:
-    """Wrap a handler of `handler_for_key`, so that its payload is decrypted and its result is encrypted."""
+    """Wrap a handler of `handler_for_key`, so that its payload is decrypted and its result is encrypted.
+
+    The function runs in an encrypted `EncryptionScope`, so that the tasks which it sends are encrypted too.
+    """
 
     def call(payload: msgspec.Raw, context: TaskContext) -> object:
         plain = read_payload(handler, bytes(payload), context.labels)
         with use_encryption_scope(EncryptionScope(is_encrypted=True)), encrypting_failures(context.task_id):
             value = handler.function(plain, context) if handler.takes_context else handler.function(plain)
-        # Decided by the value, as in the runner, because a decorator can hide that a function is async.
+        # The result of an async function can only be encrypted after it is awaited. Test the returned value for that,
+        # because a decorator can hide that a function is async.
         return finish(value, context) if is_pending(value) else encrypt_result(value, context.task_id)
 
     async def finish(pending: Awaitable[object] | Any, context: TaskContext) -> object:
@@ -152,7 +163,10 @@ def with_decryption(handler: RegisteredHandler) -> RegisteredHandler:
 
 
 def encrypt_result(value: object, task_id: str) -> object:
-    """Return the encrypted result for a task's value. An invalid value stays as it is, so the runner refuses it."""
+    """Return the encrypted result for a task's value.
+
+    A value that is too large or is not JSON is returned as it is, so that the worker refuses it as for any other task.
+    """
     with suppress(TooLarge, Unfit):
         text = text_of(value, _LIMITS)
         return None if text is None else build_result(TaskOutcome(), task_id, **encrypt_to_members(text.encode()))

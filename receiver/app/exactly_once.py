@@ -1,12 +1,16 @@
 """The option `exactly_once`, for a task that only changes the receiver's own database.
 
 The worker does not run the task's function, its *body*. It *hands the payload back*: it returns the payload as the
-task's result. The receiver then calls the body in the transaction that stores this result. So the body is the task's
-result function, and commits exactly once, as every result function does.
+task's result. The receiver then calls the body in the transaction that stores this result. Each result is stored
+exactly once, so the body's writes commit exactly once. The body thus takes the place of the task's *result function*,
+the function such as `on_success` that the receiver would otherwise call in that transaction.
 
-The result carries a marker that says that the body has not run yet. The task's definition could not tell that, because
-during a deploy, the worker's code and the receiver's can differ in this option. The marker also has the task's
-*versions*, which select the body.
+The result looks like `{"$exactly_once": "<task id> <versions>", "payload": ...}`. Its first field is the *marker*,
+which says that the body has not run yet. The receiver could not tell that from the task's definition, because during a
+deploy, the worker's code and the receiver's can differ in this option.
+
+The *versions* tell the receiver which body to call. For an App's task, they are its handler version and its payload
+version. For a Celery task, they are one of the tags in CELERY_BODIES.
 """
 
 from __future__ import annotations
@@ -46,19 +50,21 @@ NO_ON_SUCCESS_MESSAGE: Final = (
 USE_ONCE_ADVICE: Final = (
     "replace that option with @once, deploy while its queue is paused, and run `receiver quarantine resubmit --all`"
 )
-"""The advice for a body that is too slow. Unless the queue is paused, a task could commit on a new and an old worker.
-"""
+"""The advice for a body that is too slow for the receiver's transaction. Unless the queue is paused for that deploy,
+one task could commit twice: once on a worker with the new code, and once through one with the old code."""
 
 CELERY: Final = "celery"
-"""The payload version of every Celery message, and the versions in the marker when one is handed back."""
+"""The payload version of every Celery message. It is also the usual tag in the marker when one is handed back."""
 CELERY_WITH_END: Final = "celery-body"
-"""The versions of a message whose follow-up work commits together with its body. No receiver of 0.6.0 takes it."""
+"""The tag if the task's state and next steps must commit together with its body. A receiver of release 0.6.0 does not
+know this tag, and so refuses the result."""
 CELERY_ENCRYPTED: Final = "celery-encrypted"
-"""These mean the same as CELERY, but keep an encrypted message from those receivers too."""
+"""The tag for an encrypted message. It means the same as CELERY, but a receiver of 0.6.0 refuses it too."""
 CELERY_BODIES: Final = (CELERY, CELERY_WITH_END, CELERY_ENCRYPTED)
 
 MARKER_KEY: Final = "$exactly_once"
-"""It sorts before `payload`, so a result in canonical JSON begins with it. Stored results have it, so it is fixed."""
+"""Canonical JSON has sorted keys, and this one sorts before `payload`, so the text of a result begins with it. Stored
+results have this name, so it may never change."""
 _LIMITS: Final = Limits()
 
 
@@ -87,7 +93,11 @@ def is_handed_back(task_id: str, result: str) -> bool:
 
 
 def awaits_body(task_id: str, result: str | None) -> bool:
-    """Whether a body must run for this result. The outcome of an ordinary Celery task has the same marker, but none."""
+    """Whether the receiver must call a body for this result.
+
+    The marker alone does not tell that. An ordinary Celery task, which has run in the worker, uses it too, to send its
+    outcome to the result backend. Its marker has the tag `celery-end` (`WITH_END`), and no body is left to run.
+    """
     if result is None or not is_handed_back(task_id, result):
         return False
     return not result.startswith(HANDED_BACK + task_id + WITH_END)
@@ -172,6 +182,7 @@ def make_worker_handler(handler: RegisteredHandler) -> RegisteredHandler:
         )
 
     async def call(payload: msgspec.Raw, context: TaskContext) -> object:
+        # The value is not needed. This call only raises WorkerFailure if the payload is invalid.
         encrypted.read_payload(handler, bytes(payload), context.labels)
         return hand_back(context.task_id, versions_of(handler), payload)
 
@@ -188,11 +199,14 @@ def make_worker_handler(handler: RegisteredHandler) -> RegisteredHandler:
 def as_result_function(body: Callable[..., Any], handler: RegisteredHandler) -> UserFunction:
     """Wrap the body as a function of `(tx, event)`, which the receiver calls with the handed-back payload."""
     signature = inspect.signature(body)
+    # The payload goes to the first parameter other than `tx`. So this list has one name, or none.
     payload_parameters = [] if handler.ignores_payload else [name for name in signature.parameters if name != "tx"][:1]
 
     @wraps(body)
     def call(tx: object, event: Event) -> object:
+        # Log lines of the body name this task.
         enter_task(event.task_id, event.handler, event.labels)
+        # The version of an encrypted task names its key. The tasks that its body sends must be encrypted too.
         if key_id_in(handler.capability.handler_version) is not None:
             note_decrypted()
         bound = signature.bind_partial()
@@ -201,6 +215,7 @@ def as_result_function(body: Callable[..., Any], handler: RegisteredHandler) -> 
         if "tx" in signature.parameters:
             bound.arguments["tx"] = tx
         result = body(*bound.args, **bound.kwargs)
+        # The body's value is dropped. But the caller must await a coroutine, and refuse a generator, which has not run.
         return result if inspect.isawaitable(result) or inspect.isgenerator(result) else None
 
     return UserFunction(call)

@@ -20,7 +20,11 @@ if TYPE_CHECKING:
 
 
 def find_ignored(variables: Mapping[str, str], project: object, handler: object) -> list[IgnoredSetting]:
-    """Check the environment, the settings of a Django `project` or None, and the tasks of a handler that is an App."""
+    """Return a warning for each setting or task option that has no effect.
+
+    `variables` is the environment, and `project` is Django's settings or None. `handler` is the object that the
+    receiver is configured with. If it is an `App`, which holds task definitions, the options of those are checked too.
+    """
     project_settings = {
         name: getattr(project, name) for name in dir(project) if name.isupper() and similar_setting(name)
     }
@@ -28,6 +32,8 @@ def find_ignored(variables: Mapping[str, str], project: object, handler: object)
     ignored = [*_misspelt_settings(environment_settings, project_settings), *_invalid_encryption()]
     if isinstance(handler, App):
         checked = project_settings.keys() | environment_settings.keys()
+        # The plugins for Celery and `django.tasks` check their own settings and options. They get the names in
+        # `checked`, which were already dealt with above.
         for extension in EXTENSIONS:
             ignored += extension.ignored(handler, checked)
     return ignored
@@ -41,8 +47,9 @@ def _misspelt_settings(
     for name in sorted(settings.keys() - set(SETTINGS)):
         if (intended := similar_setting(name)) is None:
             continue
-        # An application may build our setting from a name of its own, as a list of keys from RECEIVER_ENCRYPTION_KEY.
-        # So if both names are set, only warn if ours is empty although the project's similar setting has a value.
+        # The similar name can be intended. For example, a project may read a variable RECEIVER_ENCRYPTION_KEY of its
+        # own, and build our RECEIVER_ENCRYPTION_KEYS from it. So if both are set, only warn if ours is empty while the
+        # similar one has a value in Django's settings.
         if intended in settings:
             is_mistake = not settings[intended] and name in project_settings and bool(settings[name])
         else:

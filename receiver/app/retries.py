@@ -2,6 +2,9 @@
 
 After any other exception, Orbit cannot know what the task has already done. This module wraps a task's function so that
 the listed exceptions become a retryable `WorkerFailure`, which tells Orbit that it may try again.
+
+The *runner* is the part of Orbit's worker that calls a task's function and reports how it has ended. A
+`RegisteredHandler` is that function together with its definition.
 """
 
 from __future__ import annotations
@@ -70,7 +73,10 @@ def may_retry(error: BaseException, classes: ExceptionClasses) -> bool:
 
 
 def with_retry_on(handler: RegisteredHandler, classes: ExceptionClasses) -> RegisteredHandler:
-    """Return a handler that raises WorkerFailure for these exceptions. It needs no state of the worker's process."""
+    """Return a handler that raises a retryable WorkerFailure in place of these exceptions.
+
+    The wrapper uses nothing but its arguments, so it also works in a child process of the worker.
+    """
     if not classes:
         return handler
 
@@ -80,7 +86,8 @@ def with_retry_on(handler: RegisteredHandler, classes: ExceptionClasses) -> Regi
         except Exception as error:
             _raise_if_declared(error, classes, handler, context)
             raise
-        # Decided by the value, as in the runner, because a decorator can hide that a function is async.
+        # An async function only raises when it is awaited. Like the runner, test the returned value for that, because a
+        # decorator can hide that a function is async.
         return finish(value, context) if is_pending(value) else value
 
     async def finish(pending: Awaitable[object] | Any, context: TaskContext) -> object:
@@ -98,7 +105,11 @@ def with_retry_on(handler: RegisteredHandler, classes: ExceptionClasses) -> Regi
 def _raise_if_declared(
     error: Exception, classes: ExceptionClasses, handler: RegisteredHandler, context: TaskContext
 ) -> None:
-    """If `retry_on` lists the exception, log it as the runner logs any other, and raise a `DeclaredFailure`."""
+    """If `retry_on` lists the exception, log it as the runner logs any other, and raise a `DeclaredFailure`.
+
+    `members` gives the exceptions in an exception group, or else the exception itself. A group can mix WorkerFailures,
+    which the task has raised on purpose, with other exceptions. All the others must be listed in `retry_on`.
+    """
     worker_failures: list[Any] = [member for member in members(error) if is_a(member, WorkerFailure)]
     others = [member for member in members(error) if not is_a(member, WorkerFailure)]
     if not others or not all(may_retry(member, classes) for member in others):
@@ -116,6 +127,7 @@ def _raise_if_declared(
         orbit_traceback=trace,
         exc_text=None if trace is None else f"    {trace}".replace("\n", "\n    "),
     )
-    if worker_failures:  # the runner only retries such a group if each of its failures allows it
+    # Keep the task's own failures in the group. The runner only retries a group if each of its failures is retryable.
+    if worker_failures:
         raise ExceptionGroup("failures", [*worker_failures, DeclaredFailure(error)]) from error
     raise DeclaredFailure(error) from error

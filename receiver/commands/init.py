@@ -1,7 +1,12 @@
 """`receiver init`: create the receiver's tables.
 
-With --subscribe, it also creates the subscription in a separate Orbit. With --embedded, it installs Orbit's own tables
-in the same database. --separate only switches such an embedded Orbit off again.
+Orbit, the task server, either runs as a *separate* service, or is *embedded*, with its tables in the receiver's own
+database. The options are:
+
+- --subscribe also creates the subscription through which a separate Orbit delivers results to this receiver.
+- --embedded also installs Orbit's tables. If the database has used a separate Orbit so far, the user must confirm that
+  with --switch.
+- --separate creates nothing. It only records that the embedded Orbit is not used any more, and leaves its tables.
 """
 
 from __future__ import annotations
@@ -50,6 +55,7 @@ def init_command(*, subscribing: bool, embedded: bool = False, switch: bool = Fa
 
 
 def _init_embedded(*, switch: bool) -> None:
+    # This exits with an error if the environment names a separate Orbit.
     read_settings(install.refuse_separate_url)
     dsn = read_settings(load_dsn)
     warn_of_weak_tls(dsn)

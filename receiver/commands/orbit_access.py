@@ -58,9 +58,14 @@ def _variables_for_command(context: click.Context | None) -> Mapping[str, str]:
 
 @cache
 def _start_embedded_node(context: click.Context) -> tuple[EmbeddedNode, str] | None:
-    """Start the node, once for each command. Return it with the id of its queue, or None if Orbit is separate."""
+    """Start the node, and return it with the id of its queue. Return None if Orbit is separate.
+
+    Each command has one `context`, so the cache makes this happen once for each command.
+    """
+    # A Django project asks for an embedded Orbit with "receiver.django.embedded" in INSTALLED_APPS.
     if not is_embedded(os.environ, asked_for=has_embedded_app()):
         return None
+    # From now on, error messages do not send the user to Orbit's URL, credential or operator, because there is none.
     advice.embedded = True
     is_long_running = context.command.name in LONG_RUNNING_COMMANDS
     level = configured_level() if is_long_running else "WARNING"
@@ -68,7 +73,7 @@ def _start_embedded_node(context: click.Context) -> tuple[EmbeddedNode, str] | N
     node = EmbeddedNode(os.environ, background=is_long_running, log_level=level, connections=_node_connection_limit())
     context.find_root().call_on_close(node.stop)
     try:
-        return node, node.start(give_up=received)
+        return node, node.start(give_up=received)  # `received` tells whether a signal to stop has arrived
     except GivenUp:
         raise SystemExit(0) from None  # a signal has stopped the command while the node was starting
 
@@ -77,4 +82,6 @@ def _node_connection_limit() -> int:
     try:
         return count_node_connections(load_max_connections(os.environ))
     except SettingsError:
-        return count_node_connections(None)  # the commands that use the setting report this, and `doctor` must go on
+        # Use the default. The commands that need this setting report the error themselves, and `receiver doctor` must
+        # get its node in order to list all problems.
+        return count_node_connections(None)

@@ -6,6 +6,11 @@ runs the steps in the right order and reports on them; `receiver.repair.prune` d
 Two accounts can be involved. `settings.dsn` is the receiver's usual one, which may lack DELETE. `dsn` is the one that
 deletes: ORBIT_RECEIVER_PRUNE_DSN if that is set, and otherwise the same. `variable` names its source, for messages. A
 `Lane` is a MySQL connection that runs one transaction at a time.
+
+By default, the command removes the results from old events in the inbox, and keeps the rest of each event. With --tasks
+(`whole_tasks`), it deletes old tasks entirely: their events, and their *views*, the rows with their latest state. Both
+also delete old rows of the outbox and of the auxiliary tables. With --messages, it only deletes the records by which
+`first_time` recognises a duplicate message.
 """
 
 from __future__ import annotations
@@ -122,12 +127,13 @@ def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> 
         )
     dsn, variable = (settings.dsn, DSN_VARIABLE) if dsn is None else (dsn, PRUNE_DSN_VARIABLE)
     warn_of_weak_tls(dsn, variable)
-    # These come first, because a join protects the rows of its members from pruning, and a receipt those of its task's
-    # history.
+    # Receipts and joins come first, because they keep other rows from being pruned. A receipt of `once` keeps the rows
+    # of its task and of all its retries. A join keeps the rows of the tasks for which another task waits.
     if not dry_run:
         run_or_exit(_prune_receipts(dsn, settings, older_than), variable)
         run_or_exit(_prune_flows(dsn, settings, older_than), variable)
-    # Before the inbox, because a row of the outbox stays unless its task has a view (its row of latest state).
+    # The outbox comes before the inbox. An outbox row is only deleted if its task has a view, which shows that the task
+    # has ended, and the next step can delete that view.
     outbox_count = run_or_exit(_prune_outbox(dsn, settings, older_than, dry_run=dry_run), variable)
     pruned = run_or_exit(
         _prune_inbox(settings, dsn, variable, older_than, dry_run=dry_run, whole_tasks=whole_tasks), variable
@@ -154,6 +160,8 @@ async def _prune_inbox(
         row_count = await reader.estimate_rows()
     with progress("pruning", row_count) as advance:
         async with Pruner(dsn, **settings.scope, progress=advance, state_dsn=settings.dsn) as pruner:
+            # Whole events can only go if they are older than every delivery that Orbit still has. Removing only results
+            # is limited by the oldest delivery that is still pending.
             orbit_limit = horizon.oldest if whole_tasks else horizon.pending
             cutoff = await pruner.cutoff(older_than, orbit_limit)
             is_limited_by_orbit = orbit_limit is not None and cutoff == orbit_limit.replace(tzinfo=None)
@@ -171,6 +179,7 @@ async def _prune_inbox(
                     await check_essentials(lane)
             if whole_tasks:
                 return await pruner.prune_tasks(cutoff, dry_run=dry_run)
+            # Events that a receiver is processing now, or that an operator can have sent again, keep their results.
             return await pruner.prune_results(cutoff, without=horizon.leased_or_expired, dry_run=dry_run)
 
 
@@ -232,7 +241,8 @@ async def _prune_receipts(dsn: DSN, settings: Settings, older_than: timedelta) -
     }
     async with _cleanup_session(dsn, settings, older_than, **advice) as (client, lane, commit, cutoff):
         receipts = ReceiptCleanup(client, lane, commit, Cutoffs(finished=cutoff, failed=cutoff))
-        if await receipts.is_table_hidden():  # this command does not know the application's tasks
+        # This command does not load the application, and cannot know whether it uses `once`. So it only warns.
+        if await receipts.is_table_hidden():
             print_stderr(
                 "the receiver's account cannot read receiver_receipts; if you use once, grant it SELECT and prune"
                 " again, or a task that reuses a key can skip its steps"
@@ -251,11 +261,14 @@ async def _prune_flows(dsn: DSN, settings: Settings, older_than: timedelta) -> N
     async with _cleanup_session(dsn, settings, older_than, **advice) as (client, lane, commit, cutoff):
         joins = JoinCleanup(client, lane, commit)
         await remove_expired(lane, commit)
+        # A large message that was stored before its task only begins to age once the task is seen in the outbox. So
+        # this must come before the outbox is pruned.
         await LeftoverCleanup(client, lane, commit).start_aging_bodies()
         if await joins.exist():
             await joins.remove_finished(Cutoffs(finished=cutoff, failed=cutoff))
-            # A missing row in the outbox does not prove that a chord is broken: this command deletes the row of a
-            # failed member while Orbit can still retry it. So a chord must also be older than all that Orbit has.
+            # A chord is broken if it can never complete. A member without a row in the outbox does not prove that,
+            # because this command deletes the row of a failed member even while Orbit can still retry it. So the chord
+            # must also be older than every delivery that Orbit has.
             oldest = (await read_horizon(client)).oldest
             await joins.remove_broken_chords(min(cutoff, oldest.replace(tzinfo=None)) if oldest else cutoff)
         await joins.remove_rows_without_chords(cutoff)
@@ -277,7 +290,10 @@ async def _prune_leftovers(dsn: DSN, settings: Settings, older_than: timedelta) 
 
 
 async def _record_losses(client: OrbitClient, settings: Settings) -> None:
-    """Record lost events before a prune, because afterwards they could not be told from pruned ones."""
+    """Record the acknowledged events that the inbox lacks, as after a restore, and that Orbit has deleted too.
+
+    This must come before whole tasks are pruned, because afterwards a lost event looks like a pruned one.
+    """
     async with Lane(settings.dsn, name="receiver-prune-check") as lane:
         for subscription in (await client.list_subscriptions()).subscriptions:
             if subscription.binding is not UNSET and subscription.binding.name == settings.consumer_name:

@@ -5,6 +5,9 @@ receiver runs at its start, warns of a handler that may be the wrong one, and re
 
 A selection has one of three sources: ACKNOWLEDGED (deliveries that the receiver has confirmed), SUBSCRIBED (all events
 of the subscription) and EARLIER (results from before the subscription existed).
+
+The *handler* is the application's function that writes its own rows for each result. A `Lane` is a MySQL connection. A
+subscription's *binding* is Orbit's record of the receiver name and the database to which it belongs.
 """
 
 from __future__ import annotations
@@ -49,7 +52,11 @@ if TYPE_CHECKING:
 
 
 def replay(since: datetime | None, task_id: str | None, *, missing: bool, everything: bool, dry_run: bool) -> None:
-    """Replay the chosen results, and print the numbers."""
+    """Replay the chosen results, and print the numbers.
+
+    `missing` selects the results that this receiver has acknowledged. `since`, `task_id` and `everything` select from
+    all results of the queue. In each case, those that the inbox already has count as duplicates, and are skipped.
+    """
     if [missing, everything, since is not None, task_id is not None].count(True) != 1:
         raise click.UsageError("give exactly one of --missing, --since, --task and --all")
     settings = read_subscribed_settings()
@@ -61,7 +68,7 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
         print_stderr(
             f"results since {format_time(since)}, which is {span((datetime.now(UTC) - since).total_seconds())} ago"
         )
-    # Earlier events first: they have the lower versions.
+    # EARLIER comes first, so that the events of a task are stored in the order of their versions.
     sources = [ReplaySource.ACKNOWLEDGED] if missing else [ReplaySource.EARLIER, ReplaySource.SUBSCRIBED]
     counts = run_or_exit(
         _replay(settings, [ReplaySelection(source, since, task_id) for source in sources], dry_run=dry_run)
@@ -78,6 +85,7 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
         print_stderr("skipped events that are no newer than those that `receiver prune --tasks` has removed")
     if counts.gone:
         print_stderr(f"events that Orbit removed or discarded during the replay: {counts.gone}")
+    # These two counts are about the tasks that the handler has submitted again while it was replayed.
     if counts.held_tasks:
         print_stderr(
             f"tasks that the replay has made, and that wait for a person: {counts.held_tasks}; see: receiver status"
@@ -109,6 +117,7 @@ async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], 
             await _warn_of_dangers(lane, settings, subscription, selections[0].source)
             await fence.resume(lane)
         replayer = await stack.enter_async_context(open_replay(client, settings, admission))
+        # Read the first page of each selection in advance, because it has the total for the progress bar.
         pages = {}
         for selection in selections:
             try:
@@ -122,10 +131,12 @@ async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], 
                 await replayer.run(selection, page, dry_run=dry_run, progress=advance)
         if not dry_run:
             for selection in pages:
+                # Tell Orbit that the earlier results are stored now, so that their loss in a later restore is noticed.
                 if selection.source is ReplaySource.EARLIER and not await replayer.note_earlier(selection):
                     print_stderr(
                         "this Orbit cannot record results from before the subscription: replay again after a restore"
                     )
+            # A result is lost for good if a restore has removed it from the inbox, and Orbit has deleted it too.
             if await PermanentLosses(client, lane, settings.scope, settings.subscription_id).record():
                 print_stderr(
                     "some lost results cannot be replayed, because Orbit has removed them; see: receiver status"
@@ -158,7 +169,8 @@ async def _check_database(
     for check in probe.checks().values():
         await check()
     if subscription.binding is UNSET and (other_names := await probe.other_names()):
-        # Nothing else would notice a forgotten name, and the handler would get every result again.
+        # The inbox only has events under other receiver names, so the user may have forgotten to set RECEIVER_NAME.
+        # Without a binding, nothing else would notice that, and the handler would get every result again.
         acknowledged = await client.list_deliveries(settings.subscription_id, state=DeliveryState.ACKED, limit=1)
         if acknowledged.deliveries:
             raise BindingRefused(
@@ -175,6 +187,8 @@ async def _warn_of_dangers(
 ) -> None:
     """Warn if the replay may duplicate the user's rows or leave them out, and record that for `receiver status`."""
     if settings.handler is None:
+        # Store that the receiver has run without a handler. If it later starts with one, that is reported, because the
+        # handler has missed these results.
         await mistakes.record_configured_handler(lane, settings, ())
         return
     last_handler = await mistakes.read_configured_handler(lane, settings)
@@ -183,7 +197,8 @@ async def _warn_of_dangers(
             f"the receiver last ran with {last_handler}, which never gets what is replayed with {settings.handler_name}"
         )
     earlier_names = (await read_names(lane, settings.scope, subscription)).others
-    # A replay of lost events doubles nothing, because the restore has taken the other receiver's rows back too.
+    # If a receiver of another name has the same handler, it has already written the rows for these results. That is no
+    # danger with --missing, because the restore that has lost the events has undone those rows too.
     if source is not ReplaySource.ACKNOWLEDGED and (
         other_receiver := await mistakes.find_receiver_with_same_handler(lane, settings, earlier_names)
     ):
@@ -197,7 +212,8 @@ def _warn_and_confirm(danger: str) -> None:
     if not all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr)):
         return
     print_stderr("replay all the same? [y/N]")
-    # The event loop has nothing to do meanwhile, but its own handler of Ctrl-C would wait for the line.
+    # Reading the line blocks the event loop, which has nothing else to do. But the loop's signal handler would then
+    # only act on Ctrl-C after the line is entered, so Python's default one is used meanwhile.
     previous_handler = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         answer = sys.stdin.readline()

@@ -18,7 +18,8 @@ MESSAGES_VARIABLE: Final = "RECEIVER_MESSAGE_RETENTION"
 _SHORTEST: Final = timedelta(seconds=1)
 _LONGEST: Final = timedelta(days=36_500)
 _SHORTEST_FOR_MESSAGES: Final = timedelta(days=1)
-"""This also refuses 6m, which means minutes. A message that is removed too early is applied again."""
+"""If a message is deleted too early, its duplicate is applied again. So this minimum also protects a user who writes
+`6m` for six months, although it means six minutes."""
 _DEFAULT_FOR_MESSAGES: Final = timedelta(days=35)
 _FAILED_SEPARATOR: Final = re.compile(r",\s*failed\s*=")
 _FORMAT_HINT: Final = "write 7d for all tasks, 7d,failed=30d to keep failed ones longer, or off"
@@ -54,7 +55,11 @@ def parse_message_retention(text: str) -> timedelta | Literal["off"]:
 
 
 def default_message_retention(task_retention: Retention | None) -> timedelta | None:
-    """Return how long a worker keeps messages, or None for ever. A setting for tasks can only lengthen that time."""
+    """Return how long a worker keeps messages if RECEIVER_MESSAGE_RETENTION is not set, or None for ever.
+
+    If tasks are kept for ever (None), so are messages. Otherwise, they stay for 35 days, or as long as failed tasks if
+    that is longer.
+    """
     return None if task_retention is None else max(_DEFAULT_FOR_MESSAGES, task_retention.failed)
 
 
@@ -69,7 +74,8 @@ def _parse_duration(text: str, variable: str, shortest: timedelta, format_hint: 
 
     from orbit.terminal.durations import Duration
 
-    if re.search(r",\s*\d", text):  # a duration would take 7d,30d for 37 days
+    # `Duration` adds up the parts of a text, so it would read 7d,30d as 37 days.
+    if re.search(r",\s*\d", text):
         raise SettingsError(variable, f"has two times without names; {format_hint}")
     try:
         return Duration(shortest, _LONGEST).convert(text, None, None)

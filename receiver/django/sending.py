@@ -1,11 +1,15 @@
 """Write a task of Celery or `django.tasks` into the outbox table, from synchronous code in a Django project.
 
-If Django has an open transaction, the task becomes part of it. Otherwise, it is committed at once. In all functions,
-`row` has the values of the task's INSERT, `before` has statements that must run first in the same transaction, and
-`error_class` is the exception that the calling framework expects when a task cannot be sent.
+If Django has an open transaction, the task becomes part of it. Otherwise, it is committed at once. All functions have
+these parameters:
 
-A task that commits by itself never opens the application's connection. If it is sent while Django loads, a server that
-forks afterwards would give that connection to all its workers, and they would read each other's answers.
+- `row` has the values of the task's INSERT. It is None if there is no task, and only `before` is to be written.
+- `before` has statements that must run first in the same transaction, such as those that store a large message.
+- `error_class` is the exception that the calling framework expects when a task cannot be sent.
+
+For a task outside of a transaction, this module never opens the application's connection. The task could be sent while
+Django loads. A web server that forks afterwards would then give the open connection to all its workers, and they would
+read each other's answers.
 """
 
 from __future__ import annotations
@@ -32,7 +36,11 @@ _CONNECTION_ERRORS: Final = (InterfaceError, OperationalError)
 
 
 class DjangoConnections(OwnConnections):
-    """A pool of autocommit connections apart from the application's, made with Django's settings and backend."""
+    """A pool of autocommit connections apart from the application's, made with Django's settings and backend.
+
+    The base class has the pool and `commit`, and calls the private methods here. Instances with the same `database`
+    share their idle connections. So one is created for each call, and has the current settings.
+    """
 
     error = Error
     retry_on = _CONNECTION_ERRORS
@@ -60,6 +68,7 @@ class DjangoConnections(OwnConnections):
         outbox.insert(row, connection, before)
 
     def _run(self, function: Callable[[], T]) -> T:
+        """Call a function that runs SQL. Django refuses SQL in an event loop, so there it gets a thread of its own."""
         if not _is_in_event_loop():
             return function()
         with ThreadPoolExecutor(1) as thread:
@@ -85,8 +94,9 @@ def commit(row: dict[str, Any] | None, before: Sequence[CompanionWrite] = ()) ->
         try:
             outbox.insert(row, connection)
         except _CONNECTION_ERRORS:
-            # Nobody replaces the connection of a process without requests, such as `celery beat`. The next try has the
-            # same key, so it also settles an INSERT that got no answer.
+            # Django only replaces a broken connection between requests, and a process such as `celery beat` has none.
+            # So close it, and try again below. If the first INSERT has committed after all, the second has the same
+            # idempotency key, and changes nothing.
             with suppress(*_CONNECTION_ERRORS):
                 connection.close()
         else:
@@ -135,9 +145,10 @@ def _is_in_event_loop() -> bool:
 
 
 def _is_stock_backend(connection: Any) -> bool:
-    """Return whether Django itself calls the driver.
+    """Return whether the connection is made by Django's own MySQL backend.
 
-    A backend with a pool would pass our timeouts on to the application's connections.
+    Only then may we change its timeouts. Another backend can have a pool, from which the application would later get
+    the connection with our timeouts.
     """
     return bool(connection.get_new_connection.__module__ == "django.db.backends.mysql.base")
 

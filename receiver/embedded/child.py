@@ -34,6 +34,7 @@ _STOP_TIMEOUT_S: Final = 3.0
 """How long `stop` waits before it kills the child. The child exits sooner by itself, unless it is frozen."""
 _POLL_INTERVAL_S: Final = 0.1
 _PARENT_ONLY_VARIABLES: Final = ("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", *KEYS_VARIABLES)
+"""The child does not inherit these: systemd's variables for reporting readiness and health, and the encryption keys."""
 
 _sockets_to_close_in_forks: Final[WeakSet[socket.socket]] = WeakSet()
 
@@ -67,6 +68,7 @@ def _close_inherited() -> None:
         sock.close()
 
 
+# This makes `close_in_forks` work: from the import on, every fork of this process closes the registered sockets.
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_close_inherited)
 
@@ -85,6 +87,7 @@ class ServerProcess:
         descriptors = [child_link.fileno(), *([request.listener] if isinstance(request, Serve) else [])]
         with ExitStack() as child_sockets:
             child_sockets.enter_context(child_link)
+            # If Django's database backend supplies the MySQL login, the child asks for it through a second socket pair.
             if has_login_backend(variables):
                 dsn = load_dsn(variables)
                 login_link, child_login_link = _make_socket_pair()

@@ -55,13 +55,13 @@ class EmbeddedNode:
             listener=self._listener.fileno(),
             token=self.token.reveal(),
             background=background,
-            program=advice.program,
+            program=advice.program,  # what the user types instead of `receiver`, for advice in the node's messages
             connections=connections,
         )
         self._stopping = threading.Event()
         self._lock = threading.Lock()
         self._child: ServerProcess | None = None
-        """The node that accepts connections. Only `_start` has one that is still starting."""
+        """The process that has last become ready. One that is still starting is only a local variable of `_start`."""
         self._supervisor = threading.Thread(target=self._supervise, name="receiver-node", daemon=True)
 
     def start(self, give_up: Callable[[], object]) -> str:
@@ -101,6 +101,7 @@ class EmbeddedNode:
             exit_code = self._child.wait()
             if self._stopping.is_set():
                 return
+            # The node has found that the database was restored from a backup. `halt_after_restore` ends this process.
             if exit_code == RESTORED:
                 halt_after_restore()
             self._child.stop()

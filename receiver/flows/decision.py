@@ -1,7 +1,8 @@
 """Decide from its counts whether a join releases its task. No I/O.
 
-A *join* counts the tasks, its *members*, for which a blocked task waits: the keys in the option `after` or
-`after_any_end`, or the header of a Celery chord. `joins` applies these rules whenever members finish:
+A *join* counts the tasks, its *members*, for which a blocked task waits: those whose keys are in its option `after`, or
+the header of a Celery chord. To *release* the task is to let it be submitted. With the option `after_any_end` (the
+field `any_end`), failed members do not prevent that. The module `joins` applies these rules whenever members finish:
 
 | the members                                 | `after`  | `after_any_end` | a chord                           |
 | ------------------------------------------- | -------- | --------------- | --------------------------------- |
@@ -23,7 +24,10 @@ from receiver.records.joins.states import FAILED, MISSING, OPEN_JOIN_STATES, PEN
 
 
 def failure_key(key: str) -> str:
-    """Return the key of the task that tells Celery of a chord's failure, for the key of the chord's blocked row."""
+    """Return the key of the task that tells Celery of a chord's failure, for the key of the chord's blocked row.
+
+    It is computed from that key alone, so Celery is only told once, however often the failure is found.
+    """
     return derive_key(f"failure of {key}")
 
 
@@ -46,16 +50,19 @@ def _has_failed(state: str | None) -> bool:
 
 
 def next_state(join: Join, added: Collection[str] = ()) -> JoinState:
-    """Return the state that a join's counts lead to. `added` has the states of the members from `add_to_chord`.
+    """Return the state that a join's counts lead to.
 
-    Successes are compared with the size, and failures are not required to be absent. For a chain that fails before it
-    reaches a chord, Celery can report a further member that never runs.
+    `added` has the states of the members that Celery's `add_to_chord` has added later. They are not in the counts.
     """
+    # Nothing changes if the join is already released or closed, or if its blocked task has not been written yet.
     if join.state not in OPEN_JOIN_STATES or join.key is None:
         return JoinState(join.state)
+    # READY means that the release was already decided, but the task's row was locked at the time.
     if join.state == JoinState.READY:
         return JoinState.RELEASED
     all_ended = join.have_all_members_ended and PENDING not in added
+    # This does not test for `failed == 0`, because there can be more members than `size`. If a chain fails before it
+    # reaches a chord, Celery can report a failure for an extra member that never runs.
     all_succeeded = join.succeeded >= (join.size or 0) and FAILED not in added
     if all_ended and (join.any_end or all_succeeded):
         return JoinState.RELEASED

@@ -1,11 +1,15 @@
 """An operator's actions on tasks that wait for other tasks: start one now, discard it, or dismiss a lost chord.
 
-A task with `after`, or the body of a Celery chord, waits as a `blocked` row of the outbox. Its *join* is the row that
-counts the tasks it waits for, its *members*. A chord is *lost* if members have finished, but the chord itself was never
-written. The commands and the dashboard call these functions.
+A task with the option `after=[keys]`, or the body (the callback) of a Celery chord, waits as a `blocked` row of the
+outbox. Its *join* is the row that counts the tasks it waits for, its *members*. A chord is *lost* if members have
+finished, but the chord itself was never written. The commands and the dashboard call these functions.
 
-They raise NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat. As everywhere, a join is locked
-before its row in the outbox.
+For a task with `after`, the application only writes the blocked row. A periodic job of the receiver, in the module
+`checks`, creates the join, and later *checks* it again to count members that it has missed. So the join may not exist
+yet. `lock_or_create` then inserts one in the state UNKNOWN, which is also the state of a lost chord.
+
+All functions raise NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat. To avoid deadlocks, a join
+is always locked before its row in the outbox. A `Lane` is a MySQL connection.
 """
 
 from __future__ import annotations
@@ -44,7 +48,9 @@ async def start(lane: Lane | LanePool, join: Join) -> bool:
         if is_blocked:
             # If no check has made the join yet, the row still has the members' keys after its request.
             await tx.execute(transitions.REMOVE_AFTER_KEYS, row)
+            # A task from a replay is normally compared with Orbit first. Here, the operator has decided that it runs.
             await joins.release(tx, locked._replace(key=join.key), may_be_replay=False)
+        # An UNKNOWN join was only created for the lock above, and must not stay open.
         if is_blocked or locked.state == JoinState.UNKNOWN:
             await changes.close(tx, locked)
         return is_blocked
@@ -62,10 +68,11 @@ async def discard(lane: Lane | LanePool, join: Join) -> bool:
     async def discard_with_join(tx: Transaction) -> bool:
         if join.is_chord:  # a chord that was sent again has another key, and is left alone
             locked = [stored for stored in await changes.lock(tx, [join.id]) if stored.key == join.key]
-            # Celery must learn of it, because an outer chord may wait for this callback. A failed chord has told it.
+            # Send Celery the chord's failure, because an outer chord may be waiting for this callback. If the join is
+            # FAILED, that was already sent.
             if locked and locked[0].state != JoinState.FAILED:
                 await joins.send_failure(tx, locked[0])
-        else:  # a missing one is created, so that no worker makes it meanwhile
+        else:  # a missing join is created and locked, so that no check can create it meanwhile
             locked = await changes.lock_or_create(tx, [join.id], join.queue_id)
         is_discarded = await discard_row(tx)
         for stored in locked:
@@ -73,14 +80,16 @@ async def discard(lane: Lane | LanePool, join: Join) -> bool:
                 await changes.close(tx, stored)
         return is_discarded
 
+    # `if_migrated` gives None if the tables of joins do not exist yet. Then there is only the row to discard.
     is_discarded = await if_migrated(lane.run(discard_with_join, budget_s=CALL_TIMEOUT_S), or_denied=False)
     return await lane.run(discard_row, budget_s=CALL_TIMEOUT_S) if is_discarded is None else is_discarded
 
 
 async def note_discarded_result(tx: Transaction, *, key: str, task_id: str, queue_id: str) -> None:
-    """Note in a task's outbox row that its result was discarded, where `checks` finds that.
+    """Note in a task's outbox row that an operator has discarded its result.
 
-    Such a result is never stored, so the joins that have the task as a member would otherwise wait for ever.
+    Such a result is never stored, so the joins that have the task as a member would wait for it for ever. Their next
+    check finds this note instead.
     """
     values = {"key": key, "task_id": task_id, "queue_id": queue_id, "reason": RESULT_DISCARDED}
     await tx.execute(transitions.NOTE_RESULT_DISCARDED, values)
@@ -94,7 +103,10 @@ async def make_checks_due(tx: Transaction, *, key: str, queue_id: str) -> None:
 
 
 async def check_soon(lane: Lane | LanePool, keys: Sequence[str], queue_id: str) -> None:
-    """Have the tasks that wait for these keys checked, because no result tells them of an operator's action."""
+    """Have the tasks that wait for these keys checked soon, after an operator has changed the tasks with these keys.
+
+    A join normally learns of a member's end when its result is stored, but an operator's action produces no result.
+    """
 
     async def work(tx: Transaction) -> None:
         for key in keys:

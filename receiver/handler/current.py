@@ -1,7 +1,8 @@
 """The context variable with the running call of the user's handler, and two sets of hooks for `receiver.django`.
 
-They are in a module of their own so that any process can check whether it is inside a handler without importing
-SQLAlchemy, as a process that only submits tasks does.
+The handler is the application's function that runs in the transaction that stores a task's result. These variables have
+a module of their own, which does not import SQLAlchemy. So a process that only submits tasks can check whether it is
+inside a handler without loading that library.
 """
 
 from __future__ import annotations
@@ -15,14 +16,16 @@ if TYPE_CHECKING:
     from receiver.handler.transaction import CallScope
 
 CURRENT_CALL: Final[ContextVar[CallScope | None]] = ContextVar("receiver_call", default=None)
-"""The handler call to which the running code belongs. Tasks that the handler starts inherit the value."""
+"""The handler call to which the running code belongs. Asyncio tasks that the handler starts inherit the value."""
 
 BEFORE_CALL_HOOKS: Final[set[Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]]] = set()
 """Awaited before the user's function. `receiver.django` adds a hook that makes Django's ORM use the event's
 transaction.
 
-A hook gets the new call, and the earlier calls of the same transaction that wait for its outcome."""
+A hook gets the new call, and the earlier calls of the same transaction. One transaction can store many events, so those
+calls have returned, but are not committed yet.
+"""
 
 BEFORE_SUBMIT_CHECKS: Final[set[Callable[[], object]]] = set()
-"""Checks that run before a task's INSERT is built outside a handler. `receiver.django` adds one, which refuses the
-statement inside Django's `atomic`, whose transaction it could not join."""
+"""Checks that run when `outbox.task` builds a task's INSERT outside a handler. `receiver.django` adds one that raises
+inside Django's `atomic`, because that INSERT is for SQLAlchemy, and would not be part of Django's transaction."""

@@ -1,6 +1,7 @@
 """Inspects a user's function: whether it can be a handler for result events, and whether it is async.
 
-A handler is checked when it is loaded or registered, so that a wrong one is refused before the first event arrives.
+A handler is called as `handler(transaction, event)` in the transaction that stores a task's result. It is checked when
+it is loaded or registered, so that a wrong one is refused before the first event arrives.
 """
 
 from __future__ import annotations
@@ -16,7 +17,10 @@ if TYPE_CHECKING:
 
 
 def is_handler_named(handler: object, name: str) -> bool:
-    """Whether `package.module:name` is this handler, or the Celery app that stands for it."""
+    """Whether `name`, a text of the form `package.module:name`, refers to this handler.
+
+    If the user has configured a Celery app, the handler is our adapter for it, which has that app as `celery`.
+    """
     return is_named(handler, name) or is_named(getattr(handler, "celery", None), name)
 
 
@@ -37,7 +41,7 @@ def why_not_a_handler(candidate: object) -> str:
 
 def is_async(function: Callable[..., Any]) -> bool:
     """Whether a function is an `async def`, or leads to one through `__wrapped__`, which `functools.wraps` sets."""
-    inner = functions.called(function)
+    inner = functions.called(function)  # looks through a partial, a cache, or an object with `__call__`
     wrapped = getattr(inner, "__wrapped__", getattr(function, "__wrapped__", None))
     return inspect.iscoroutinefunction(inner) or (wrapped is not None and is_async(wrapped))
 

@@ -1,14 +1,18 @@
 """Runs a function of the user's handler: an async one on the event loop, and any other in a thread.
 
-That choice can be wrong for a wrapper, which only shows when it fails. `run` then records the function in
-`call.misplaced`. `Handler` undoes the call, adds the function to `call.moved`, and repeats the call, in which the
-function runs in the other place. The cases are:
+The handler is the application's code that runs in the transaction that stores a result event. `call` has the state of
+one such call: the async `transaction`, the blocking `sync_transaction` for a thread, and `dbapi`, the connection under
+both, whose `failure` is the error of a statement that has failed.
 
-- It wraps an async function, but fails before it returns, as `asyncio.run` does on the event loop.
-- It has used its blocking transaction and returned an awaitable, which fails: `lambda tx, e: book(tx.session, e)`.
-- It has asked for something that needs the event loop: `lambda tx, e: gather(...)`.
+The choice of the place can be wrong for a wrapper, such as a decorator or a lambda, which only shows when it fails.
+`run` then records the function in `call.misplaced`. The caller, `Handler`, undoes the call's writes, adds the function
+to `call.moved`, and repeats the call, in which the function runs in the other place. The cases are:
 
-Other failures are not repeated, because a plain function would block the event loop.
+- To a thread: it looks async because it wraps an async function, but fails before it returns, as `asyncio.run` does.
+- To the loop: it has passed the blocking session to a coroutine, which fails: `lambda tx, e: book(tx.session, e)`.
+- To the loop: it has called something that needs a running event loop: `lambda tx, e: gather(...)`.
+
+After any other failure, the function is not moved, because a blocking function would stall the event loop.
 """
 
 from __future__ import annotations
@@ -45,11 +49,11 @@ async def run(function: UserFunction, call: CallScope, events: list[Event]) -> N
         # The awaitable may have been given the blocking session or connection, which it cannot use on the event loop.
         awaitable_may_block = in_thread and call.dbapi.is_used_by_thread and functions.is_awaitable(result)
         has_returned = True
-        # An async function that returns a coroutine has forgotten its `await`.
+        # This is a loop, because an async function that has forgotten an `await` returns another coroutine.
         while result is not None and functions.is_pending(result):
             result = await result
         if awaitable_may_block and call.dbapi.failure is not None:
-            raise call.dbapi.failure  # the awaitable has caught it
+            raise call.dbapi.failure  # the awaitable has caught this error, but it must still lead to the move
     except Exception as error:
         if was_moved:  # it has now failed in both places
             is_misplaced = False
@@ -71,6 +75,8 @@ def _call_on_loop(function: UserFunction, call: CallScope, argument: object) -> 
     """Call an async function, or a plain one that was moved here because it has failed in its thread."""
     if function not in call.moved:
         return function.target(call.transaction, argument)
+    # `moved` has the error of the awaitable that the function has returned in its thread, or None if the function
+    # itself has failed there.
     if (earlier_error := call.moved[function]) is None:
         return function.target(call.sync_transaction, argument)
     # In its thread, it returned an awaitable that failed. If it goes wrong here too, it really is a blocking function,
@@ -88,7 +94,9 @@ def _call_on_loop(function: UserFunction, call: CallScope, argument: object) -> 
 
 async def _call_in_thread(function: UserFunction, call: CallScope, argument: object) -> object:
     """Call the function in the call's thread, and take over the context variables that it has set there."""
-    results = []  # The thread must not keep the result, or a coroutine in it would be freed after the call.
+    # The result is passed in a list that is emptied below. If the thread kept a reference to it, a coroutine in it
+    # would only be freed after the call has ended.
+    results = []
 
     def run() -> Context:
         try:
@@ -96,6 +104,7 @@ async def _call_in_thread(function: UserFunction, call: CallScope, argument: obj
             if not functions.is_awaitable(results[0]):
                 call.flush()
         finally:
+            # SQLAlchemy's listeners run later, at the commit, and may need the thread-local values of this thread.
             call.keep_thread_for_listeners()
         return copy_context()
 
@@ -107,6 +116,7 @@ async def _call_in_thread(function: UserFunction, call: CallScope, argument: obj
 def _needs_event_loop(error: Exception) -> bool:
     """Whether a function has failed in its thread because no event loop runs there. Where it was raised tells that."""
     if type(error) not in {RuntimeError, TypeError}:
+        # OnlyAsync means that the function has asked a blocking session for a member that only the async one has.
         return type(error) is OnlyAsync
     innermost: Any = error.__traceback__
     while innermost.tb_next is not None:
@@ -114,5 +124,6 @@ def _needs_event_loop(error: Exception) -> bool:
     frame = innermost.tb_frame
     if frame.f_globals.get("__package__") == "asyncio":
         return True
-    # `get_running_loop` is written in C, and has no frame. Hardly any other RuntimeError comes without a `raise`.
+    # `asyncio.get_running_loop` is written in C, so its error seems to come from the frame that has called it. It is
+    # recognised by the instruction that has failed: nearly every other RuntimeError comes from a `raise` statement.
     return type(error) is RuntimeError and dis.opname[frame.f_code.co_code[innermost.tb_lasti]] != "RAISE_VARARGS"

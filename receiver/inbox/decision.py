@@ -6,6 +6,16 @@ event, and can have several tries.
 
 An event is only tried again within its lease, the time for which Orbit gives it to no other consumer. Whatever takes
 longer is released: it goes back to Orbit and waits there, where it takes no room from other events.
+
+A try can fail in three ways. With `EventRefused`, such as `HandlerFailed`, the event or the handler is at fault. With
+`CommitUnconfirmed`, the COMMIT got no answer, so the event is *in doubt*: it may be stored. `NotCommitted` is any other
+failure of the database. Its `stage` is OPENING before the transaction's statements, and WORKING during them. Its `kind`
+is one of these:
+
+- RETRY: another transaction was in the way, as in a deadlock.
+- RECONNECT: the connection is lost.
+- DATA: the database will always refuse these values.
+- BACK_OFF, DEFECT, CONFIGURATION: the server lacks a resource, or the tables or settings are wrong.
 """
 
 from __future__ import annotations
@@ -72,10 +82,13 @@ class TryResult(NamedTuple):
         """Whether a group has failed, and any one of its events may be the cause. The try then counts against none."""
         if self.group_size == 1 or isinstance(self.verdict, CommitUnconfirmed):
             return False
+        # By raising `Retrying`, the handler has asked to get this event again after a delay. Repeating the event alone
+        # to find the cause would call the handler before that delay is over.
         if self.suspect == 1 and isinstance(self.verdict, HandlerFailed) and isinstance(self.verdict.error, Retrying):
-            return False  # a try alone would come before the countdown that the function has asked for
+            return False
         if not isinstance(self.verdict, NotCommitted):
             return True
+        # One event can only be the cause if a statement has failed, and not because of the connection or the server.
         return self.verdict.stage is Stage.WORKING and _failure_kind(self.verdict) not in {
             Kind.RECONNECT,
             Kind.BACK_OFF,
@@ -147,7 +160,11 @@ class TryAgain(NamedTuple):
 
 
 class Release(NamedTuple):
-    """Do not acknowledge the event. Orbit delivers it again after `delay_s`, or with None at the end of its lease."""
+    """Do not acknowledge the event. Orbit delivers it again after `delay_s`, or with None at the end of its lease.
+
+    `outcome` and `error` say why. `uses_attempt` says whether this delivery counts against the event's limited
+    attempts.
+    """
 
     outcome: Outcome
     error: Exception
@@ -184,8 +201,10 @@ def decide(state: RetryState, result: TryResult, conditions: Conditions) -> Deci
 
 
 def _release_refused(state: RetryState, verdict: Exception) -> Release:
+    """Release an event that has failed for another reason than the database, such as an error of the handler."""
     if isinstance(verdict, HandlerFailed) and verdict.unknown_type:
-        # Nothing was tried, so no attempt is used. The delay grows with the leases instead, in case nobody knows it.
+        # The handler does not know this type of task and was not called, so no attempt is used. The delay grows with
+        # the number of leases instead, so that an event which no receiver knows comes back less and less often.
         return Release(verdict.outcome, verdict, uses_attempt=False, delay_s=retry_delay(state.epoch))
     outcome = verdict.outcome if isinstance(verdict, EventRefused) else Outcome.UNAVAILABLE
     return Release(outcome, verdict, uses_attempt=True, delay_s=retry_delay(state.attempt))
@@ -212,19 +231,23 @@ def _is_blocked(state: RetryState, result: TryResult) -> bool:
 
 def _smaller_group(state: RetryState, result: TryResult) -> int:
     """Return the largest group for the next try, so that the event that has made a group fail ends up alone."""
+    # If a call of the handler has failed, its events are split in half, and the other events keep their group size.
     if result.suspect is not None:
         return (result.suspect + 1) // 2 if result.suspect else state.largest_group
     failure = result.verdict
     if isinstance(failure, NotCommitted) and (_failure_kind(failure) is Kind.DATA or failure.errno == DEADLOCK):
         return result.group_size // 2
-    return 1  # alone, because after halving, one half would wait for the locked row again
+    # Otherwise, the cause can be a locked row. After halving, one half would wait for that row again.
+    return 1
 
 
 def _after_database_failure(
     state: RetryState, failure: CommitUnconfirmed | NotCommitted, conditions: Conditions
 ) -> Decision:
+    """Try again if the failure can be over in a moment and the lease has time left. Otherwise, pause or give up."""
     if failure.kind is Kind.DATA or conditions.forbid_retry(state):
         return _give_up(state, failure)
+    # These failures would hit every event. This one only loses an attempt if a try has reached the database.
     if failure.kind not in _BACKOFF_S or (failure.kind is Kind.RECONNECT and state.tries >= CONNECTION_TRIES):
         return Pause(Outcome.UNCONFIRMED if state.in_doubt else Outcome.UNAVAILABLE, failure, state.started)
     first_s, longest_s = _BACKOFF_S[failure.kind]
@@ -238,11 +261,13 @@ def _after_database_failure(
 
 
 def _give_up(state: RetryState, failure: CommitUnconfirmed | NotCommitted) -> Release:
+    """Stop trying the event during this lease, and decide whether that costs it an attempt."""
     if state.in_doubt:
         return Release(Outcome.UNCONFIRMED, failure, uses_attempt=True, delay_s=None)
     if failure.kind is Kind.DATA:
         return Release(Outcome.INVALID, failure, uses_attempt=True, delay_s=retry_delay(state.attempt))
-    # Waiting for others is not the event's fault. Breaking the connection may be.
+    # An event that has only waited, for a lock (RETRY) or in the queue, is not at fault, and keeps its attempt. Any
+    # other failure after it has reached the database, such as a broken connection, may be caused by the event.
     if state.started and failure.kind is not Kind.RETRY:
         return Release(Outcome.UNAVAILABLE, failure, uses_attempt=True, delay_s=None)
     return Release(Outcome.UNAVAILABLE, failure, uses_attempt=False, delay_s=0)

@@ -12,7 +12,13 @@ events that share a transaction. It is also the only code that repeats a transac
 5. After a deadlock, there is one transaction at a time for a while.
 6. A queue that is `in_order` runs one transaction at a time, and no event overtakes another that is still undecided.
 
-`decision.py` says what follows each try.
+A *try* is one transaction for an event, and `decision.py` says what follows each: the event is acknowledged, tried
+again, or *released*, which gives it back to Orbit for a later delivery. The *handler* is the application's function
+that is called for each event inside the transaction. An event's *lease* is the time for which Orbit gives it to no
+other consumer. Times are those of `lease_clock`, a monotonic clock that also runs while the machine is suspended.
+
+An event is *in doubt* if a COMMIT with it got no answer (`CommitUnconfirmed`), so that it may or may not be stored.
+`NotCommitted` is a failure of the database after which it certainly is not.
 """
 
 from __future__ import annotations
@@ -55,6 +61,8 @@ if TYPE_CHECKING:
     from receiver.inbox.store import Store, Verdict
 
 LIMITS: Final = GroupLimits(commands=LARGEST_GROUP)
+"""The limits for forming groups. While a transaction runs, another one only begins once `enough` events or
+`enough_bytes` are waiting, or after `patience_s`. `size_bytes` limits one group."""
 SERIAL_AFTER_DEADLOCK_S: Final = 5.0
 
 FinalDecision = Acknowledge | Release | Pause
@@ -72,7 +80,11 @@ class _Caller:
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class Entry(RetryState):
-    """An event in the queue. The queue ignores `position`: the caller uses it to find the event's delivery."""
+    """An event in the queue. The queue ignores `position`: the caller uses it to find the event's delivery.
+
+    These fields of `RetryState` matter here: `deadline` is the end of the lease, `epoch` is 0 if the event has no
+    lease, `largest_group` limits its next group (1 means alone), and `short_try` is explained in rule 4.
+    """
 
     event: Event
     position: int = 0
@@ -94,6 +106,8 @@ class Entry(RetryState):
         """Set when the next try may begin, and by when it must, so that a transaction still fits into the lease."""
         left_s = self.deadline - now - delay_s
         self.not_before = now + delay_s
+        # Keep a whole transaction and a second in reserve. If the lease is too short for that, the event may still wait
+        # for a tenth of the remaining time.
         self.start_by = self.not_before + max(left_s - STORE_TIMEOUT_S - 1, left_s / 10)
 
 
@@ -113,9 +127,13 @@ class Observer(Protocol):
 class InboxQueue:
     """Stores events with up to `transactions` at a time. Its callers limit how many wait. Use it with `async with`.
 
-    When `draining` is set, running transactions finish, and events that wait are released. `find_discarded` names
-    events that an operator has discarded. Only events with a lease from Orbit can begin an outage in `health`, because
-    the purpose of pausing is to save the attempts of deliveries.
+    `budget_s` is the time limit of one transaction. When `draining` is set, as at shutdown, running transactions
+    finish, and events that wait are released. `find_discarded` returns those of some event ids that an operator has
+    discarded, and these are not stored.
+
+    `health` is the circuit breaker: during an outage of the database, it makes the consumer pause. The pause exists
+    because Orbit only delivers an event a limited number of times, and failures would use these up. So only events with
+    a lease from Orbit can begin an outage. `tally` counts the groups and their sizes.
     """
 
     def __init__(
@@ -138,7 +156,8 @@ class InboxQueue:
         self._budget_s = budget_s
         self._draining = draining or asyncio.Event()
         self._find_discarded = find_discarded
-        # By `low_priority`, so that failing events do not shrink the groups of new ones.
+        # A sizer adapts the size of groups to the handler's speed (rule 1). There is one for each value of
+        # `low_priority`, so that failing events do not shrink the groups of new ones.
         self._sizers = {False: GroupSizer(), True: GroupSizer()}
         self._waiting: deque[Entry] = deque()
         self._running: dict[asyncio.Task[list[Verdict]], list[Entry]] = {}
@@ -199,11 +218,13 @@ class InboxQueue:
                 self._observer.left(entry.event)
 
     async def apply(self, event: Event, *, deadline: float, is_requested: bool = False) -> Applied:
-        """Store one event that has no lease to release. `deadline` is a time of the lease clock.
+        """Store one event that is not leased from Orbit, such as one whose retry an operator has requested.
 
-        An event that `is_requested` runs alone, because a group that fails would call its function again.
+        `deadline` is a time of the lease clock. An event that `is_requested` runs alone, because if a group failed, the
+        handler would be called for it a second time.
 
-        Raises EventRefused and Undecided. Safe to cancel; see `unconfirmed_behind`.
+        Raises EventRefused, and Undecided after a failure of the database. Safe to cancel. If the event may have been
+        committed, the CancelledError has a CommitUnconfirmed as its cause, which `unconfirmed_behind` finds.
         """
         entry = Entry(event=event, deadline=deadline)
         if is_requested:
@@ -249,8 +270,10 @@ class InboxQueue:
         self._start_transactions(overdue=True)
 
     def _has_enough_for_group(self) -> bool:
+        """Whether so many events wait that they should not wait for the end of a running transaction."""
         if len(self._waiting) >= min(self._largest_group(self._waiting[0]), LIMITS.enough):
             return True
+        # The size counts twice, as in `_next_group`.
         return 2 * sum(len(entry.event.text) for entry in self._waiting) >= LIMITS.enough_bytes
 
     def _largest_group(self, entry: Entry) -> int:
@@ -282,7 +305,8 @@ class InboxQueue:
             else:
                 priority_fits = not (entry.low_priority and is_low_priority_full)
             if priority_fits and entry.not_before <= now and busy_ids.isdisjoint(ids):
-                size_bytes += 2 * len(entry.event.text.encode())  # the view has the result again
+                # The size counts twice, because the result is written to the inbox and to the task's row in the views.
+                size_bytes += 2 * len(entry.event.text.encode())
                 if group and (size_bytes > LIMITS.size_bytes or len(group) >= entry.largest_group):
                     skipped.append(entry)
                     break
@@ -298,6 +322,7 @@ class InboxQueue:
         return group
 
     def _create_calls(self, group: list[Entry], deadline: float) -> HandlerCalls | None:
+        """Return the object that calls the handler for this group and times the calls, or None without a handler."""
         if self._store.on_result is None:
             return None
         short_s = self._sizers[False].short_try_s if all(entry.short_try for entry in group) else None
@@ -305,10 +330,12 @@ class InboxQueue:
 
     async def _store_group(self, group: list[Entry], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
         events = [entry.event for entry in group]
-        ATTEMPTS.set({entry.event.event_id: entry.attempt for entry in group})  # this coroutine has a task of its own
+        # This lets the handler read the number of its attempt. The context variable needs no reset, because this
+        # coroutine has an asyncio task of its own.
+        ATTEMPTS.set({entry.event.event_id: entry.attempt for entry in group})
         discarded: set[str] = set()
-        # Without a handler, the first delivery of an event skips this query: storing it changes none of the user's
-        # rows.
+        # Without a handler, the first delivery of an event skips this query, because storing it changes none of the
+        # user's rows. Events that were delivered before have a low priority, so they are checked.
         if self._find_discarded is not None and (calls is not None or group[0].low_priority):
             discarded = await self._find_discarded([entry.event.event_id for entry in group if not entry.is_requested])
         wanted = [event for event in events if event.event_id not in discarded]
@@ -344,13 +371,16 @@ class InboxQueue:
             log_each(__name__, "warning", "commit unconfirmed", rows)
         elif isinstance(error, NotCommitted) and error.errno == DEADLOCK:
             self._serial_until = lease_clock.now() + SERIAL_AFTER_DEADLOCK_S
+        # The suspects are the events for which the handler was running when the transaction failed.
         suspects = set() if calls is None else {event.event_id for event in calls.current}
         waiting_task_ids = {entry.event.task_id for entry in self._waiting}
         if calls is not None and calls.was_stuck(error):
             for entry in (*group, *self._waiting):
+                # Rule 4. A sole suspect is the stuck event itself, and not one of those behind it.
                 entry.short_try = not entry.low_priority and suspects != {entry.event.event_id}
         results = []
         for entry in group:
+            # `suspect` is None if no call was running, 0 if it was for other events, and else the number of its events.
             in_failed_call = len(suspects) if entry.event.event_id in suspects else 0
             suspect = in_failed_call if suspects else None
             results.append(TryResult(error, len(group), suspect, entry.event.task_id in waiting_task_ids))
@@ -386,6 +416,7 @@ class InboxQueue:
             entry.largest_group = decision.largest_group
             if decision.largest_group == 1:
                 entry.low_priority, entry.short_try = True, False
+            # Without a failure of its own, the entry only repeats because its group has failed, and needs no delay.
             if failure is None:
                 self.tally.alone_after_group += int(decision.largest_group == 1)
             else:
@@ -398,6 +429,7 @@ class InboxQueue:
             to_retry.sort(key=lambda entry: entry.largest_group)
         self._waiting.extendleft(reversed(to_retry))
         for (caller, decision), decided in final.items():
+            # Only an event with a lease, and so with an epoch, can begin an outage.
             if isinstance(decision, Pause) and decided[0].epoch:
                 self.health.record_failed(decision.error)
             elif isinstance(decision, Acknowledge):
@@ -407,7 +439,8 @@ class InboxQueue:
     def _record_failure(self, entry: Entry, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
         """Let the entry count a failure of the database, and tell `health` whether its event is in doubt."""
         failure = entry.count_failure(result)
-        # A group's failure counts here too: its events may wait for the locks of their own stalled COMMIT.
+        # The failure of a whole group is reported too, although the entry does not count it. Events in doubt can fail
+        # because they wait for the row locks of their own earlier COMMIT, which is still stalled.
         if entry.in_doubt and entry.epoch and isinstance(result.verdict, CommitUnconfirmed | NotCommitted):
             self.health.record_unconfirmed(entry.event, result.verdict)
         elif isinstance(result.verdict, EventRefused) and not result.is_group_failure:

@@ -1,11 +1,15 @@
-"""The SQL statements of the transaction in `store`, compiled once, and those of the probe that tests the database.
+"""The SQL statements with which `receiver.inbox.store` stores result events, compiled once.
 
 The inbox (`receiver_inbox`) has a row for each result event. A view (in `receiver_task_views`) is the row with a task's
-latest state and version. An event is stale if its task's view already has a higher version.
+latest state and version. An event is stale if its task's view already has a higher version. Some statements are for the
+*probe*, which tests at the start and during an outage whether the database can commit.
 
-No decision depends on the row count or LAST_INSERT_ID, because triggers on the tables can change both: an AFTER trigger
-resets LAST_INSERT_ID, and with a BEFORE UPDATE trigger that fills a column, an unchanged row counts as changed.
-Instead, the statement that updates the view fails if the event is not newer than the view.
+The store must know whether an event has updated its view. It cannot use the row count or LAST_INSERT_ID for that,
+because triggers on the tables can change both: an AFTER trigger resets LAST_INSERT_ID, and with a BEFORE UPDATE trigger
+that fills a column, an unchanged row counts as changed. Instead, the statement that updates the view fails on purpose
+if the event is not newer than the view.
+
+`bound` makes a parameter for each named column, and `same` compares each named column with such a parameter.
 """
 
 from __future__ import annotations
@@ -36,7 +40,8 @@ INSERT_INBOX: Final = compile_statement(
         accepted_at=_NOW,
     )
 )
-"""Insert the event into the inbox. Only here, a duplicate key means that the event is already recorded."""
+"""Insert the event into the inbox. A duplicate key in this statement, and in no other, means that it is already stored.
+"""
 
 
 INSERT_MANY: Final = RepeatedRow(INSERT_INBOX)
@@ -56,11 +61,12 @@ _is_newer: Final = and_(_new.task_version > _views.task_version, _is_same_view)
 
 
 def _compile_view_upsert(allowed: ColumnElement[bool]) -> Statement:
+    """Compile the statement that inserts a view, or updates it if `allowed` holds, or else fails with NOT_NEWER."""
     version = case(
         (allowed, _new.task_version),
-        # This causes an error on purpose: a negative result from an unsigned column is out of range, in every SQL mode
-        # that a lane can have. It must use a value of the row. Otherwise, the optimizer would also calculate it for new
-        # views.
+        # This causes the error: a negative result from an unsigned column is out of range, in every SQL mode that our
+        # connections can have. The expression must use a value of the row. MySQL would calculate a constant in advance,
+        # and so fail even when it inserts a new view.
         else_=literal_column("-1") - _views.task_version,
     )
     # MySQL assigns from left to right. The version comes first, so that a refused event fails before other assignments.
@@ -88,7 +94,8 @@ ADVANCE_MANY: Final = RepeatedRow(ADVANCE_VIEW)
 ADVANCE_UNLESS_SUCCEEDED: Final = RepeatedRow(
     _compile_view_upsert(and_(_is_newer, _views.state != literal_column("'SUCCEEDED'")))
 )
-"""ADVANCE_MANY for events that the handler is about to get. It also fails with NOT_NEWER if a view has a success."""
+"""ADVANCE_MANY for events that the application's handler is about to get. It also fails with NOT_NEWER if a view is
+already SUCCEEDED, because a further event of such a task is stored without a call of the handler."""
 
 _EVENTS: Final = and_(
     same(receiver_inbox, "consumer_name", "queue_id"),
@@ -151,5 +158,5 @@ SELECT_EARLIER_VERSIONS: Final = Statement(
     " WHERE consumer_name IN (%s) AND queue_id = %s AND task_id IN (%s) ORDER BY task_version LOCK IN SHARE MODE",
     ("names", "queue_id", "task_ids"),
 )
-"""Read the versions of views under the receiver's earlier names. The shared lock waits for a COMMIT that was still in
-doubt when the name changed."""
+"""Read the views under the names that the receiver had before it was renamed, to find events that its handler has
+already got. The shared lock waits for a COMMIT under an old name that may still be in progress."""

@@ -1,4 +1,8 @@
-"""Whether a connection of SQLAlchemy commits each statement by itself."""
+"""Tell whether a connection of SQLAlchemy is in autocommit mode, in which it commits each statement by itself.
+
+The outbox, `once` and `first_time` ask this, because on such a connection their rows cannot commit or roll back
+together with the application's.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +13,6 @@ if TYPE_CHECKING:
 
 
 def has_autocommit(connection: Connection) -> bool:
-    """Ask the driver, because SQLAlchemy does not know of `connect_args`."""
+    """Ask the MySQL driver, because SQLAlchemy does not notice an autocommit that is set through `connect_args`."""
     driver: Any = connection.connection.driver_connection
     return bool(driver.get_autocommit() if hasattr(driver, "get_autocommit") else getattr(driver, "autocommit", False))

@@ -1,8 +1,12 @@
 """Decide what a relay does with the outbox rows that its poll has found. No I/O.
 
-The relay is the loop that submits these rows to Orbit, and one relay of each queue is the leader. To *claim* rows is to
-commit an UPDATE that keeps other relays away from them for a while. The leader can save that commit and send a few rows
-at once. Other relays normally leave the rows to the leader.
+The outbox is the table of tasks that the application has committed, and the *relay* is the loop that submits them to
+Orbit. Each worker process has a relay, and one relay of each Orbit queue is the leader. A task starts soonest if the
+process that submits it can also run it, so a leader resigns if another worker is better placed.
+
+To *claim* rows is to commit an UPDATE that keeps other relays away from them for a while. The leader can save that
+commit, and send a few rows without a claim. The other relays normally leave the rows to the leader, and poll only every
+STANDBY_PAUSE_S.
 
 Every action is safe, because Orbit recognises an idempotency key that is sent twice. The choice only saves work and
 time.
@@ -53,9 +57,11 @@ class RelayStatus(NamedTuple):
     max_unclaimed: int
     """How many rows it may send without a claim now."""
     has_own_work: bool
-    """Whether its last batch was full, or its process has just written a row that its worker could start sooner."""
+    """Whether it has a reason to send even as a standby: its last batch was full, so there is a backlog, or its own
+    process has just written a row that its worker could start sooner."""
     can_hand_over: bool = False
-    """Whether all rows are for workers with other queue names, and the next leader would get them at once."""
+    """Whether its own worker can run none of the rows, because they are for other named queues (as in Celery's `-Q`),
+    and the next leader would get them at once."""
 
 
 def determine_role(lock_holder: int | None, session_id: int | None) -> Role:
@@ -68,9 +74,13 @@ def determine_role(lock_holder: int | None, session_id: int | None) -> Role:
 def queues_with_one_sender(receiver_queues: Sequence[str], own_queue_id: str) -> set[str]:
     """Return the values of the column `queue_id` whose rows may be sent without a claim.
 
-    `receiver_queues` has the queue of each receiver name that uses this database. A row needs no claim if only
-    receivers of one name can send it. Orbit recognises a key within one application, and a receiver of another name may
-    belong to another one. A row without a queue could also be sent to another queue.
+    Several receivers can share a database, each under its own name. `receiver_queues` has one queue id for each name.
+    Without a claim, two relays may send the same row, which is only harmless if Orbit recognises the second as a
+    duplicate. So a row needs a claim in two cases:
+
+    - Its queue has receivers of several names. They may belong to different applications in Orbit, and Orbit only
+      recognises a key within one application.
+    - It names no queue (NO_QUEUE), and there are several receivers, which could send it to different queues.
     """
     if receiver_queues.count(own_queue_id) != 1:
         return set()
@@ -82,8 +92,10 @@ class DispatchPolicy:
 
     def __init__(self) -> None:
         self._skipped_keys: Set[str] = frozenset()
+        """The keys that the poll had found at the last check of `_has_overdue_row`."""
         self._next_overdue_check_at = self._may_resign_at = 0.0
         self._handed_over_keys: Set[str] = frozenset()
+        """The keys of the rows for which this relay has last resigned."""
 
     def choose(self, polled: PollResult, role: Role, status: RelayStatus, now: float) -> Action:
         """Return the action for the polled rows. `now` is a monotonic time in seconds.
@@ -99,11 +111,14 @@ class DispatchPolicy:
             return Action.SKIP
         if role is Role.NO_LEADER:
             return Action.CLAIM
-        if status.can_hand_over and not is_handed_over:  # if they come back, no waiting relay wants them
+        # If this relay has already resigned for these rows and is the leader again, no other wanted them, so it sends
+        # them.
+        if status.can_hand_over and not is_handed_over:
             self._handed_over_keys = polled.keys
             return Action.RESIGN_AND_SKIP
         if not status.can_start_task:
             return self._choose_while_busy(now)
+        # `is_complete` says that the poll has read all due rows with their whole requests, so they can go as they are.
         return (
             Action.SEND_UNCLAIMED if polled.is_complete and len(polled.keys) <= status.max_unclaimed else Action.CLAIM
         )

@@ -1,7 +1,10 @@
 """Turn Orbit's answer to a submission into the next state of the task's row in the outbox. No I/O.
 
-The relay's `Sender` calls this for each row that it has sent. The constants are the results for rows that it refuses
-without asking Orbit. An operator sees their reasons in `receiver outbox list`.
+The *relay* is the loop that submits the outbox's rows to Orbit. It calls `classify_answer` for each row that it has
+sent. The row becomes SUBMITTED, stays WAITING for another try, or is REFUSED, which sets it aside for an operator.
+
+DAMAGED, AMBIGUOUS_QUEUE and OLDER_THAN_RETENTION are for rows that the relay refuses without asking Orbit. An operator
+sees their reasons in `receiver outbox list`.
 """
 
 from __future__ import annotations
@@ -48,14 +51,19 @@ def classify_answer(
     waits for another try. A proxy's status 413 (too large) is only this task's fault if it `is_only_task` of the
     request.
 
-    If Orbit already has the key with the same payload, the row counts as submitted, because a release of the
-    application may have changed the task's options since. With a derived key (see `keys`), the first task counts
-    whatever its payload. `digest` is the value of the task's label `DIGEST_LABEL`, which identifies its arguments.
+    Orbit answers with a conflict if it already has a task with this idempotency key and other content. The row still
+    counts as submitted in two cases:
+
+    - The payload is the same. Then only the options differ, which a release of the application may have changed.
+      Payloads whose texts always differ, such as encrypted ones, are compared by `digest`, a digest of the arguments.
+    - The row `has_derived_key`: a handler has submitted it, and its key was computed from the handler's event. When the
+      handler is called again after a restore, the payload may differ, but the first task is the one that counts.
     """
     if not isinstance(result, OrbitError):
         return SendResult(RowState.SUBMITTED, task_id=result.task.task_id)
     if not isinstance(result, HTTPError):
         return SendResult(RowState.REFUSED if isinstance(result, InvalidRequest) else RowState.WAITING, str(result))
+    # After a conflict, `earlier` describes the task that Orbit already has under this key.
     if (earlier := result.earlier) is not None:
         is_same_payload = earlier.same_payload or share_digest(digest, earlier.labels.get(DIGEST_LABEL))
         if is_same_payload or has_derived_key:
@@ -63,7 +71,8 @@ def classify_answer(
     is_permanent = result.code in _PERMANENT_ERRORS or (
         is_only_task and result.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE
     )
-    # Without the request's id, so that rows with the same reason can be changed with one statement.
+    # `str(result)` would include the id of the HTTP request. Without it, many rows have the same reason, and can be
+    # updated with one statement.
     reason = f"{result.code}: {result.message}" if result.code else str(result)
     if result.code == ErrorCode.IDEMPOTENCY_CONFLICT:
         reason += "; discard it. Only if it is other work than that task, write it again with a new key"

@@ -1,8 +1,12 @@
 """Build a task's row for the outbox from its arguments, and decode the request in a stored row again.
 
-The column `request` holds the JSON that the relay later submits to Orbit, without the queue's id. Every sender builds
-its row here. The task is validated as Orbit would validate it, so that a mistake is raised in the application's own
-call, and not later in the relay.
+The outbox is the table into which an application commits its tasks, and the *relay* submits them from there to Orbit.
+The column `request` holds the JSON that the relay submits, without the queue's id. For a task with the option `after`,
+a second JSON document with those keys follows in the same column. `key` always means a task's idempotency key, and
+`handler` its name.
+
+Every sender builds its row here. The task is validated as Orbit would validate it, so that a mistake is raised in the
+application's own call, and not later in the relay.
 """
 
 from __future__ import annotations
@@ -48,6 +52,7 @@ _PLACEHOLDER_QUEUE: Final = "0" * 32
 _DEFAULT_OPTIONS: Final = MappingProxyType(
     {name: default for name, default in (task_of.__kwdefaults__ or {}).items() if name != "limits"}
 )
+"""The defaults of the SDK's `task_of`, which builds a request from a task's options."""
 _OPTION_BY_TIME_LIMIT: Final = MappingProxyType(
     {"task_timeout_ms": "timeout_s", "retry.attempt_timeout_ms": "attempt_timeout_s"}
 )
@@ -95,7 +100,7 @@ def build_row(
     queue_id = task_options.pop("queue_id", None)
     after_option, any_end = task_options.pop("after", None), task_options.pop("after_any_end", False)
     check_option_names(task_options, Options.__annotations__)
-    handler, key = plain(handler), plain(key)
+    handler, key = plain(handler), plain(key)  # turns a lazy string or a subclass of str into a str
     for name, value in (("handler", handler), ("key", key)):
         if not isinstance(cast("object", value), str):
             raise InvalidRequest(f"{name}: must be a str, not {type(value).__name__}")
@@ -106,6 +111,7 @@ def build_row(
         document: Any = strict.parse(text, max_bytes=len(text))
         request = convert(text, SubmitTask)
         submission.check(request, document["payload"], _LIMITS)
+        # Orbit has further rules for a task that it does not have yet: its time limits must not be too short.
         if refusal := submission.refusal_if_new(request):
             option = _OPTION_BY_TIME_LIMIT.get(refusal.path)
             raise refusal if option is None else limit_refused(option)
@@ -113,6 +119,7 @@ def build_row(
         raise InvalidRequest(f"payload: {error.reason}") from None
     except InvalidValue as error:
         raise InvalidRequest(str(error)) from None
+    # Cut out the placeholder for the queue, which is the first field.
     text = b"{" + text.removeprefix(_json_prefix(_PLACEHOLDER_QUEUE).encode())
     trace = tracing.current()
     row = {
@@ -123,11 +130,13 @@ def build_row(
         "request_hex": text.hex(),
         "request_bytes": len(text),
         "request_sha256": submission.digest(request, document["payload"]),
+        # By this much the row is backdated. The relay sends the oldest rows first, so this expresses priority.
         "head_start_s": head_start_s(request, datetime.now(UTC).replace(tzinfo=None)),
         "trace": None if trace is None else trace.text,
     }
     if "timeout_s" not in options and (earlier := earlier_form(request)):
-        # Releases up to 0.4.0 had another default timeout. A row of theirs still counts as the same task.
+        # Releases up to 0.4.0 had another default timeout, so the same call gave another digest. With this second
+        # digest, the INSERT recognises a row of such a release as the same task, and not as a conflict.
         row["earlier_sha256"] = submission.digest(earlier, document["payload"])
     return as_blocked_row(row, after) if (after := parse_after(key, after_option, any_end)) else row
 
@@ -135,27 +144,38 @@ def build_row(
 def with_payload_comparison(row: dict[str, Any], key: str) -> dict[str, Any]:
     """Extend a row of `build_row`, so that its INSERT compares only the payload with a row that has the same key.
 
-    An App's tasks use this, because a new release may change their options. `receiver.records.outbox.inserts` has the
-    rules for each kind of key, and chooses its SQL by the parameters that are added here.
+    If the outbox already has the key, the INSERT fails unless both rows are the same task. Normally, their options must
+    be equal too. An App's tasks use this function, because a new release of the application may change their options.
+    `receiver.records.outbox.inserts` chooses its SQL by the parameters that are added here, in three cases:
+
+    - A `DerivedKey` was computed from the result event whose handler submits the task. The handler may be called again
+      with another outcome, such as a new timestamp in the payload, so any payload counts as the same.
+    - An encrypted payload differs each time, so the digests of its arguments in a label are compared.
+    - Any other payload is compared by the digest of its JSON.
     """
     if isinstance(key, DerivedKey):
         if (replayed_task_id := REPLAYED_TASK.get()) is not None:
-            # The relay must not send it before the replay has compared it with Orbit; see `records.outbox.replayed`.
+            # A replay after a restore is calling the handler again, so Orbit may have this work under another key. The
+            # row is written as refused, so that no relay sends it before the replay has compared it with Orbit. A
+            # blocked row keeps its state. See `receiver.records.outbox.replayed`.
             row = row | {
                 "state": row.get("state", RowState.REFUSED.value),
                 "reason": unchecked_reason(replayed_task_id),
             }
         return row | _comparison_parameters(b"", b"")  # the empty prefix matches every stored payload
+    # Split the column into the request and the keys of `after`, if it has any.
     hex_length = 2 * row["request_bytes"]
     request, after_hex = bytes.fromhex(row["request_hex"][:hex_length]), row["request_hex"][hex_length:]
     task = _decode_compared(request)
     if key_id_in(task.handler_version) and (digests := (task.labels or {}).get(DIGEST_LABEL)):
         return row | {"digests_hex": digests.encode().hex()}
     as_written = bytes(task.payload)
-    # Object keys are sorted, so that equal payloads have equal texts. Rows of 0.4.0 have them in their original order.
+    # The payload is stored with its JSON fields sorted, so that equal payloads have equal texts. Release 0.4.0 has
+    # stored them in their original order, so the INSERT accepts either form.
     canonical = strict.canonical(strict.parse(as_written, max_bytes=len(as_written)))
     request = request.replace(BEFORE_PAYLOAD + as_written, BEFORE_PAYLOAD + canonical, 1)
     stored = {"request_hex": request.hex() + after_hex, "request_bytes": len(request)}
+    # AFTER_PAYLOAD is the text that follows the payload. With it, a payload cannot match the beginning of a longer one.
     return row | stored | _comparison_parameters(canonical + AFTER_PAYLOAD, as_written + AFTER_PAYLOAD)
 
 
@@ -200,7 +220,11 @@ def _json_prefix(queue_id: str) -> str:
 
 
 def resolve_queue_id(queue_id: str | None, configured: str | None) -> str:
-    """Return the id of the queue that the caller means, or NO_QUEUE. `configured` is that of Django's settings."""
+    """Return the id of the queue that the caller means, or NO_QUEUE.
+
+    The first of these counts: the option `queue_id`, the queue of the result event whose handler is running, the
+    environment variable, and `configured`, which comes from Django's settings.
+    """
     if queue_id is not None:
         return typed_id(str(queue_id), "queue_id")
     if (call := CURRENT_CALL.get()) is not None:

@@ -2,6 +2,8 @@
 
 Revocations are rows in the application's database; see `receiver.records.revocations`. The worker has no connections of
 its own, so it reads them through the receiver's (its *lanes*), which belong to another event loop.
+
+A *termination* is a revocation that also stops a running task, as with Celery's `revoke(terminate=True)`.
 """
 
 from __future__ import annotations
@@ -36,10 +38,12 @@ class RevocationLookup(NamedTuple):
     """The question whether one task is revoked.
 
     - `key` is the task's key in the outbox, and `targets` are all identifiers by which it can be revoked.
-    - `reach_s` is passed to `Revocation.covers`, which decides whether a revocation applies to a task sent at some
-      time.
-    - `sent_by` is a time by which the task was sent, even if its row is gone or was written again.
-    - With the `result_id` of our Celery result backend, the query also finds out whether somebody waits for the result.
+    - A revocation also applies to a task that was sent up to `reach_s` seconds after it. A task that was sent later
+      than that only reuses the id or the key, and runs.
+    - The time of sending is that of the task's outbox row. `sent_by` is a time by which the task was certainly sent,
+      for the case that this row is gone or was written again.
+    - `result_id` is the task's id in our Celery result backend. With it, the same query also finds out whether a caller
+      of `get()` waits for the result, which saves the worker a second query; see `RevocationReader.awaited`.
     """
 
     key: str
@@ -61,7 +65,7 @@ class RevocationReader:
         self._retrying: set[RevocationLookup] = set()
         """The lookups that have failed and are tried again."""
         self.awaited: deque[str] = deque(maxlen=_MAX_AWAITED_IDS)
-        """The latest result ids that somebody was found to wait for. Any thread can test them with `in`."""
+        """The latest result ids for which a caller of `get()` was waiting. Any thread can test them with `in`."""
 
     @property
     def problem(self) -> str | None:
@@ -69,7 +73,7 @@ class RevocationReader:
         return "revocations cannot be read" if self._retrying else None
 
     async def start(self) -> None:
-        """Learn whether the application revokes tasks at all. Safe to cancel."""
+        """Learn whether the table has any revocation, by looking up a key that no task has. Safe to cancel."""
         try:
             await self._read([RevocationLookup("", (Target("key", ""),), 0)])
         except NotCommitted:
@@ -78,8 +82,9 @@ class RevocationReader:
     async def find(self, lookup: RevocationLookup) -> Revocation | None:
         """Return the newest termination of a task, or else its newest revocation. Safe to cancel.
 
-        While the database does not answer, this waits. But the tasks of an application that revokes nothing do not
-        depend on its database, so they go on.
+        While the database does not answer, this keeps trying, so that no revoked task starts. But if the table was
+        empty at the last query, the application does not seem to revoke tasks, and this returns None so that they go
+        on.
         """
         try:
             while True:
@@ -103,6 +108,7 @@ class RevocationReader:
         result_ids = [lookup.result_id for lookup in lookups if lookup.result_id]
         stored, awaited = await find_revocations_and_awaited(self._rows, targets, result_ids)
         self.awaited.extend(awaited)
+        # `stored` is None if the table has no rows at all, and an empty list if it only has none for these targets.
         self._has_revocations = stored is not None
         return [await self._choose_revocation(lookup, stored or []) for lookup in lookups]
 

@@ -1,7 +1,8 @@
 """Computes the digest of the argument `content` of `once` and `first_time`. No I/O.
 
-The digest is stored with the call's key. If the key comes again with another digest, the call is not a repetition, and
-raises Conflict instead of being skipped. Because digests are stored, the way to compute them may never change.
+Both functions skip work whose key has already committed. With `content`, the caller also says which data that work was
+for, and its digest is stored with the key. If the key comes again with another digest, the call is not a repetition,
+and raises Conflict instead of being skipped. Because digests are stored, the way to compute them may never change.
 """
 
 from __future__ import annotations
@@ -42,9 +43,10 @@ def _json_of(content: object) -> str:
 
 
 def _to_json_data(content: object) -> object:  # noqa: PLR0911 - one for each type
-    """Return data as JSON has it, since a retry gets its arguments through JSON.
+    """Convert data to JSON's types, so that it has the same digest in a retry, which gets its arguments through JSON.
 
-    A model is refused: a deploy that adds a field to it would make each repeated message a conflict.
+    Any other object, such as a Django or pydantic model, raises TypeError. If its fields were hashed, a deploy that
+    adds a field would turn each repeated message into a conflict.
     """
     match content:
         case Enum():

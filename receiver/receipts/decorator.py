@@ -2,6 +2,10 @@
 
 This module checks the arguments, chooses between Django and SQLAlchemy, and decides whether a call needs a receipt: the
 row that commits with the function's rows, and by which a later attempt skips it. `call.py` runs the calls that do.
+
+A `Run` is the current attempt of a task in our worker. A `Note` is stored beside a receipt and describes the call, so
+that a later attempt can check that it is making the same call. A `Transaction` hides whether Django or SQLAlchemy is
+used.
 """
 
 from __future__ import annotations
@@ -32,8 +36,9 @@ if TYPE_CHECKING:
     from receiver.receipts.sources import SessionSource
     from receiver.receipts.transaction import Transaction
 
-# The listeners of this module must see what a session writes before the first call of `once`. But a Django process that
-# only sends tasks should not have to load SQLAlchemy.
+# Importing `pending_work` installs listeners of SQLAlchemy, which note whether a session has uncommitted writes. `once`
+# needs to know that at its first call, so they are installed now. The exception is a Django process that has not
+# imported SQLAlchemy, because it should not have to load that only to send tasks.
 if "sqlalchemy.orm" in sys.modules or "django" not in sys.modules:
     import_module("receiver.receipts.pending_work")
 
@@ -90,7 +95,8 @@ def once(
             " `await sync_to_async(once(function))(...)`"
         )
     step_key = "" if key is UNSET else key_text(key)
-    digest = digest_of(content)  # now, because the function may change it
+    # The digest is computed before the call, because the function may change the object in `content`.
+    digest = digest_of(content)
 
     def call(*args: Any, **kwargs: Any) -> Any:
         if source is None:
@@ -103,23 +109,30 @@ def once(
     async def call_async(*args: Any, **kwargs: Any) -> Any:
         from sqlalchemy.util import greenlet_spawn
 
+        # An async function takes the same blocking code path. In SQLAlchemy's greenlet, that code can await the
+        # database.
         return await greenlet_spawn(_call_while_handling, sys.exception(), partial(call, *args, **kwargs))
 
     wrapper = call_async if is_async else call
     update_wrapper(wrapper, function, updated=("__dict__",) if inspect.isfunction(function) else ())
-    # Celery checks a task's arguments, and tells errbacks apart, by `__signature__`.
+    # Celery reads `__signature__` to check a task's arguments, and to decide which arguments an errback gets. It must
+    # not see the parameter `session`, which `once` fills in. A wrapper with a key is a step, and not a task.
     if source is not None and source.signature is not None:
         vars(wrapper)["__signature__"] = source.signature
     elif not step_key:
         with suppress(ValueError):
             vars(wrapper)["__signature__"] = inspect.signature(function)
     if not step_key:
+        # By this mark, a task's definition sees that its whole function is inside `once`, and so is safe to repeat.
         vars(wrapper)[MARKER_ATTRIBUTE] = wrapper
     return wrapper
 
 
 def _call_while_handling(error: BaseException | None, call: Callable[[], Any]) -> Any:
-    """Make a call as if in the `except` block for `error`. A new greenlet does not know what its caller is handling."""
+    """Make a call as if in the `except` block for `error`.
+
+    `_note_without_key` reads `sys.exception()`, and a new greenlet does not know what its caller is handling.
+    """
     if error is None:
         return call()
     traceback = error.__traceback__
@@ -141,14 +154,18 @@ def _dispatch_call(
 ) -> Any:
     """Call the function with a receipt if this is the outermost `once` of a running task, and otherwise without one."""
     run, outer = current_run(), CURRENT_TRANSACTION.get()
+    # Outside of a task of our worker, there is no receipt, and the call is a plain transaction.
     if run is None:
         _warn_under_celery_worker(function)
+        # In an eager Celery task, as in tests, also warn if a worker could not store the return value as it is.
         if eager.is_outermost_call():
             return eager.call_and_check_value(
                 partial(transaction.call_without_receipt, function, args, kwargs), function
             )
     elif outer is None:
         _refuse_iterators(function, (*args, *kwargs.values()))
+        # The note only needs to name the function if several functions could compete for the task's one receipt without
+        # a key. That is impossible with a key, or if the task's whole function is inside `once`.
         note = Note(content=digest) if key or run.is_wholly_in_once else _note_without_key(run, function, digest)
         return OnceCall(run, transaction, function, key, note).call_or_skip(args, kwargs)
     elif key or not transaction.is_part_of(outer):
@@ -160,9 +177,11 @@ def _dispatch_call(
 
 
 def _note_without_key(run: Run, function: Callable[..., Any], digest: str | None) -> Note:
-    """Return the note for a call without a key; see `notes`.
+    """Return the note for a call without a key. It names the function, and says whether the call follows a failure.
 
-    A call follows a failure if it is in an `except` block, or if another function has been rolled back.
+    A task normally has one receipt without a key. But a helper that records a failure must not take it from the work
+    that has failed, or a retry would skip that work. So such a call gets a receipt of its own; see `notes`. A call
+    follows a failure if it is in an `except` block, or if another function without a key has been rolled back.
     """
     identity = identity_of(function)
     follows_failure = sys.exception() is not None or bool(run.failed_without_key - {identity})
@@ -177,6 +196,7 @@ def _create_session_source(session: object, function: Callable[..., Any]) -> Ses
 
 @cache
 def _atomic_class() -> Callable[[], Transaction]:
+    """Return the class of transactions for Django. Raises RuntimeError if the process does not use Django."""
     if "django.db" not in sys.modules and not is_django_app_configured():
         raise RuntimeError(
             'once needs session=... for SQLAlchemy, or a Django project with "receiver.django" in INSTALLED_APPS'
@@ -200,6 +220,7 @@ def _refuse_iterators(function: Callable[..., Any], arguments: tuple[object, ...
 
 
 def _warn_under_celery_worker(function: Callable[..., Any]) -> None:
+    """Warn if Celery's own worker runs the current task, because `once` writes no receipts there."""
     if (state := sys.modules.get("celery._state")) is None or (task := state.get_current_worker_task()) is None:
         return
     if not task.request.is_eager and not getattr(task, "exactly_once", False):

@@ -1,7 +1,8 @@
 """Handles the argument `session` of `once`, which is the application's factory of SQLAlchemy sessions.
 
-With a `scoped_session`, the function finds its session by itself. With a `sessionmaker` or an `async_sessionmaker`,
-`once` creates the session, and passes it to the function's parameter `session`.
+`once` is the decorator that runs the application's function in a transaction which commits only once for its task. With
+a `scoped_session`, that function finds its session by itself. With a `sessionmaker` or an `async_sessionmaker`, `once`
+creates the session, and passes it to the function's parameter `session`.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ class SessionSource:
         if self.is_async and not inspect.iscoroutinefunction(called(function)):
             raise TypeError(f"once: {name_of(function)} must be an async def, because it has an async_sessionmaker")
         self.signature: inspect.Signature | None = None
-        """What callers pass, if that differs from what the function takes."""
+        """The function's signature without `session`, which is what callers see. None with a `scoped_session`."""
         self._position: int | None = None
         """The index of the parameter `session`, if it can be passed by position."""
         if not self.is_scoped:
@@ -57,11 +58,16 @@ class SessionSource:
         return session, args, others
 
     def call(self, function: Callable[..., Any], session: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Call the function with its session. An async one is awaited in the caller's asyncio task."""
+        """Call the function with its session.
+
+        For an async function, `once` runs this method in a greenlet of SQLAlchemy. `await_only` hands the coroutine
+        from there to the caller's asyncio task, and waits for its value.
+        """
         if self._position is not None and self._position <= len(args):
             args = (*args[: self._position], session, *args[self._position :])
         elif not self.is_scoped:
             kwargs = kwargs | {_PARAMETER_NAME: session}
+        # Inside `once`, `session.commit()` only sets a savepoint. This lets the warning about that name the function.
         with commits.attribute_commits_to(function):
             value = function(*args, **kwargs)
             return await_only(value) if self.is_async else value
@@ -71,6 +77,7 @@ class SessionSource:
         parameters = dict(signature.parameters)
         if _PARAMETER_NAME not in parameters:
             raise TypeError(f"once: {name_of(function)} needs a parameter named session, by which it gets its session")
+        # The kinds that sort before VAR_POSITIONAL are the two that can be passed by position.
         if parameters.pop(_PARAMETER_NAME).kind < inspect.Parameter.VAR_POSITIONAL:
             self._position = list(signature.parameters).index(_PARAMETER_NAME)
         self.signature = signature.replace(parameters=list(parameters.values()))

@@ -6,7 +6,8 @@ of `result`:
 - `result_sha256` is the digest of the result, so the event can still be compared with its task's row in the views.
 - `kept_sha256` is the digest of the rest, so a later change of the text is found.
 
-The column `event_sha256` stays as it was, so a late duplicate of the event is still recognised.
+A third digest is in the column `event_sha256`. It covers the whole text as it arrived, and pruning leaves it as it is,
+so a late duplicate of the event is still recognised.
 """
 
 from __future__ import annotations
@@ -57,6 +58,7 @@ def classify_body(text: str, sha256: str) -> BodyState:
         kept_sha256 = _pruned_decoder.decode(text).kept_sha256
     except msgspec.MsgspecError:
         return BodyState.CHANGED
+    # `kept_sha256` was computed before that field itself was added. Cutting the field out gives that text back.
     rest = text.replace(f'"kept_sha256":"{kept_sha256}",', "", 1)
     return BodyState.PRUNED if _digest(rest.encode()) == kept_sha256 else BodyState.CHANGED
 

@@ -6,12 +6,17 @@ application's driver executes these statements:
 
     INSERT, with no value  ->  the application's own statements  ->  STORE_VALUE  ->  COMMIT
 
-A receipt never changes after its COMMIT. One without a value shows that a statement such as TRUNCATE has committed the
-call halfway. A transaction locks its one receipt before any of the application's rows, so a second attempt waits at the
-INSERT while it holds no lock. `first_time` inserts the value `null` at once, in its caller's transaction.
+A receipt never changes after its COMMIT. If a committed receipt has no value, one of the application's statements, such
+as TRUNCATE, has made MySQL commit in the middle of the call. A transaction locks its one receipt before any of the
+application's rows, so a second attempt waits at the INSERT while it holds no lock.
 
-A receipt can have a *note*: a second row, written by the same INSERT, whose value describes the call. Its `step` begins
-with a hyphen, so it sorts before all receipts, and a worker of a release without notes never reads it.
+`first_time` also writes receipts when a task calls it. It has no return value to wait for, so its INSERT already has
+the JSON value `null`, and no STORE_VALUE follows.
+
+A receipt can have a *note*, by which a later attempt checks that it is making the same call. The note is a second row,
+written by the same INSERT, and its value has the digest of the call's `content` or the name of its function. A
+receipt's `step` is hexadecimal, and a note's begins with a hyphen, which sorts before all digits. So IS_RECEIPT can
+exclude the notes, and a worker of a release without notes never reads one.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -30,6 +35,7 @@ _ATTEMPT_VALUES: Final = (
     "%(task_key)s, %(queue_id)s, CONVERT(UNHEX(%(celery_id_hex)s) USING utf8mb4), %(task_id)s, %(attempt_id)s,"
     " CONNECTION_ID(), UTC_TIMESTAMP(6)"
 )
+"""The values that say which attempt of which task writes the row, on which connection, and when."""
 
 IS_RECEIPT: Final = "step >= '0'"
 """A condition that excludes the notes."""
@@ -53,12 +59,14 @@ SHORT_VALUES: Final = (
     f"SELECT step, value FROM receiver_receipts WHERE {_WHERE_HISTORY} AND step > %(after)s"
     f" AND attempt_id <> %(attempt_id)s AND LENGTH(value) <= {_SHORT_VALUE_BYTES} ORDER BY step LIMIT {PAGE_SIZE}"
 )
-"""Read a page of the receipts that other attempts have written, if their values are short."""
+"""Read a page of the receipts that other attempts have written, if their values are short. `after` is the last `step`
+of the previous page."""
 SAVEPOINT: Final = "SAVEPOINT receiver_once"
 ROLLBACK_TO_SAVEPOINT: Final = "ROLLBACK TO SAVEPOINT receiver_once"
 PREPARE_KILL: Final = "PREPARE once_kill FROM %(kill)s"
 EXECUTE_KILL: Final = "EXECUTE once_kill"
-"""End the session of an earlier attempt that holds a receipt. A proxy could intercept a KILL that is not prepared."""
+"""PREPARE_KILL and EXECUTE_KILL end the MySQL session of an earlier attempt that still has the lock on a receipt. The
+parameter `kill` is the text of the KILL statement. It is prepared, because a proxy could intercept a plain one."""
 
 
 class Receipt(NamedTuple):
@@ -70,7 +78,11 @@ class Receipt(NamedTuple):
 
 
 def step_of(scope: str, key: str) -> str:
-    """Return the column `step` for a call's key. Stored receipts depend on this, so it may never change."""
+    """Return the column `step` for the `key` that the application has passed to `once`.
+
+    `scope` has the task's name and a digest of its payload, to tell apart two tasks with the same `task_key`. Stored
+    receipts depend on this formula, so it may never change.
+    """
     return hashlib.sha256(f"{scope}\n{key}".encode()).hexdigest()[:32]
 
 

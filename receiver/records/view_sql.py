@@ -4,7 +4,10 @@ A view has the state and the result of the task's event with the highest version
 (`receiver.inbox`) has its own SQL. It creates the row, and only moves it to a higher version. `receiver rebuild-view`
 repairs the row from the events in the inbox, and pruning removes it together with them.
 
-Views are locked after events, in the order of their keys. `$scope` selects the rows of one receiver name and queue.
+The column `applied_events` counts the events that have updated the view. To avoid deadlocks, every transaction locks
+the events first and then the views, each in the order of their keys.
+
+In the SQL, `$name` is a parameter, and `$scope` selects the rows of one receiver name and queue.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -32,8 +35,10 @@ PAGE: Final = sql(
     f"SELECT {_DIGEST_COLUMNS} FROM receiver_task_views AS v WHERE $scope AND task_id > $after"
     " ORDER BY task_id LIMIT $most"
 )
+"""Like DIGESTS, for the next `$most` views after the task id `$after`."""
 LAST_EVENTS: Final = sql(f"SELECT v.last_event_id, i.event_sha256 {_FROM_WITH_LAST_EVENT}")
-# The text of an event has the id of its task exactly in this form, because it is canonical.
+"""Read the id and the digest of the event from which each view was last updated."""
+# Events are stored as canonical JSON, which has no spaces, so a search in the text finds the task's id.
 WITH_EVENTS: Final = sql(
     f"""SELECT {_DIGEST_COLUMNS}, INSTR(i.event, CONCAT('"task_id":"', v.task_id, '"')) > 0 {_FROM_WITH_LAST_EVENT}"""
 )
@@ -43,7 +48,11 @@ LOCK: Final = sql(f"SELECT {_DIGEST_COLUMNS} {_FROM_TASK_IDS} FOR UPDATE")
 LOCK_OLD: Final = sql(
     f"SELECT task_id, last_event_id, applied_events, updated_at < $before {_FROM_TASK_IDS} FOR UPDATE SKIP LOCKED"
 )
-"""Skips locked views. The application can lock views by reading them, and must not get a deadlock from pruning."""
+"""Lock views for pruning, and read whether each was last updated before `$before`.
+
+Views that are already locked are skipped. The application can lock views by reading them, and if pruning waited for
+those locks, the application could get a deadlock.
+"""
 _TABLE_AND_SET: Final = (
     "receiver_task_views SET task_version = $task_version, last_event_id = $last_event_id, state = $state,"
     " updated_at = UTC_TIMESTAMP(6)"
@@ -55,7 +64,7 @@ CREATE: Final = sql(
 )
 REPLACE: Final = sql(f"UPDATE {_TABLE_AND_SET}, result = $result {_WHERE_TASK}")
 REPLACE_BUT_RESULT: Final = sql(f"UPDATE {_TABLE_AND_SET} {_WHERE_TASK}")
-"""Like REPLACE, but the view keeps its result."""
+"""Like REPLACE, but the view keeps its result. This is for an event whose own result was pruned."""
 SET_COUNT: Final = sql(f"UPDATE receiver_task_views SET applied_events = $applied_events {_WHERE_TASK}")
 REMOVE: Final = sql(f"DELETE FROM receiver_task_views {_WHERE_TASK}")
 """Deletes one view. For a list of ids, MySQL may read all views of the scope, and wait for the lock of each."""
@@ -64,16 +73,23 @@ STATES: Final = sql(
     "SELECT task_id, state, updated_at, applied_events FROM receiver_task_views FORCE INDEX (PRIMARY)"
     " WHERE $scope AND task_id IN ($task_ids)"
 )
+"""Read the rows of `ViewState`, by which pruning decides whether a task is old enough."""
 OUTCOMES: Final = sql(
     "SELECT task_id, state, updated_at, last_event_id,"
     """ state <> 'SUCCEEDED' OR LOCATE('"continued":true', COALESCE(result, ''))"""
     " FROM receiver_task_views FORCE INDEX (PRIMARY)"
     " WHERE consumer_name IN ($names) AND queue_id = $queue_id AND task_id IN ($task_ids) ORDER BY updated_at"
 )
+"""Read how tasks have ended, under any of the receiver names in `$names`, for the pruning of `once`'s receipts.
+
+The last column is `Outcome.may_continue`. A Celery task that is retried can end as a success in Orbit, and its result
+then has `"continued":true`.
+"""
 SIZES: Final = sql(
     "SELECT last_event_id, LENGTH(result) FROM receiver_task_views FORCE INDEX (PRIMARY)"
     " WHERE $scope AND task_id IN ($task_ids)"
 )
+"""Read the size of each result, with which pruning limits the bytes that one transaction deletes."""
 
 
 class Outcome(NamedTuple):

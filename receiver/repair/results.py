@@ -1,7 +1,11 @@
 """Retry or discard results that the receiver could not store, for the dashboard and for `receiver quarantine`.
 
-Such a result is known in two places, which these functions keep in agreement. Orbit has its *delivery*, which it
-retries until that expires. The quarantine, the receiver's dead-letter table, has an entry with a copy of the event.
+Such a result is known in two places, which these functions keep in agreement:
+
+- Orbit has its *delivery*. That is PENDING while it waits to be sent again, LEASED while a receiver has it, and EXPIRED
+  when its attempts are used up. It ends as ACKED or DISCARDED. Its `cause` is a text about its last failure.
+- The quarantine, the receiver's dead-letter table, has an entry with a copy of the event, under the delivery's id. The
+  entry is OPEN until it is STORED or DISCARDED. A running receiver tries it again if a retry is *requested* in it.
 
 Nothing here runs a handler, so any process can call it. All functions raise OrbitError and DatabaseError, and are safe
 to cancel.
@@ -36,12 +40,12 @@ async def retry_results(
 ) -> set[str]:
     """Have a worker try each of these results once more, also a discarded one. Safe to repeat.
 
-    Return the deliveries whose results will be tried, or are stored. A delivery that only waits for the countdown of
-    its task's own retry is left alone.
+    Return the deliveries whose results will be tried, or are stored. A delivery that is only *counting down*, because
+    its task's function has asked to be called again after a delay, is left alone.
 
-    Orbit itself redelivers those that are pending or have expired. For all others, a retry is requested in the
-    quarantine. Orbit could only speed up all deliveries with the same cause together, and it never delivers a discarded
-    or acknowledged one.
+    A pending delivery comes again anyway, and an expired one gets one more attempt in Orbit. For all others, a retry is
+    requested in the quarantine. Orbit cannot do that for them: it never delivers a discarded or acknowledged one, and
+    can only speed up all deliveries with the same cause together.
     """
     deliveries = await find_deliveries(client, subscription_id, delivery_ids)
     states = await quarantine.read_states(delivery_ids)
@@ -57,7 +61,8 @@ async def retry_results(
     not_due = [delivery for delivery in failed if delivery.delivery_id not in due]
     await add_missing_rows(client, subscription_id, quarantine, not_due)
     states = await quarantine.read_states(delivery_ids)
-    # Copy Orbit's discards first. Otherwise, a receiver would copy them a moment later, and so withdraw the request.
+    # If a delivery is discarded in Orbit, a running receiver soon discards its open entry too, which would withdraw our
+    # request. So discard such entries now, before the request is made.
     open_entries = _entry_ids_in(QuarantineState.OPEN, states)
     await quarantine.discard(*(_delivery_ids_in(DeliveryState.DISCARDED, failed) & open_entries))
     acknowledged_without_entry = _delivery_ids_in(DeliveryState.ACKED, deliveries) - states.keys()
@@ -72,9 +77,10 @@ async def discard_results(
 ) -> set[str]:
     """Discard these results, and return the deliveries of those that will not be stored. Safe to repeat.
 
-    This does not wait for a delivery that a receiver is trying at this moment. The discard in the quarantine still
-    applies. Orbit then lists the delivery with the cause `discarded` until the discard is repeated. For the body of a
-    Celery task, a worker repeats it.
+    Orbit refuses to discard a delivery that a receiver is trying at this moment, and this function does not wait for
+    that. The discard in the quarantine still keeps the result from being stored later. Orbit then lists the delivery
+    with the cause `discarded`, until this function is called for it again. For a Celery task with `exactly_once`, a
+    worker does that by itself.
     """
     deliveries = await find_deliveries(client, subscription_id, delivery_ids)
     tried = [delivery for delivery in deliveries if _has_failed(delivery) or _is_counting_down(delivery)]
@@ -85,7 +91,8 @@ async def discard_results(
     )
     leased = await discard_in_orbit(client, quarantine, sorted(not_discarded_in_orbit))
     states = await quarantine.read_states(delivery_ids)
-    invalid = {delivery.delivery_id for delivery in tried} - states.keys()  # these cannot get a row
+    # An invalid event could not be copied into the quarantine, so it only counts as discarded if Orbit has done that.
+    invalid = {delivery.delivery_id for delivery in tried} - states.keys()
     return _entry_ids_in(QuarantineState.DISCARDED, states) | invalid.difference(leased)
 
 
@@ -112,6 +119,7 @@ async def add_missing_rows(
     lacking = {delivery.event_id: delivery for delivery in deliveries if delivery.delivery_id not in known}
     async for event in fetch_events(client, subscription_id, list(lacking)):  # an invalid one cannot be stored anyway
         cause = lacking[event.event_id].cause or "Orbit has no cause"
+        # Orbit's text of the cause names the outcome of the last try. Use that if the quarantine knows it as a reason.
         reason = next(
             (outcome for outcome in QUARANTINED_OUTCOMES if outcome == read_cause(cause).outcome), Outcome.UNAVAILABLE
         )
@@ -123,9 +131,8 @@ async def discard_in_orbit(client: OrbitClient, quarantine: Quarantine, delivery
     """Discard in Orbit what the quarantine has already discarded. Return the deliveries that are still leased."""
     # Orbit has no delivery of a result from before the subscription, which a replay can have refused.
     refused = await _change_each(client.discard_delivery, delivery_ids, ignore=ErrorCode.NOT_FOUND)
-    stored = _entry_ids_in(
-        QuarantineState.STORED, await quarantine.read_states(refused)
-    )  # these end with their acknowledgement
+    stored = _entry_ids_in(QuarantineState.STORED, await quarantine.read_states(refused))
+    # Orbit refuses to discard a leased delivery. If its event is stored by now, it will be acknowledged, and so ends.
     return sorted(set(refused) - stored)
 
 
@@ -141,7 +148,7 @@ async def redeliver(
     causes = {
         delivery.cause for delivery in deliveries if delivery.cause and delivery.state is not DeliveryState.EXPIRED
     }
-    # These come first, because they need no more than the credential of a receiver.
+    # The waiting ones come first, because a receiver's credential is enough for them. Granting attempts can need more.
     waiting = sum([await client.retry_failed(subscription_id, cause=cause) for cause in causes])
     return waiting, await grant_attempts(client, expired, attempts)
 
@@ -157,7 +164,8 @@ async def grant_attempts(client: OrbitClient, delivery_ids: Sequence[str], attem
 async def note_replayed(client: OrbitClient, subscription_id: str, stored: Sequence[str]) -> None:
     """Tell Orbit that these events from before the subscription are now stored.
 
-    They had no delivery, so the quarantine uses their event ids as delivery ids.
+    `stored` has event ids. Such events come from a replay, and have no delivery, so the quarantine files them under
+    their event ids. Once Orbit knows of them, it is noticed if a restore loses them.
     """
     for start in range(0, len(stored), READ_MAX):
         await client.note_replayed(subscription_id, stored[start : start + READ_MAX])
@@ -189,19 +197,22 @@ async def _change_each(
             elif ignore is None or error.code != ignore:
                 raise
 
-    # More at a time would wait for a connection, and give up if Orbit is slow.
+    # The client has CONNECTIONS connections. Further calls would wait for one, and time out if Orbit is slow.
     for start in range(0, len(delivery_ids), CONNECTIONS):
         await asyncio.gather(*map(change_one, delivery_ids[start : start + CONNECTIONS]))
     return refused
 
 
 def _is_counting_down(delivery: DeliveryRecord) -> bool:
-    """Whether the delivery waits because the body of its `exactly_once` task has asked for a retry."""
+    """Whether the delivery only waits for a retry that the function of an `exactly_once` task has asked for.
+
+    That function runs while its result is stored, so its retry is another delivery of the same result.
+    """
     return delivery.cause == RETRYING and delivery.state in {DeliveryState.PENDING, DeliveryState.LEASED}
 
 
 def _has_failed(delivery: DeliveryRecord) -> bool:
-    """Whether a delivery was sent and not acknowledged. A delivery has an epoch from its first lease on."""
+    """Whether a delivery was sent and not acknowledged. Its `epoch` counts how often it was sent."""
     if delivery.state in {DeliveryState.EXPIRED, DeliveryState.DISCARDED}:
         return True
     return bool(delivery.epoch) and delivery.state is not DeliveryState.ACKED and not _is_counting_down(delivery)

@@ -1,6 +1,10 @@
 """Helpers that read a subscription's deliveries and events from Orbit, page by page.
 
-A *delivery* is Orbit's record of sending one event to one subscription. Its `epoch` is 0 until it is first sent.
+A *delivery* is Orbit's record of sending one event to one subscription. It is PENDING while it waits to be sent, LEASED
+while a consumer has it, and EXPIRED when its attempts are used up. It ends as acknowledged, or as DISCARDED by an
+operator. Its `epoch` counts how often it was sent.
+
+The commands that check, repair or prune the receiver's tables use these helpers to compare them with Orbit.
 """
 
 from __future__ import annotations
@@ -30,13 +34,16 @@ async def list_tried_deliveries(client: OrbitClient, subscription_id: str) -> li
     Raises OrbitError. Safe to cancel.
     """
     deliveries: dict[str, DeliveryRecord] = {}
-    # A delivery that becomes due while the pages are read is only in the second list of PENDING ones.
+    # PENDING is read twice. Otherwise, a delivery that goes back from LEASED to PENDING between the first two lists
+    # would be in neither.
     for state in (DeliveryState.PENDING, DeliveryState.LEASED, DeliveryState.PENDING, DeliveryState.EXPIRED):
         async for page in delivery_pages(client, subscription_id, state):
             tried = {
                 delivery.delivery_id: delivery for delivery in page if delivery.epoch or state is DeliveryState.EXPIRED
             }
-            if not tried:  # Orbit sends the oldest first, so the rest is the backlog, which can be long
+            # Orbit lists and sends the oldest first. So after a page of untried deliveries, only the unsent backlog
+            # follows, which can be long.
+            if not tried:
                 break
             deliveries |= tried
     return list(deliveries.values())
@@ -59,7 +66,8 @@ async def filter_by_state(
             page = await client.list_deliveries(subscription_id, state=state, limit=MAX_IDS_PER_REQUEST, ids=batch)
             deliveries += page.deliveries
     except HTTPError as error:
-        if error.code != ErrorCode.INVALID_ARGUMENT:  # a node older than 0.4.0 can only list all of them
+        # An Orbit server older than 0.4.0 refuses `ids`, so list all deliveries in this state instead.
+        if error.code != ErrorCode.INVALID_ARGUMENT:
             raise
         deliveries = await list_deliveries_in_state(client, subscription_id, state)
     return {delivery.delivery_id for delivery in deliveries}.intersection(among)
@@ -90,6 +98,7 @@ async def events_in_orbit(client: OrbitClient, subscription_id: str, event_ids: 
     in_orbit: set[str] = set()
     while event_ids:
         texts = (await client.read_events(subscription_id, list(event_ids[:PAGE_SIZE]))).texts
+        # Orbit may answer for only the first of the ids, and has None for an event that it lacks.
         in_orbit.update(event_id for event_id, text in zip(event_ids, texts, strict=False) if text is not None)
         event_ids = event_ids[len(texts) :]
     return in_orbit

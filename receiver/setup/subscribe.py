@@ -2,6 +2,10 @@
 
 `receiver init --subscribe` creates one for each receiver name and queue. The other commands look it up with
 `with_subscription`. A subscription's *window* limits how many events can be unacknowledged at a time.
+
+At its first start, a receiver writes a *binding* into its subscription, which has the receiver's name. `receiver bind`
+can change that name, and Orbit then lists the old one in `earlier_names`. Before there is a binding, the name is only
+known from the idempotency key with which the subscription was created.
 """
 
 from __future__ import annotations
@@ -28,7 +32,7 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings, Settings
 
 _LEGACY_WINDOW: Final = 64
-"""The window with which release a9db0ec created its subscriptions."""
+"""The window with which release 0.1.0 created its subscriptions."""
 _KEY_PREFIX: Final = "receiver."
 
 
@@ -49,7 +53,8 @@ async def _subscribe(settings: Settings, client: OrbitClient) -> Subscription:
     types = [event_type for event_type in EventType if event_type.value in RESULT_EVENT_TYPES]
     request = CreateSubscription(queue_id=queue_id, event_types=types)
     for subscription in (await _list_visible_subscriptions(client)).subscriptions:
-        # `receiver bind` has given a subscription this name. A new one would lack its waiting results.
+        # The receiver was renamed to this name, so its subscription was created with the old name's key. The new key
+        # would create a second subscription, without the results that wait in the first.
         if subscription.earlier_names and subscription.binding and subscription.binding.name == settings.consumer_name:
             return subscription
     try:
@@ -57,7 +62,8 @@ async def _subscribe(settings: Settings, client: OrbitClient) -> Subscription:
     except HTTPError as error:
         if error.code != "IDEMPOTENCY_CONFLICT":
             raise
-    # The subscription may have the earlier default window, which an older node takes for a different request.
+    # The subscription may have been created with the old default window. An older Orbit server then takes our request
+    # for a different one, so repeat it with that window.
     return await client.create_subscription(key, replace(request, window=_LEGACY_WINDOW))
 
 
@@ -90,7 +96,9 @@ async def with_subscription(settings: ConsumeSettings, client: OrbitClient | Non
         async with OrbitClient(settings.url, settings.credentials) as own_client:
             return await with_subscription(settings, own_client)
     page = await client.list_subscriptions()
-    if settings.embedded and not page.subscriptions:  # so that `status` and `doctor` work before the first worker
+    # An embedded Orbit, which is in the receiver's own database, gets its subscription from the first worker. Create it
+    # now, so that `status` and `doctor` also work before that.
+    if settings.embedded and not page.subscriptions:
         return dataclasses.replace(settings, subscription_id=(await _subscribe(settings, client)).subscription_id)
     name, names = settings.consumer_name, _receiver_names(page, settings.credentials.queue_id)
     matching = [subscription_id for subscription_id, receiver in names.items() if receiver == name]
@@ -98,6 +106,7 @@ async def with_subscription(settings: ConsumeSettings, client: OrbitClient | Non
         return dataclasses.replace(settings, subscription_id=matching[0])
     if matching:
         reason = f"the receiver {name} has several subscriptions; set it to one of {', '.join(matching)}"
+    # `keys` has the idempotency key of each subscription. An older Orbit does not send it.
     elif page.subscriptions and page.keys is UNSET:
         reason = f"this version of Orbit does not tell which subscription was made for {name}; see `orbit sub list`"
     else:

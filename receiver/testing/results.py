@@ -1,4 +1,9 @@
-"""Test a handler on a real MySQL, without Orbit: `await apply(on_result, make_event({"total": 5}), dsn=dsn)`."""
+"""Test a handler on a real MySQL, without Orbit: `await apply(on_result, make_event({"total": 5}), dsn=dsn)`.
+
+A *handler* here is the application's function `(tx, event)`, which a receiver calls in the transaction that stores a
+task's result. `make_event` builds such a result, `apply` stores it and calls the handler, and `submitted` lists the
+tasks that were written into the outbox table meanwhile.
+"""
 
 from __future__ import annotations
 
@@ -38,6 +43,7 @@ if TYPE_CHECKING:
 QUEUE_ID: Final = "1" * 32
 
 _EVENT_TYPE_BY_STATE: Final = {RULES[name].state: name for name in sorted(RESULT_EVENT_TYPES)}
+"""`RULES` says for each type of event which state its task has, and which members the event must have."""
 
 
 class Submitted(NamedTuple):
@@ -63,8 +69,8 @@ def make_event(
 ) -> Event:
     """Return a new result event, of a new task unless `task_id` is given. Raises ValueError for invalid arguments.
 
-    `result` is what a worker's handler returns. `members` are further members of the event, such as `key`, `labels`,
-    `handler`, `retry_of` and `error_code`.
+    `result` is the value that the task has returned. `members` are further members of the event, such as `key`,
+    `labels`, `handler` (the task's name), `retry_of` and `error_code`.
     """
     if state not in _EVENT_TYPE_BY_STATE:
         raise ValueError(f"state: must be one of {', '.join(_EVENT_TYPE_BY_STATE)}")
@@ -103,9 +109,10 @@ async def apply(
     `init` and `Store.apply`.
     """
     handler = check_handler(handler)
-    separate_loops()
+    separate_loops()  # under gevent, this keeps other greenlets from seeing our event loop as their own
     if dsn is None:
         dsn = await get_test_dsn_async()
+    # `mistakes` collects what the handler does wrong without failing, such as a write through another connection.
     database, mistakes = DSN.parse(dsn, source="dsn"), load_mistakes(os.environ)
     with suppress(AlreadyInstalled):
         await init(database)

@@ -3,9 +3,10 @@
 A sender calls `without_defaults`, and the worker restores the message with `with_defaults`. The size matters, because
 MySQL's binary log has about ten copies of each payload.
 
-A worker of 0.5.0 restores nothing, so a field is only left out if `task.request` has the same value without it. That is
-not true of `stamps`, `timelimit`, `ignore_result` and the properties. Tasks that are already queued rely on these
-defaults, so they may never change.
+During a deploy, a worker of release 0.5.0 can get the message, and it does not call `with_defaults`. So a field is only
+left out if Celery fills in the same value in `task.request` by itself. It does not for the headers `stamps`,
+`timelimit` and `ignore_result`, or for the message's `properties`, so these always stay. Tasks that are already queued
+rely on the defaults here, so they may never change.
 """
 
 from __future__ import annotations
@@ -48,7 +49,8 @@ DESCRIBING_HEADERS: Final = (
 NO_STEPS_FIELD: Final = "no_steps"
 """The field by which an encrypted message says that no chain, link or chord follows it."""
 
-# A body is the list of the arguments, the keyword arguments and the further steps. These are two ways for it to end.
+# A body is the JSON list `[args, kwargs, steps]`, where the *steps* are the tasks that follow this one. If there are
+# none, Celery ends the body with _NULL_STEPS, and we store the shorter _EMPTY_STEPS instead.
 _NULL_STEPS: Final = ', {"callbacks": null, "errbacks": null, "chain": null, "chord": null}]'
 _EMPTY_STEPS: Final = ", {}]"
 
@@ -71,7 +73,8 @@ def with_defaults(message: Message) -> Message:
 def with_compression(message: Message) -> Message:
     """Return a message as Celery sends it with `compression="zlib"`, which the workers of every release can read."""
     is_binary = message["properties"]["body_encoding"] == "base64"
-    # The decoder of another text format would get bytes instead of its text.
+    # Leave a message alone if it is already compressed, or is text in another format than JSON. Decompression gives
+    # bytes, and the decoder of such a format expects a str.
     if message["headers"].get("compression") or not (is_binary or message["content-type"] == "application/json"):
         return message
     body, method = compress(b64decode(message["body"]) if is_binary else message["body"], "zlib")
@@ -83,7 +86,10 @@ def with_compression(message: Message) -> Message:
 
 
 def may_have_steps(message: Message) -> bool:
-    """Whether a chain, a link or a chord can follow a stored message. Only one in JSON can tell that none does."""
+    """Whether a chain, a link or a chord can follow a stored message, judged without decoding its body.
+
+    It is only false for a JSON body that ends with no steps, and for an encrypted message with NO_STEPS_FIELD.
+    """
     return not (NO_STEPS_FIELD in message or str(message.get("body")).endswith(_EMPTY_STEPS))
 
 

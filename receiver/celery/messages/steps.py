@@ -4,13 +4,16 @@ A *step* is a signature that a task's message names to run after it: the rest of
 the body of its chord. Callbacks and errbacks are *links*. A task that runs twice, as after a crash with `acks_late`,
 publishes its steps twice.
 
-Celery's task id alone cannot be a step's key, because an application may use an id again, and then expects another run.
-So the key is derived from the id and from the *lineage*, which is the key of the task whose message names the step. A
-worker runs each task inside `track_steps`, and `conversion` asks that tracker for the key of each new message.
+Orbit runs only one task for each key. Celery's task id alone cannot be a step's key, because an application may use an
+id again, and then expects another run. So the key is derived from the step's id and from the *lineage*, which is the
+key of the task whose message names the step. For example, in the chain `a | b`, the key of `b` is a digest of the key
+of `a` and the id of `b`, however often `a` runs. A worker runs each task inside `track_steps`, and the module
+`conversion` asks that tracker for the key of each new message.
 
-A retry, or a replacement by a single task (`Task.replace`), takes over the id and the steps of its task, and with them
-the lineage. The tasks of a larger replacement each have their own, because with a shared one, their steps would look
-like duplicates. Nothing here does I/O.
+A retry, or a replacement by a single task (`Task.replace`), takes over the id and the steps of its task. So it also
+inherits the lineage, and its steps get the keys that they would have got from the original. If a task is replaced by a
+whole chain or group, each task in that has a lineage of its own, because with a shared one, their steps would look like
+duplicates. Nothing here does I/O.
 """
 
 from __future__ import annotations
@@ -44,15 +47,16 @@ _ID_OPTIONS: Final = ("task_id", "group_id", "root_id", "parent_id")
 class Lineage(NamedTuple):
     """What the keys of a task's steps are derived from. `key` is the task's own key, or the one that it inherits.
 
-    If the task is part of a replacement, `replaced` maps the id of the replaced task to that task's lineage. The
-    replacement's last step takes over this id, and so stays one task even if the replacement was sent twice.
+    If the task is part of a chain or group that replaces another task, `replaced` maps the Celery id of that task to
+    its lineage's key. Celery gives this id to the last step of the replacement. That step's key is derived from the
+    replaced task's lineage, so it runs once even if the replacement was sent twice.
     """
 
     key: str
     replaced: Mapping[str, str]
     link_id_seed: str
-    """Links without an id get one that is derived from this text. A retry has its own seed, because the links that
-    it inherits already have ids, which a new link must not repeat."""
+    """Links without a Celery id get one that is derived from this text. For a retry, it is the retry's own key, and not
+    the inherited one. The inherited links already have ids from the first seed, which a new link must not repeat."""
 
     def as_message_fields(self) -> dict[str, object]:
         """Return the fields with which a stored message inherits this lineage."""
@@ -61,9 +65,11 @@ class Lineage(NamedTuple):
 
 def lineage_of(message: Mapping[str, Any], key: str) -> Lineage:
     """Return the lineage of a stored message, whose own task has this key."""
-    # Up to 0.7.0, all tasks of a replacement were stored with a lineage. The one that may inherit it has a derived key.
+    # Only a task that takes over the id of another may inherit, and such a task always has a derived key. The field
+    # alone does not tell, because releases up to 0.7.0 have stored it in all tasks of a replacement.
     inherited = message.get(LINEAGE_FIELD, key) if is_derived(key) else key
-    # A requeued message is a copy of the first, made before its links had ids.
+    # A requeued message is a copy of the original, made before its links had ids. So it needs the original's seed to
+    # give them the same ids.
     return Lineage(
         inherited, message.get(_REPLACED_FIELD, {}), link_id_seed=inherited if REQUEUES_FIELD in message else key
     )
@@ -84,9 +90,14 @@ class StepTracker:
     published: Counter[tuple[str, str]] = field(default_factory=Counter)
 
     def key_of(self, step_id: str, queue: str) -> DerivedKey | None:
-        """Return the key for a step, a retry or a replacement. Return None for a task that the application sends."""
+        """Return the key for a message that the running task publishes with the Celery id `step_id`.
+
+        Return None unless it is a step, a retry or a replacement, as for a task that the function sends with
+        `.delay()`.
+        """
         if step_id == self.request["id"]:
-            # Not the lineage, because all retries of a task share that and the id.
+            # A message with the task's own id is its retry or replacement. All retries share the lineage and the Celery
+            # id, so only Orbit's id of this task gives each one a key of its own.
             source = f"successor of {self.task_id}"
         elif step_id in self.step_ids:
             source = f"step of {self.lineage.replaced.get(step_id, self.lineage.key)}"
@@ -99,6 +110,7 @@ class StepTracker:
     def inherited_fields(self, headers: Mapping[str, Any]) -> dict[str, object]:
         """Return the fields that a new message with these headers inherits from the running task."""
         own_id, is_replacement = self.request["id"], _has_higher_count(NESTING_HEADER, headers, self.request)
+        # A message with another id only inherits something if it is part of a chain or group that replaces this task.
         if headers["id"] != own_id:
             return {_REPLACED_FIELD: {own_id: self.lineage.key}} if is_replacement and own_id else {}
         if is_replacement or _has_higher_count("retries", headers, self.request):
@@ -134,10 +146,13 @@ def collect_step_ids(request: Mapping[str, Any], args: object, link_id_seed: str
 
 
 def freeze_nested_links(celery: Any, request: dict[str, Any], link_id_seed: str) -> None:
-    """Give ids to the links that `collect_step_ids` skips, so that all are recognised when the tracer sends them.
+    """Give ids to the links that are or contain a chord or a nested canvas, which `collect_step_ids` skips.
 
-    The ids are deterministic, because both an operator's retry and their manual resolution can lead to the same step.
-    This is only for a task whose steps commit together, with its outcome; see `_assign_link_ids`.
+    With ids, they too are recognised as steps when Celery sends them. The ids are deterministic, because the same step
+    can be reached in two ways: an operator can retry the task, or resolve it by hand.
+
+    Only call this if all steps of the task are written in one transaction, together with its outcome. Otherwise, a
+    crash could leave half of a chord published, and fixed ids would be harmful; see `_assign_link_ids`.
     """
     for field_name in _LINK_FIELDS:
         for number, link in enumerate(request.get(field_name) or ()):
@@ -190,7 +205,7 @@ def _options_with_ids_in(value: object) -> Iterator[dict[str, Any]]:
 def _assign_link_ids(signature: Any, seed: str) -> None:
     """Give ids to a link that is a single task, or a chain or group of single tasks.
 
-    Celery would choose them only when it publishes the link, and so other ones each time.
+    Celery would only choose the ids when it publishes the link, at random, so a second run would have other keys.
 
     A link that is or becomes a chord keeps Celery's random ids. With fixed ones, if a crash cut its first publication
     short, the tasks of two publications would count for different groups, and neither would ever be complete.

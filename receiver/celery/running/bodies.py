@@ -1,7 +1,11 @@
 """Load a large Celery message from MySQL, in the thread or the process that runs its task.
 
-A message that is too large for a task of Orbit is stored in the table `receiver_bodies`. The task's payload is then
-only a *reference* to it; see `messages.large`. The functions here wrap a handler, so that it gets the whole message.
+A message that is too large for a task of Orbit is stored in parts in the table `receiver_bodies`. The task's payload is
+then only a *reference*, which has the message's main headers, and its location in REFERENCE_FIELD; see
+`receiver.celery.messages.large`. The functions here wrap a worker's handler, so that it gets the whole message.
+
+An *announcement* is an internal task that tells Celery how another task has ended, so that its state is stored and its
+callbacks run. Its message is a copy of that task's, with the outcome in the field `end`.
 """
 
 from __future__ import annotations
@@ -33,8 +37,8 @@ def wrap_task_handler(run: Handler) -> Handler:
         reference = parse_stored_message(bytes(payload))
         text = _read_message(reference[REFERENCE_FIELD], context)
         if text is None:
-            # Celery learns of this failure from an internal task, the announcement. The receiver usually builds that
-            # from the task's row in the outbox, but a restore that has lost the message has lost that row too.
+            # Write the announcement of this failure here. The receiver usually builds it from the task's row in the
+            # outbox, but a restore that has lost the message has lost that row too.
             with outages.wait_during_task(context):
                 writing.write(build_announcement(reference, state="FAILED", code=large.MESSAGE_MISSING))
             raise WorkerFailure(large.MESSAGE_MISSING, details={"table": "receiver_bodies"})
@@ -44,23 +48,29 @@ def wrap_task_handler(run: Handler) -> Handler:
 
 
 def wrap_announcement_handler(announce: Handler) -> Handler:
-    """Like `wrap_task_handler`, for an announcement: the internal task that tells Celery how a task has ended.
+    """Like `wrap_task_handler`, for the handler of announcements.
 
-    If the message is missing, this goes on with a placeholder. Otherwise, the task would stay PENDING.
+    If the message is missing, this goes on with a placeholder. Otherwise, Celery would never learn that the task has
+    ended, and would show it as PENDING for ever.
     """
 
     def announce_large(payload: Raw, context: TaskContext) -> object:
         reference = parse_stored_message(bytes(payload))
         text = _read_message(reference[REFERENCE_FIELD], context)
         message = large.placeholder_for_missing(reference) if text is None else parse_stored_message(text)
-        message.setdefault("end", reference["end"])  # if the rows are those of the task that has ended
+        # An announcement can refer to the stored message of the ended task itself, which has no `end`. The outcome is
+        # then only in the reference.
+        message.setdefault("end", reference["end"])
         return announce(Raw(json.dumps(message).encode()), context)
 
     return announce_large
 
 
 def _read_message(location: Mapping[str, Any], context: TaskContext) -> bytes | None:
-    """Return a stored message, or None if it is missing or damaged. Raises WorkerFailure."""
+    """Return a stored message, or None if it is missing or damaged. Raises WorkerFailure.
+
+    If MySQL is unavailable, `wait_during_task` keeps trying until the task is told to stop.
+    """
     try:
         with outages.wait_during_task(context):
             rows = own_connection.fetch(READ_PARTS, {"sha256": location["sha256"]})
@@ -68,6 +78,7 @@ def _read_message(location: Mapping[str, Any], context: TaskContext) -> bytes | 
         _log.warning("large message not read", key=location["key"], reason=str(error))
         raise WorkerFailure("MESSAGE_NOT_READ", retryable=True) from error  # nothing of the task has run
     text = b"".join(part for (part,) in rows)
+    # Without any rows the text is empty, so this also finds a missing message.
     if large.digest_of(location["key"], text) != location["sha256"]:
         todo = "restore its rows of receiver_bodies and retry the task, or send it again"
         _log.error("large message missing", key=location["key"], todo=todo)

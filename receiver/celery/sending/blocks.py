@@ -1,7 +1,8 @@
 """Track which `with joining(session):` block the caller is in. No I/O, and no import of SQLAlchemy.
 
-Celery tasks that are sent inside such a block commit with that session. `joining` keeps a `Block` in a context
-variable, and `writing` calls `current_block` for each task, to find the session that must write it.
+Celery tasks that are sent inside such a block are written through that session of SQLAlchemy, and commit with it. The
+module `joining` keeps a `Block` in a context variable. The module `writing` calls `current_block` for each task, to
+find the session that must write it.
 """
 
 from __future__ import annotations
@@ -17,14 +18,21 @@ from receiver.receipts.deferred_tasks import is_deferring_tasks
 
 @dataclass(slots=True)
 class BlockExit:
-    """Whether a block has ended with an exception. It is a separate object, so that `SentTask` can share it."""
+    """Whether a block has ended with an exception. If so, a rollback of its tasks is intended, and needs no warning.
+
+    It is a separate object, so that `SentTask` can share it without referring to the block and its session.
+    """
 
     has_raised: bool = False
 
 
 @dataclass(slots=True)
 class Block:
-    """One `with joining(...)` block. A background task has a copy of the context, and so can see one that has ended."""
+    """One `with joining(...)` block.
+
+    An asyncio task or a thread that was started inside it has a copy of the context variables, and so can still see
+    this object after the block has ended.
+    """
 
     find_session: Callable[[], Any] | None
     """Returns the session or connection of the caller. It is None once the block has ended."""
@@ -32,8 +40,11 @@ class Block:
     is_inside_once: bool = field(default_factory=is_deferring_tasks)
     """Whether the block began inside a function with `@once(session=...)`, which holds tasks back until its commit."""
     has_sent: bool = False
+    """Whether a task was sent through this block."""
     has_committed: bool = False
+    """Whether a session has committed inside this block."""
     has_warned_of_eager: bool = False
+    """Whether the warning was logged that an eager Celery task runs before the block's transaction has committed."""
     block_exit: BlockExit = field(default_factory=BlockExit)
     cancelled_in_thread: int | None = None
     """The id of the event loop's thread if the block was cancelled. It has then only ended for that thread."""
@@ -46,21 +57,24 @@ class Block:
     def end(self, *, has_raised: bool, is_cancelled: bool) -> None:
         """End the block. After a cancellation, it stays open for other threads.
 
-        A cancellation does not stop the thread of a sync view, whose tasks must not commit without its rows.
+        In FastAPI, an async dependency can open the block on the event loop, while the request's plain `def` view runs
+        in a thread. Cancelling the request does not stop that thread. If the block ended for it too, its further tasks
+        would commit at once, without the rows that they belong to.
         """
         self.block_exit.has_raised = has_raised
         if is_cancelled:
             self.cancelled_in_thread = get_ident()
-            self.block_exit = BlockExit()  # the view's thread has seen no exception, so its lost tasks get a warning
+            # That thread has seen no exception. So the tasks that it sends from now on get a warning if they are lost.
+            self.block_exit = BlockExit()
         else:
             self.find_session = None
 
 
 class SentTask:
-    """A task that was sent in a block, with what `uncommitted` needs to warn if it is never committed.
+    """A task that was sent in a block, with what the module `uncommitted` needs to warn if it is never committed.
 
-    A pooled connection keeps this, so it must not refer to the session. `follows_commit` says that the session had
-    already committed once in the block.
+    A pooled connection keeps this object, so it must not refer to the session. `follows_commit` says that the task was
+    sent after a commit in the block. Its loss then gets a warning even if the block ends with an exception.
     """
 
     def __init__(self, name: str, block: Block, follows_commit: bool) -> None:
@@ -71,7 +85,11 @@ INNERMOST: Final[ContextVar[Block | None]] = ContextVar("receiver_celery_block",
 
 
 def current_block() -> Block | None:
-    """Return the innermost block that has not ended. Inside `@once(session=...)`, the blocks around it do not count."""
+    """Return the innermost block that has not ended for this thread, or None.
+
+    Inside a function with `@once(session=...)`, tasks must commit with that function's own transaction. So a block that
+    began outside of it does not count. `is_deferring_tasks` tells whether the caller is inside such a function.
+    """
     block = INNERMOST.get()
     while block is not None and (block.find_session is None or block.cancelled_in_thread == get_ident()):
         block = block.outer

@@ -1,7 +1,11 @@
 """The public `joining(session)`, which makes Celery tasks commit or roll back with a transaction of SQLAlchemy.
 
 Inside `with joining(session):`, `.delay()` writes its task into the outbox table through that session. This module only
-opens and ends the block. `blocks` keeps it in a context variable, and `deferred` writes the tasks.
+opens and ends the block. The module `blocks` keeps it in a context variable, and the module `deferred` writes the
+tasks.
+
+A *view* here is the function that handles a web request. A *result function* is the application's function that the
+receiver calls in the transaction that stores a task's result; `CURRENT_CALL` is set while one runs.
 """
 
 from __future__ import annotations
@@ -38,8 +42,12 @@ _USE_RUN_SYNC: Final = (
 
 _standard_log: Final = logging.getLogger("receiver.celery")  # a web process has the application's logging, not ours
 
+# Importing this module has two effects. First, it installs SQLAlchemy listeners that follow the commits and rollbacks
+# of all sessions, because a block can begin in the middle of a transaction.
 deferred.listen()
-pools.grow_on_demand()  # kombu may only load the transport when the first senders already wait for its pool
+# Second, it lets kombu's pools grow for our transport, because a sender that waits for them while it holds a database
+# connection could deadlock. The transport does that too, but kombu may only load it when senders are already waiting.
+pools.grow_on_demand()
 
 
 def joining(session: Session | Connection | AsyncSession | scoped_session[Any] | async_scoped_session[Any]) -> _Joining:
@@ -68,7 +76,10 @@ class _Joining:
         try:
             blocks.INNERMOST.reset(self._token)
         except ValueError:
-            # An exception would roll back the rows of a request whose tasks are already committed.
+            # `reset` fails if the block ends in another context than it began in. If no task was sent through the
+            # block, the view probably could not see it, and has committed its tasks at once. That is only logged,
+            # because an exception would roll back the request's rows although their tasks are committed. GeneratorExit
+            # is no such mistake: it only closes a generator that was abandoned inside the block.
             if not self._block.has_sent and error_type is not GeneratorExit:
                 _standard_log.error(_DIFFERENT_CONTEXTS_MESSAGE)
 
@@ -88,6 +99,8 @@ class _Joining:
 
 def _make_session_finder(session: Any) -> Callable[[], Any]:
     """Return a function that gives the session to write with. For a scoped session, that depends on the caller."""
+    # `.delay()` cannot await. So an async session is only accepted if the write can be deferred to its next commit,
+    # which is not possible in a result function, or for an AsyncConnection.
     can_defer = isinstance(session, AsyncSession | async_scoped_session) and CURRENT_CALL.get() is None
     if inspect.iscoroutinefunction(session.execute) and not can_defer:
         raise TypeError(_USE_RUN_SYNC)

@@ -1,8 +1,9 @@
-"""Use Celery's own tracer in an application that has installed the one of the library celery-aio-pool.
+"""Use Celery's own tracer even if the application has installed the tracer of the library celery-aio-pool.
 
-The tracer is the function that calls a task with its signals and hooks. That library replaces Celery's `build_tracer`
-with a copy of an old version, which calls a task in another thread, with another event loop. So an async engine would
-be shared between two loops, and no time limit would reach a task. Our module `awaiting` runs async tasks instead.
+The tracer is the function that calls a task with its signals and hooks. To run `async def` tasks, applications let that
+library replace Celery's `build_tracer` with a copy of an old version. The copy calls a task in another thread, with
+another event loop. In our worker, an async database engine would then be shared between two loops, and no time limit
+would reach a task. Our module `awaiting` runs async tasks, so the library is not needed.
 """
 
 from __future__ import annotations
@@ -35,12 +36,14 @@ def bypass_tracer() -> None:
 def _redirect(library_function: FunctionType) -> None:
     """Make the library's function call `_build_tracer`, by replacing its code object with that of `_forward`.
 
-    Rebinding its name would not do, because a wrapper such as Sentry's keeps the function, and the library can install
-    it again.
+    Assigning another function to its name would not do. A wrapper such as Sentry's keeps a reference to the original
+    function object, and the library can install that object again. So the object itself is changed. `@cache` makes sure
+    that this happens only once.
     """
     build = partial(
         _build_tracer, _load_celery_builder(), _copy_function(library_function, library_function.__globals__)
     )
+    # `_forward` cannot see our globals, so it gets `build` as the default value of its keyword parameter.
     library_function.__defaults__, library_function.__kwdefaults__ = None, {"receiver_build": build}
     library_function.__code__ = _forward.__code__
 
@@ -57,7 +60,8 @@ def _build_tracer(
     if not uses_our_transport(task.app):
         return library_builder(name, task, *args, **kwargs)
     tracer = celery_builder(name, task, *args, **kwargs)
-    # The library also awaits a coroutine that a plain function returns.
+    # The library also awaits a coroutine that a plain function returns, so we do that too. `share_request` lets such a
+    # coroutine see the task's `self.request` although it runs in another thread.
     awaiting.share_request(task)
     wrap_task_function(tracer, lambda call: awaiting.await_if_coroutine(call()))
     return tracer
@@ -68,6 +72,8 @@ def _load_celery_builder() -> Callable[..., object]:
     spec = trace.__spec__
     module = module_from_spec(spec)
     spec.loader.exec_module(module)
+    # Only the function's code is taken from the second module. It must use the globals of the real one, and also its
+    # `TraceInfo`, because the default of `Info` is the second module's copy of that class.
     return partial(_copy_function(inspect.unwrap(module.build_tracer), vars(trace)), Info=trace.TraceInfo)
 
 

@@ -1,11 +1,13 @@
 """Let the `sync_to_async` calls of an eager async Celery task, such as Django's queries, run in the caller's thread.
 
-Under ASGI, asgiref has one thread for all blocking code of a request. If that thread calls a task eagerly and only
-waits for it, the task's queries wait for that thread in turn, which is a deadlock. Waiting inside `async_to_sync` makes
-the thread serve such calls, which then also see the caller's transaction.
+An *eager* task is not sent to a worker, but runs at once while its caller waits, as with `task_always_eager`. Under
+ASGI, asgiref has one thread for all blocking code of a request. If that thread calls an async task eagerly and just
+waits, the task's queries wait for that same thread, which is a deadlock. So the thread waits inside `async_to_sync`,
+where it runs the `sync_to_async` calls that are handed to its *executor*. They then also see the caller's transaction.
 
-The coroutine itself still runs on the loop of the module `loops`. `async_to_sync` would give it either a new loop for
-each call, which breaks shared clients, or the loop of the server, which a blocking task would stall.
+The coroutine itself still runs on the event loop that the module `loops` keeps for all tasks of the process. If
+`async_to_sync` ran it, it would get either a new loop for each call, which breaks clients that are shared between
+tasks, or the loop of the web server, which a blocking task would stall.
 """
 
 from __future__ import annotations
@@ -32,12 +34,14 @@ def run_coroutine(coroutine: Coroutine[Any, Any, object]) -> object:
         return call.wait()
 
     async def wait() -> object:
-        return call.wait()  # this blocks a loop that has nothing else to do
+        return call.wait()  # blocks the new loop that `async_to_sync` has made only for this wait
 
     try:
         return async_to_sync(wait, force_new_loop=True)()
     finally:
-        call.cancel()  # after an interrupt of the caller, nobody would serve the task
+        # If the caller was interrupted, as by Ctrl-C, no thread would run the coroutine's queries any more. If the
+        # coroutine has ended, this does nothing.
+        call.cancel()
 
 
 class _CoroutineCall:
@@ -57,7 +61,8 @@ class _CoroutineCall:
             return context.run(loops.run_coroutine, self._run(executor))
         finally:
             for variable, value in context.items():
-                # The values of asgiref's locals now belong to the loop's thread, so the caller could not read them.
+                # Skip the storage of asgiref's `Local` objects. It is now marked as belonging to the loop's thread, so
+                # the caller could no longer read its own values in it.
                 if type(value).__module__ != Local.__module__:
                     variable.set(value)
 

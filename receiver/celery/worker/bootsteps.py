@@ -1,7 +1,11 @@
 """Run an application's own Celery bootsteps in `receiver work`, and send the signal `heartbeat_sent`.
 
-Applications build liveness probes from these two. Our worker has only two of Celery's built-in steps: the timer, and
-the consumer's connection. A bootstep that requires any other is skipped, and `lifecycle` logs its name.
+A *bootstep* is a plugin that Celery starts and stops with its worker or with the worker's consumer, and a *blueprint*
+is the list of steps of one of these two parents. Applications use bootsteps and `heartbeat_sent` for liveness probes,
+for example to touch a file every few seconds.
+
+`receiver work` replaces Celery's worker, and has only two of its built-in steps: the timer, and the consumer's
+connection. A bootstep that requires any other is skipped, and the module `lifecycle` logs its name.
 """
 
 from __future__ import annotations
@@ -25,15 +29,20 @@ _log: Final = get_logger(__name__)
 
 _AVAILABLE_TO_WORKER: Final = Timer
 _AVAILABLE_TO_CONSUMER: Final = Connection
-"""A consumer has the worker's timer anyway. Its steps require the connection in order to start after it."""
+"""The one built-in step that the application's steps may require, for the worker and for the consumer. A consumer's
+steps can use the timer without requiring it. They usually require the connection only to start after it."""
 
 
 def can_run(step: Any, available: type) -> bool:
-    """Whether a step requires no built-in step of Celery but the `available` one. There is no pool and no hub here."""
+    """Whether a step needs, directly or through other steps, no built-in step of Celery but the `available` one.
+
+    Our worker has no others, such as Celery's process pool or its event loop (the hub).
+    """
     step = symbol_by_name(step)
     if step.__module__.startswith("celery."):
         return step is available
-    if issubclass(step, bootsteps.ConsumerStep):  # nothing can consume from the outbox
+    # Such a step reads messages from a broker's queue, which our transport does not offer.
+    if issubclass(step, bootsteps.ConsumerStep):
         return False
     return all(can_run(required, available) for required in step.requires)
 
@@ -66,13 +75,14 @@ class _TolerantBlueprint(bootsteps.Blueprint):  # type: ignore[misc]  # - Celery
             if requires_failed_step or (step in parent.steps and not _try_start(step, parent)):
                 failed.add(type(step))
         parent.steps[:] = [step for step in parent.steps if type(step) not in failed]
-        self.state, self.started = bootsteps.RUN, len(parent.steps)  # or Celery would stop none of them
+        # Celery's own `start` sets these, and its `stop` would not stop any step without them.
+        self.state, self.started = bootsteps.RUN, len(parent.steps)
 
     def stop(self, parent: Any) -> None:
-        """Stop the steps. Celery logs what a step raises here."""
+        """Stop the steps. Celery itself logs an error in a step's `stop`, but passes on one in its `close`."""
         try:
             super().stop(parent)
-        except Exception as error:  # noqa: BLE001 - except in `close`
+        except Exception as error:  # noqa: BLE001 - the application's steps can do anything
             _log_failure(error)
 
 
@@ -94,6 +104,7 @@ class Blueprint(_TolerantBlueprint):
         """Start the steps and the heartbeat."""
         super().start(parent)
         parent.consumer.blueprint.start(parent.consumer)
+        # The heartbeat only runs if the application has connected a listener to the signal.
         if signals.heartbeat_sent.receivers:
             Heart(parent.timer, _NullEventDispatcher()).start()
 
@@ -120,7 +131,9 @@ class Consumer:
         self.blueprint = _TolerantBlueprint(
             [step for step in self.app.steps["consumer"] if can_run(step, _AVAILABLE_TO_CONSUMER)]
         )
-        logging.getLogger(Connection.__module__).setLevel(logging.WARNING)  # it would claim to have reached a broker
+        # Celery's connection step would log at the level INFO that it has connected to a broker, although there is
+        # none.
+        logging.getLogger(Connection.__module__).setLevel(logging.WARNING)
 
     def connect(self) -> Any:
         """Return the connection for Celery's step. It can send tasks, but not consume them."""

@@ -1,13 +1,15 @@
 """Celery's `rate_limit`: decide when a worker may start the next task of one name. No clock, and no I/O.
 
-Starts are at least an interval apart. Celery's worker keeps tasks that are too early in its memory. Here, `gate` sends
-such a task back to Orbit with a delay, so that it takes up none of the worker's capacity. The time at which it is to
-come back is its *turn*, and the tasks that have been given turns form the *backlog*. A task does not come back exactly
-on time, and perhaps to another worker, so the interval is checked again then.
+Two starts must be at least an interval apart. Celery's own worker keeps tasks that are too early in its memory. Our
+worker's module `gate` sends such a task back to Orbit with a delay instead, so that it takes up none of the worker's
+capacity. The time at which it is to come back is its *turn*, and the tasks that have been given turns form the
+*backlog*. With an interval of 10 s, three early tasks get turns in about 10, 20 and 30 s. A task does not come back
+exactly on time, and perhaps to another worker, so the interval is checked again then.
 
-Nobody tells a worker that the tasks in its backlog were cancelled, revoked or taken by another worker. So a backlog
-only counts while its tasks come back. It is dropped when a possible start stays unused, and restored when a task with a
-turn in it arrives after all.
+Nobody tells a worker if the tasks in its backlog were cancelled, revoked or taken by another worker, and new tasks
+should not wait behind turns that nobody uses. So if a task could have started and none has come, the limiter assumes
+that the backlog is gone, and begins an empty one. If a task of the old backlog then arrives after all, that backlog
+counts again.
 """
 
 from __future__ import annotations
@@ -19,14 +21,14 @@ from typing import Final
 from kombu.utils.functional import LRUCache
 
 ROUND_TRIP_S: Final = 1.0
-"""Orbit cannot deliver a postponed task sooner than this, nor more exactly."""
+"""The shortest time in which a postponed task comes back from Orbit, and also how late it can be for its turn."""
 _MAX_REMEMBERED_TASKS: Final = 100_000
 """For how many postponed tasks of one name a limiter remembers which backlog they are in."""
 
 
 @dataclass(slots=True)
 class _Backlog:
-    """The postponed tasks, of which only the first free turn after them is known."""
+    """A backlog. It does not list its tasks, but only has the first free turn after all of them."""
 
     next_turn: float = -math.inf
 
@@ -42,11 +44,13 @@ class RateLimiter:
 
     def arrive(self, task_id: str, now: float) -> bool:
         """Note a task that wants to start, and return whether this limiter had given it a turn."""
+        # A task could have started a while ago, and none has. So the backlog seems to be gone.
         if now >= self._next_start + ROUND_TRIP_S:
             self._backlog = _Backlog()
         task_backlog = self._backlog_by_task.pop(task_id, None)
         if task_backlog and task_backlog.next_turn > self._backlog.next_turn:
-            self._backlog = task_backlog  # only some of its tasks are gone, or the worker was busy
+            # This task's backlog was dropped too soon: only some of its tasks are gone, or the worker was busy.
+            self._backlog = task_backlog
         return task_backlog is not None
 
     def has_backlog(self, now: float) -> bool:
@@ -66,8 +70,9 @@ class RateLimiter:
     def postpone(self, task_id: str, now: float, *, is_new: bool) -> float:
         """Return the seconds until an early task shall come back. As a rule, it gets the turn after the whole backlog.
 
-        A task in its first attempt (`is_new`) gets no turn in a long backlog yet. It comes back when the next start has
-        shown whether that backlog still exists.
+        There is one exception, for a task that comes for the first time (`is_new`) and would have to wait long. The
+        backlog before it may be gone already. So it gets no turn yet, and comes back just after the next possible
+        start, when `arrive` can tell whether that backlog still exists.
         """
         turn = max(now, self._next_start, self._backlog.next_turn)
         recheck_s = self.wait_s(now) + ROUND_TRIP_S

@@ -1,7 +1,8 @@
 """The lease with which the workers of `receiver work --beat` elect the leader that runs Celery's scheduler.
 
-It is the row named `beat` in the key-value table `receiver_state`. One term as the leader is called a *turn*, and has a
-random token. A `scope` has the `consumer_name` and `queue_id` of one receiver.
+The lease is the row named `beat` in the key-value table `receiver_state`. One term as the leader is called a *turn*,
+and has a random token. A `scope` has the `consumer_name` and `queue_id` of one receiver, and `$scope` in the SQL
+compares those two columns. A row with an empty value names no holder, and counts as no lease.
 
 The lease lasts for `LEASE_S` from the row's `updated_at`, by the database's clock. Acquiring, renewing, checking and
 releasing it each lock its row, so they happen one after the other.
@@ -33,6 +34,7 @@ _READ_LEASE: Final = sql(f"{_SELECT} WHERE $scope AND name = $name AND value <> 
 READ_LEASES_OF_ALL_QUEUES: Final = (
     f"{_SELECT} WHERE consumer_name = %(consumer_name)s AND name = %(name)s AND value <> ''"
 )
+"""For a separate `celery beat` process, which checks whether a worker runs a scheduler too."""
 _READ_TIMES: Final = sql("SELECT updated_at, UTC_TIMESTAMP(6) FROM receiver_state WHERE $scope AND name = $name")
 _LOCK: Final = (
     "SELECT value FROM receiver_state WHERE consumer_name = %(consumer_name)s AND queue_id = %(queue_id)s"
@@ -91,12 +93,16 @@ async def read_lease(transaction: Transaction, scope: Mapping[str, str]) -> Leas
 
 
 def is_available(lease: Lease | None, token: str) -> bool:
-    """Whether the turn with this token may begin. It can hold the lease already, if its COMMIT got no answer."""
+    """Whether the turn with this token may begin.
+
+    The lease can already have this token, if an earlier `acquire` has committed but its COMMIT got no answer.
+    """
     return lease is None or not lease.is_held or compare_digest(lease.holder.token, token)
 
 
 async def acquire(transaction: Transaction, *, scope: Mapping[str, str], token: str, candidate: Candidate) -> bool:
     """Begin a turn, unless another worker holds the lease. Return whether it has begun."""
+    # Create the row with an empty value if it is missing, so that there is a row to lock.
     value = await state.setdefault(transaction, scope, LEASE_NAME, "")
     ((renewed_at, now),) = await transaction.fetch(_READ_TIMES, {**scope, "name": LEASE_NAME})
     previous = parse_lease(value, renewed_at, now) if value else None
@@ -110,7 +116,8 @@ async def acquire(transaction: Transaction, *, scope: Mapping[str, str], token: 
 async def renew(transaction: Transaction, *, scope: Mapping[str, str], token: str, has_caught_up: bool) -> bool:
     """Extend a turn, and return whether it still has the lease.
 
-    `has_caught_up` says that its scheduler has sent all due runs at least once, which clears an earlier failure.
+    `has_caught_up` says that this turn's scheduler has at least once sent all periodic tasks that were due. That shows
+    that it works, so the `failure` of an earlier turn is cleared.
     """
     holder = _holder_with_token(await state.read(transaction, scope, LEASE_NAME, lock=True), token)
     if holder is not None:
@@ -127,8 +134,8 @@ async def release(transaction: Transaction, *, scope: Mapping[str, str], token: 
 def lock_and_check(writer: BeatWriter, scope: Mapping[str, str], token: str) -> bool:
     """Return whether a turn has the lease. If so, it keeps it until the end of the writer's transaction.
 
-    It does not matter here whether the lease has expired. Until another worker has replaced the token, none has read
-    the scheduler's state.
+    The leader calls this in the transaction in which it commits its scheduler's work. An expired lease is good enough
+    here: another worker only reads the scheduler's state after it has put its own token into the row.
     """
     rows = writer.execute(_LOCK, {**scope, "name": LEASE_NAME})
     return _holder_with_token(rows[0][0] if rows else None, token) is not None

@@ -1,7 +1,8 @@
 """The ids and states of joins and their members, and the row of a join. No I/O.
 
-A task with `after`, or the body of a Celery chord, waits as a blocked row of the outbox. Its *join* is the row that
-counts the tasks it waits for, its *members*. The docstring of this package has the transitions between the states.
+A task with the option `after=[keys]`, or the body (the callback) of a Celery chord, must wait for other tasks. Until
+then it is a blocked row of the outbox, the table from which tasks are submitted. Its *join* is the row that counts the
+tasks it waits for, its *members*. The docstring of this package has the transitions between the states.
 """
 
 from enum import StrEnum
@@ -15,8 +16,8 @@ PENDING: Final = "PENDING"
 MISSING: Final = "MISSING"
 SUCCEEDED: Final = "SUCCEEDED"
 FAILED: Final = "FAILED"
-"""States of a member. MISSING means that the outbox does not have its key. In any state but the first two, the
-member has finished. The further states are those of `TaskResult`."""
+"""These four are states of a member. PENDING has not finished yet, and MISSING means that the outbox has no task with
+its key. In any other state, the member has finished. Further states come from `TaskResult`, as in HOLDING_STATES."""
 HOLDING_STATES: Final = [FAILED, "CANCELLED", "NEEDS_REVIEW", "REFUSED", "DISCARDED", MISSING]
 """The states of a member that keep a task from starting until an operator acts."""
 
@@ -25,17 +26,20 @@ class JoinState(StrEnum):
     """The column `state` of a join."""
 
     UNKNOWN = "unknown"
-    """Members of a chord have ended, but the chord itself was not written."""
+    """Members of a chord have ended before the chord itself was written, as can happen in a replay after a restore. So
+    the join does not know its size or its blocked task."""
     WAITING = "waiting"
     HELD = "held"
     """A member has failed or is missing, so the task needs an operator."""
     FAILED = "failed"
     """All members of a chord have finished, but not all have succeeded."""
     READY = "ready"
-    """The members would release the task, but another transaction had locked its row. A check releases it soon."""
+    """The task could be released, but another transaction had locked its row. The periodic check tries again soon."""
     RELEASED = "released"
+    """The task is not blocked any more."""
     CLOSED = "closed"
-    """Nobody needs the members any more."""
+    """The join is over: its chord has sent the callback, or an operator or a cancellation has decided about the task.
+    """
 
 
 OPEN_JOIN_STATES: Final = (JoinState.UNKNOWN, JoinState.WAITING, JoinState.HELD, JoinState.FAILED, JoinState.READY)
@@ -47,8 +51,9 @@ COLUMNS: Final = "join_id, operation_key, queue_id, any_end, run, size, succeede
 class Join(NamedTuple):
     """A row of `receiver_joins`. `key` and `queue_id` name its blocked row in the outbox.
 
-    With `any_end`, a member that has failed counts like one that has succeeded. `run` grows when the id is used again.
-    `size` is the number of members, or None until that is known, and the next three count the members by state.
+    With `any_end`, a member that has failed counts like one that has succeeded. `run` grows by one when the application
+    uses the same id again, and only the members of the current run count. `size` is the number of members, or None
+    until that is known. `succeeded`, `failed` and `missing` count the members by state.
     """
 
     id: str
@@ -69,7 +74,7 @@ class Join(NamedTuple):
 
     @property
     def have_all_members_ended(self) -> bool:
-        """Whether all members have ended, apart from those that `add_to_chord` has added."""
+        """Whether all members have ended. Those that Celery's `add_to_chord` adds later are not in these counts."""
         return self.size is not None and self.succeeded + self.failed >= self.size
 
 
@@ -79,5 +84,5 @@ def after_join_id(key: str, queue_id: str) -> str:
 
 
 def chord_join_id(group_id: str) -> str:
-    """Return the id of the join for the `stored_id` of a chord's group."""
+    """Return the id of a chord's join. `group_id` is Celery's id of its header group, as the result backend has it."""
     return CHORD_PREFIX + group_id

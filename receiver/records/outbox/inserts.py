@@ -1,13 +1,19 @@
 """The SQL text of a task's INSERT into the outbox, and what it does if the task's idempotency key exists already.
 
 If the existing row is the same task, nothing changes. If it is another task, the statement assigns NULL to a NOT NULL
-column, so MySQL refuses it. A discarded row has given up its key, so the new task replaces it. What counts as the same
-task depends on the sender:
+column on purpose, so MySQL refuses it with error 1048. A discarded row has given up its key, so the new task replaces
+it. What counts as the same task depends on the sender:
 
-- For `outbox.task`, it is all of the content. The default timeout also equals the form that earlier releases wrote.
-- For an App's task, it is the name and the payload, because a release may change the options of a definition.
-- For an encrypted task, it is the name and a digest of the payload, because no two ciphertexts are equal.
-- With a key that is derived from an event, it is the name alone; see `receiver.outbox.keys`.
+- For `outbox.task`, it is the whole request (`_BY_CONTENT`). Releases up to 0.4.0 had another default timeout, so for a
+  task without a timeout, the digest that they would have stored is accepted too (`_BY_EITHER_CONTENT`).
+- For a task that is defined on an App, it is the name and the payload, because a release of the application may change
+  the options in the definition (`_BY_PAYLOAD`).
+- For an encrypted task, it is the name and a digest of the arguments, because no two ciphertexts are equal
+  (`_BY_DIGEST`).
+- If a handler submits a task and its key is derived from the handler's event, it is the name alone, because the payload
+  may differ when the handler is called again. This is `_BY_PAYLOAD` with zero bytes to compare.
+
+`receiver.outbox.request` computes the parameters. The column `handler` has the task's name.
 """
 
 from collections.abc import Mapping, Sequence
@@ -22,8 +28,10 @@ It must be idempotent, because it is repeated after a lost connection.
 """
 
 DIGEST_LABEL: Final = "arguments_sha256"
-"""A task label with a digest of the arguments, by which the relay compares a payload that has parts which differ in
-every replay, such as a trace. For an encrypted task, it has one digest for each of the sender's encryption keys.
+"""The name of a task's label that has a digest of its arguments.
+
+It is for payloads whose texts differ even if the arguments are equal, because they contain a trace id or are encrypted.
+For an encrypted task, the label has one digest for each of the sender's encryption keys.
 """
 DIGEST_LENGTH: Final = 16
 
@@ -39,9 +47,12 @@ _SAME_PAYLOAD: Final = (
     " IN (%(sorted_sha256)s, %(written_sha256)s)"
 )
 PAYLOAD_PARAMETERS: Final = ("payload_bytes", "sorted_sha256", "written_sha256")
+"""The parameters of `_SAME_PAYLOAD`: the length of the new payload, and its digests in two forms. `sorted_sha256` is
+for the JSON with sorted fields, and `written_sha256` for their original order, as release 0.4.0 has stored it."""
 UPSERT_PARAMETERS: Final = (*PAYLOAD_PARAMETERS, "digests_hex", "earlier_sha256")
 _BEFORE_DIGEST: Final = f'"{DIGEST_LABEL}":"'.encode()
-# The stored task's first digest is that of the key which has encrypted it.
+# Cut the first digest out of the stored request's label, and search for it among the new task's digests. The first is
+# the one for the encryption key with which the stored task was encrypted.
 _SAME_DIGEST: Final = (
     f"receiver_outbox.handler = new.handler AND LOCATE(SUBSTRING({_STORED_REQUEST},"
     f" LOCATE(UNHEX('{_BEFORE_DIGEST.hex()}'),"
@@ -59,7 +70,7 @@ _FEATURE_BY_TABLE: Final = {
 
 def _build_upsert(is_same_task: str) -> str:
     """Return the ON DUPLICATE KEY UPDATE clause, given the SQL condition under which both rows are the same task."""
-    # MySQL assigns from left to right, so `state` is last.
+    # MySQL assigns from left to right, and each IF must still see the old state. So `state` is assigned last.
     return (
         "AS new ON DUPLICATE KEY UPDATE request_sha256 ="
         f" IF({_IS_DISCARDED}, new.request_sha256, IF({is_same_task}, receiver_outbox.request_sha256, NULL)), "
@@ -80,6 +91,8 @@ _INSERT: Final = (
     " %(request_bytes)s, %(request_sha256)s, %(trace)s, {}, UTC_TIMESTAMP(6),"
     " SUBDATE(UTC_TIMESTAMP(6), INTERVAL %(head_start_s)s SECOND)) "
 )
+"""`{}` stands for the state and the reason. `due_at` is backdated by `head_start_s`, which gives the task its priority.
+"""
 
 
 def upsert_for(row: Mapping[str, Any]) -> str:

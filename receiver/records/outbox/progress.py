@@ -2,6 +2,8 @@
 
 `task.result(key)` and Django's task results run it on the application's own connection. It joins the outbox with the
 task's *view* (its latest state, in `receiver_task_views`) and with the event that has set that state.
+
+The *key* is the task's idempotency key, in the column `operation_key`. Two smaller queries by key are here as well.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -18,17 +20,23 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
 _MAX_ROWS_PER_KEY: Final = 10
-"""A key has a row for each queue that was named with it, and one for no queue. Orbit makes one task of them."""
+"""One key can have several rows, because the outbox's primary key includes the queue: a row for each `queue_id` with
+which it was submitted, and one without a queue. Orbit makes one task of them."""
 
 IS_DISCARDED: Final = (
     "SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY)"
     f" WHERE operation_key = %(key)s AND state = '{RowState.DISCARDED}' LIMIT 1"
 )
+"""Returns a row if the task with this key was discarded. The result backend asks this about the callback of a chord."""
 REQUEST_OF_KEY: Final = "SELECT request FROM receiver_outbox WHERE operation_key = :key LIMIT 1"
+"""Reads a task's request, for the Celery message in it. It has `:key`, because it runs in a handler's transaction."""
 
 
 def progress_query(*, with_request: bool = False) -> str:
-    """Return the query whose rows are `Progress`. It reads each table by its primary key."""
+    """Return the query whose rows are `Progress`. It reads each table by its primary key.
+
+    For a row that names no queue, `chosen_queue_id` is the queue to which it was sent.
+    """
     return (
         f"SELECT o.state, o.reason, o.task_id, v.result, i.event, {'o.request' if with_request else 'NULL'}"
         " FROM receiver_outbox AS o LEFT JOIN receiver_task_views AS v ON v.consumer_name = %(name)s"
@@ -41,7 +49,8 @@ def progress_query(*, with_request: bool = False) -> str:
 
 def progress_parameters(name: str, handler: str, key: str) -> dict[str, str]:
     """Return the parameters of the query, for the receiver `name`."""
-    # No stored key is empty or has non-ASCII characters, and the connection might refuse such characters.
+    # The connection might refuse non-ASCII characters. No stored key has any, so such a key is replaced by the empty
+    # one, which finds nothing either.
     return {"name": name, "handler": handler, "key": key if key.isascii() else ""}
 
 
@@ -60,12 +69,16 @@ class Progress(NamedTuple):
 
     @property
     def event(self) -> Event | None:
-        """The event of the last result, if one is stored. It has `result`."""
+        """The event of the last result, if one is stored, with the view's `result` put into it."""
         return None if self.event_text is None else replace(Event.parse(self.event_text.encode()), result=self.result)
 
     @property
     def is_set_aside(self) -> bool:
-        """Whether the task is discarded or refused, and so is not submitted unless an operator decides so."""
+        """Whether the task is discarded or refused, and so is not submitted unless an operator decides so.
+
+        An *unchecked* row is an exception. A replay after a restore writes its tasks as refused, only until it has
+        compared them with those in Orbit, and that needs no operator.
+        """
         return self.state == RowState.DISCARDED or (self.state == RowState.REFUSED and not is_unchecked(self.reason))
 
 

@@ -6,12 +6,17 @@ row:
 
 | row                           | `due_at`                                                               |
 |-------------------------------|------------------------------------------------------------------------|
-| waiting, new or released      | its place in the order: `created_at` less a head start; see `order`    |
+| waiting, new or released      | its place in the order: `created_at`, backdated by priority (`order`)  |
 | waiting, claimed by a relay   | the end of the claim, LEASE_S after its start                          |
 | waiting again                 | the time of the failed try or the command, so that it goes last        |
 | blocked by the option `after` | its next check, at most CHECK_LONGEST_S ahead                          |
 | blocked, a chord's callback   | NEVER_S ahead, because the chord's tasks release it as they finish     |
 | submitted, refused, discarded | when it got this state; a row that a replay sets aside keeps its place |
+
+A relay *claims* rows so that no other relay sends them meanwhile. A *blocked* row waits for other tasks, and is
+*released* when those have finished. A receiver also *checks* a row with `after` from time to time, in case it has
+missed their ends. A *replay* calls the application's handler again after a restore, and sets the tasks that this
+submits aside as refused, until it has compared them with those in Orbit.
 
 The column `request` can have two JSON documents. The first `request_bytes` bytes are the request to Orbit. In a new
 blocked row, the keys of the option `after` follow, until a receiver moves them into the tables of
@@ -48,9 +53,10 @@ CHECK_SHORTEST_S: Final = 1
 CHECK_LONGEST_S: Final = 600
 """The limits of the time between two checks of one blocked row."""
 NEVER_S: Final = 50 * 365 * 24 * 3600
-"""The distance of a time that should never come. OceanBase refuses an interval whose seconds need more than 32 bits."""
+"""Fifty years, which stands for never. It is not longer, because OceanBase, a database that is compatible with MySQL,
+refuses an interval whose seconds need more than 32 bits."""
 CHORDS_AHEAD_S: Final = NEVER_S // 2
-"""Only the blocked row of a chord is due later than this."""
+"""A blocked row that is due later than this belongs to a chord. So a query can tell the two kinds apart by `due_at`."""
 
 # These are expressions of SQL for the two documents of `request`.
 REQUEST_BYTES: Final = "LEFT(CAST(request AS BINARY), request_bytes)"
@@ -62,8 +68,8 @@ _KEYS_BOUNDARY: Final = b'}{"keys":['
 """Where a request ends and its keys begin. No valid JSON contains this."""
 
 HAS_VALID_KEY: Final = "HEX(operation_key) NOT REGEXP '^(..)*ED[AB]'"
-"""An SQL condition that skips a key with half of a surrogate pair. No statement could name that key to update its row.
-"""
+"""An SQL condition that skips a damaged key. The bytes ED A0 to ED BF begin half of a surrogate pair, which MySQL
+stores although it is not valid UTF-8. We could not pass such a key back in a statement to update its row."""
 
 
 def without_keys(column: bytes) -> bytes:

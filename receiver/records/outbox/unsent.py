@@ -1,10 +1,12 @@
 """Read rows of the outbox together with details from their requests, for the task lists of the dashboard and commands.
 
-Orbit does not know a task until the relay has submitted it. So the lists take such tasks from here, with their labels,
-start times and Celery calls. `receiver.records.outbox.rows` reads the same rows without their requests.
+An application commits its tasks into the outbox table, and Orbit does not know a task until the *relay* has submitted
+it from there. So the lists take such tasks from here, with their labels, start times and Celery calls.
+`receiver.records.outbox.rows` reads the same rows without their requests.
 
-In the SQL, `$queue_id` is the receiver's queue, and `$of_queue` a value of the column, which is empty if the row names
-no queue.
+In the SQL, `$name` is a parameter. The rows of the receiver's queue (`$queue_id`) have one of two values in the column
+`queue_id`: that id, or an empty text if the row names no queue. A query by state reads only one of them, `$of_queue`.
+`$most` limits the number of rows. The column `due_at` is a row's place in the relay's order.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -34,7 +36,8 @@ MAX_ROWS_SEARCHED: Final = 1000
 """Celery's task ids have no index here, so a search only reads this many of the newest rows."""
 _SMALL_REQUEST_BYTES: Final = 8192
 
-# Of a large request, the arguments are left out.
+# The request's JSON. If it is large, the arguments are left out: the `body` of a Celery message, or else the whole
+# payload. A large request that is not valid JSON becomes an empty text.
 _SHORTENED_REQUEST: Final = (
     f"CAST(IF(request_bytes <= {_SMALL_REQUEST_BYTES}, {REQUEST_TEXT}, IF(JSON_VALID({REQUEST_TEXT}),"
     f" JSON_REMOVE({REQUEST_TEXT},"
@@ -42,11 +45,13 @@ _SHORTENED_REQUEST: Final = (
     " AS BINARY)"
 )
 _IS_FOR_QUEUE: Final = "queue_id IN ($queue_id, '') AND COALESCE(chosen_queue_id, $queue_id) = $queue_id"
+"""The row names our queue or none. If it names none, no relay has chosen another queue for it."""
 _BY_STATE: Final = (
     "SELECT operation_key, queue_id, due_at FROM receiver_outbox FORCE INDEX (by_state)"
     " WHERE state = $state AND queue_id = $of_queue"
 )
 _JOIN_FULL_ROWS: Final = "STRAIGHT_JOIN receiver_outbox FORCE INDEX (PRIMARY) USING (operation_key, queue_id, due_at)"
+"""The queries first select from the index alone, with `_BY_STATE`, and then read only those rows from the table."""
 
 PAGE: Final = sql(
     f"SELECT {_SHORTENED_REQUEST}, {ENTRY_COLUMNS} FROM ({_BY_STATE}"
@@ -54,11 +59,14 @@ PAGE: Final = sql(
     f" ORDER BY due_at DESC, operation_key DESC LIMIT $most) AS newest {_JOIN_FULL_ROWS}"
     " ORDER BY due_at DESC, operation_key DESC"
 )
+"""One page, in descending order. `$at` and `$key` are those of the previous page's last row, and `$at` is NULL at
+first."""
 NEXT_TO_SEND: Final = sql(
     f"SELECT {_SHORTENED_REQUEST}, {ENTRY_COLUMNS} FROM ({_BY_STATE}"
     f" ORDER BY due_at LIMIT {MAX_ROWS_SEARCHED}) AS oldest {_JOIN_FULL_ROWS}"
     f" WHERE handler NOT IN {tuple(sorted(ANNOUNCEMENTS))} LIMIT $most"
 )
+"""The first rows in the relay's order, without ANNOUNCEMENTS, the internal tasks that report an outcome to Celery."""
 BY_KEYS: Final = sql(
     f"SELECT {_SHORTENED_REQUEST}, {ENTRY_COLUMNS} FROM receiver_outbox FORCE INDEX (PRIMARY)"
     f" WHERE operation_key IN ($keys) AND {_IS_FOR_QUEUE}"
@@ -69,6 +77,8 @@ KEYS_CONTAINING_TEXT: Final = sql(
     f" AS newest {_JOIN_FULL_ROWS} WHERE LOCATE(CAST($member AS BINARY), CAST(request AS BINARY))"
     " ORDER BY due_at DESC LIMIT 20"
 )
+"""The keys of recent rows whose request contains the text `$member`, which is a JSON member such as `"name":"value"`.
+"""
 
 
 class _Request(msgspec.Struct):
@@ -83,7 +93,10 @@ class _Request(msgspec.Struct):
 
 
 class UnsentTask(NamedTuple):
-    """A row of the outbox. `due_at` is when its task may start, and `call` is only set for a Celery task."""
+    """A row of the outbox. `call` describes the call of a Celery task, and is None for any other task.
+
+    `due_at` is when the task may start, computed from its request. It is not the column of that name.
+    """
 
     entry: OutboxEntry
     handler_version: str
@@ -112,7 +125,7 @@ class UnsentTasks:
     async def page(
         self, state: RowState, of_queue: str, after: tuple[datetime, str] | None, most: int
     ) -> list[UnsentTask]:
-        """Return up to `most` rows, roughly newest first. `after` is the `due_at` and key of the previous row."""
+        """Return up to `most` rows, roughly newest first. `after` has the columns `due_at` and key of the last row."""
         at, key = after or (None, "")
         return await self._read(PAGE, state=state.value, of_queue=of_queue, at=at, key=key, most=most)
 
@@ -126,6 +139,7 @@ class UnsentTasks:
 
     async def with_celery_id(self, celery_id: str) -> UnsentTask | None:
         """Return the waiting, refused or discarded row of the Celery task with this id, or None."""
+        # Celery's id is in a label. Search for the label's JSON without the braces, and then check each match.
         label_json = msgspec.json.encode({ID_LABEL: celery_id}).decode()[1:-1]
         for state in (RowState.WAITING, RowState.REFUSED, RowState.DISCARDED):
             for of_queue in self.queue_ids:

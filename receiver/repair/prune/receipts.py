@@ -5,9 +5,10 @@ A *receipt* records that a step of a task has committed, so that a retry skips t
 task. An operator's retry has the same key. A retry by Celery, a *successor*, has a key that is derived from it. A
 *writer* is a run that has written receipts.
 
-While a history has receipts, pruning keeps the outbox rows and the views of its runs; see `keys_with_receipts`. So
-these rows list all its runs, including those that Orbit has yet to get or has lost. And a key cannot be used for a new
-task before its receipts are deleted.
+Each run usually has a row in the outbox, from which it was submitted to Orbit, and a *view*, the row with its stored
+result. While a history has receipts, pruning keeps both for all its runs; see `keys_with_receipts`. That has two
+effects. The outbox lists the runs of the history, including those that Orbit has yet to get or has lost. And a key
+cannot be used for a new task, which would skip its steps, before its receipts are deleted.
 
 The receipts are deleted when all runs of the history are finished:
 
@@ -54,7 +55,11 @@ RELAYED_WITHIN: Final = timedelta(minutes=1)
 
 
 class _Run(NamedTuple):
-    """A task of a history. `state` is that of its outbox row, and `seen_at` a time at which it was not yet finished."""
+    """A task of a history. `state` is that of its outbox row.
+
+    `seen_at` is when it has last written a receipt, or the time of its outbox row. The age of a run without a stored
+    result is measured from there.
+    """
 
     key: str
     task_id: str
@@ -63,7 +68,10 @@ class _Run(NamedTuple):
 
 
 def may_write_receipts() -> bool:
-    """Whether the application's code in this process has imported `once` or `first_time`. Our own modules do not."""
+    """Whether the application uses `once` or `first_time`, judged by whether this process has imported their modules.
+
+    The receiver never imports them by itself, so only the application's code can have done that.
+    """
     return "receiver.receipts.decorator" in sys.modules or "receiver.dedup.function" in sys.modules
 
 
@@ -74,6 +82,7 @@ async def keys_with_receipts(rows: RowReader, keys: Collection[str]) -> dict[str
     """
     if not keys or not await rows.fetch_if_migrated(histories.ANY):
         return {}
+    # A key names its own history, unless it is derived. For a derived key, `find_lineages` looks up the first key.
     history_of = {key: key for key in keys} | await histories.find_lineages(
         rows, [key for key in keys if is_derived(key)]
     )
@@ -82,12 +91,18 @@ async def keys_with_receipts(rows: RowReader, keys: Collection[str]) -> dict[str
 
 
 class ReceiptCleanup(Cleanup):
-    """One pass over the receipts. It must run before any outbox rows or views are deleted."""
+    """One pass over the receipts. It must run before any outbox rows or views are deleted.
+
+    `cutoffs.finished` and `cutoffs.failed` are the times before which finished and failed tasks are old enough to go.
+    `run_paced` pauses after each operation, to spare the database. `split_into_batches` takes pairs of an item and its
+    size in bytes, and a size of 0 limits a batch only by its count.
+    """
 
     def __init__(self, client: OrbitClient, lane: Lane | LanePool, commit: Commit, cutoffs: Cutoffs) -> None:
         super().__init__(client, lane, commit)
         self._cutoffs = cutoffs
         self._successors: dict[bool, dict[str, set[str]]] = {}
+        """The cache of `_successors_by_history`, for each value of `thorough`."""
 
     async def is_table_hidden(self) -> bool:
         """Whether the account may not read the table. MySQL then does not even tell whether it exists."""
@@ -115,9 +130,10 @@ class ReceiptCleanup(Cleanup):
     async def _finished_writers(self, writers: Sequence[ReceiptWriter], *, thorough: bool) -> list[ReceiptWriter]:
         """Return the writers in whose histories all runs are finished.
 
-        An unfinished history nearly always has an old or unsent outbox row that shows this, so only those rows are read
-        at first. The newer rows are many. They are only searched, with `thorough`, if the last run that was found may
-        have a successor.
+        Successors can only be found by reading the outbox's rows with derived keys, of which there are many. So the
+        first round only reads the old and the unsent rows, which nearly always show that a history is unfinished. If a
+        history looks finished, but its last known run may have been retried by Celery, a second round with `thorough`
+        reads all those rows.
         """
         runs_of = await self._runs_of(writers, thorough=thorough)
         outcomes = await self._outcomes_of(run for writer_runs in runs_of.values() for run in writer_runs)
@@ -126,6 +142,7 @@ class ReceiptCleanup(Cleanup):
         in_doubt: list[ReceiptWriter] = []
         for writer, writer_runs in runs_of.items():
             if await self._are_all_finished(writer_runs, outcomes, in_orbit):
+                # Task ids begin with their time of creation, so the highest is that of the last run.
                 last_outcome = outcomes.get(max(run.task_id for run in writer_runs))
                 may_have_successor = (
                     writer.is_celery and not thorough and (last_outcome is None or last_outcome.may_continue)
@@ -155,8 +172,8 @@ class ReceiptCleanup(Cleanup):
     async def _successors_by_history(self, *, thorough: bool) -> dict[str, set[str]]:
         """Map the first key of each history with receipts to the keys of its successors.
 
-        The answer is cached for the whole pass. That is safe, because a successor that is sent meanwhile follows a run
-        that does not count as finished.
+        The answer is cached for the whole pass, so it misses a successor that is sent during the pass. That is safe,
+        because the run that sends it has only just ended, and so keeps its history from counting as finished.
         """
         if thorough not in self._successors:
             successors: dict[str, set[str]] = defaultdict(set)
@@ -216,7 +233,8 @@ class ReceiptCleanup(Cleanup):
         has_succeeded, is_in_orbit = outcome.state == TaskState.SUCCEEDED, outcome.event_id in in_orbit
         if is_in_orbit and not has_succeeded:  # an operator can still retry it
             return False
-        # Orbit removes a success last of all tasks with its key, so the usual case needs no further request.
+        # Of the tasks with one key, Orbit deletes a successful one last. So if that is gone, all are, and the usual
+        # case needs no further request.
         if has_succeeded and not is_in_orbit:
             return True
         return not await can_still_run(self._client, run.key)
@@ -224,10 +242,13 @@ class ReceiptCleanup(Cleanup):
     async def _is_removed_without_result(self, run: _Run) -> bool:
         """Whether Orbit's retention has deleted the task, and its result does not wait in the quarantine.
 
-        A result that still waits, in Orbit or in the quarantine, can lead to a successor, even if it is a success.
+        The quarantine is the table of results that could not be stored. A result that is yet to be stored, from Orbit
+        or from there, can still send a successor. That is even true of a success, because a task that Celery retries
+        can count as succeeded in Orbit.
         """
         if (await self._client.find_tasks(run.key)).tasks:
             return False
+        # If the retention has not got this far, Orbit has not deleted the task but lost it, as in a restore.
         if await self._removed_until() < run.seen_at:
             return False
         return not await self._rows.fetch_if_migrated(

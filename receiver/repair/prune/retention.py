@@ -6,6 +6,14 @@ repeated. So any number of workers can run this job at once, and the next pass f
 
 The job also deletes two things that have periods of their own, even if no retention is set: the expired rows of
 Celery's result backend, and the messages that `first_time` has recorded.
+
+A pass for old tasks cleans these tables of the receiver, most of them through the other modules of this package:
+
+- the inbox (stored result events), the *views* (each task's latest state), and the quarantine (refused events);
+- the outbox, from which the application's tasks are submitted to Orbit under their idempotency *keys*;
+- the *receipts*, by which `once` remembers that a step of a task has committed;
+- the *joins*, which count the tasks (their *members*) for which a chord or a task with `after` waits;
+- the *leftovers* of Celery: large messages (*bodies*), revocations, and remote control messages.
 """
 
 from __future__ import annotations
@@ -57,8 +65,8 @@ FIRST_PASS_WITHIN_S: Final = 5.0
 THOROUGH_EVERY_S: Final = 3600.0
 """The time between thorough passes, which also do the expensive work.
 
-They check the events that have waited for long and the outbox rows without a result, for each of which Orbit must be
-asked. They also search the outbox for the tasks of incomplete chords.
+Such a pass asks Orbit again about the old events that earlier passes had to keep, and about the outbox rows that never
+got a result. It also searches the outbox for the tasks of incomplete chords.
 """
 
 T = TypeVar("T")
@@ -102,6 +110,8 @@ class RetentionJob:
         self._loss_check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
         self._next_thorough_pass_at = 0.0
         self._kept_all_failures = True
+        """Whether all blocking failures have fitted into the last request; see `_keys_to_keep`. It avoids repeated
+        warnings."""
 
     async def run(self, retention: Retention | None) -> Never:
         """Make passes until this is cancelled."""
@@ -157,7 +167,8 @@ class RetentionJob:
 
     async def run_once(self, retention: Retention) -> None:
         """Remove what is too old now. Raises RepairRefused, OrbitError and DatabaseError. Safe to cancel."""
-        # Orbit's time is read first, so the checks below cover every task that had ended by then.
+        # After a restore, the inbox can lack results that only a replay from Orbit brings back, so Orbit must keep
+        # them. Orbit's time is read before that check, so that the check covers every task which this pass can delete.
         orbit_now = parse_time((await self._client.get_removal(self._queue_id)).now, "now")
         if await self._loss_check.find_missing():
             raise RepairRefused("acknowledged results are not stored, and a replay needs them; run: receiver status")
@@ -175,6 +186,8 @@ class RetentionJob:
         joins = JoinCleanup(self._client, self._lanes, self._commit)
         leftovers = LeftoverCleanup(self._client, self._lanes, self._commit)
         await joins.remove_finished(cutoffs)  # first, because a join keeps the rows of its members
+        # A body that was written before its task only begins to age once the task is seen in the outbox. So this must
+        # come before any row of the outbox is deleted.
         await leftovers.start_aging_bodies()
         for name in self._names:
             await sweep.remove_from_inbox(name, thorough=thorough)
@@ -199,7 +212,9 @@ class RetentionJob:
         The pass then goes on, because tasks without receipts can still be deleted.
         """
         receipts = ReceiptCleanup(self._client, self._lanes, self._commit, cutoffs)
-        # Any key could have receipts. If it were freed, the next task with that key would skip its steps.
+        # If the application uses `once` and we cannot read the receipts, any key could have some, so the pass must
+        # stop. Deleting a task frees its key, and a new task with that key would find the old receipts and skip its
+        # steps.
         if may_write_receipts() and await receipts.is_table_hidden():
             advice = await advice_to_grant(self._lanes, "SELECT, DELETE")
             raise RepairRefused(f"the account lacks SELECT on receiver_receipts; {advice}")
@@ -214,8 +229,9 @@ class RetentionJob:
     async def _keys_to_keep(self, cutoffs: Cutoffs) -> tuple[str, ...]:
         """Return the keys of the tasks that Orbit must not delete, however old they are.
 
-        The keys in doubt come first. As far as the request has room, the failed tasks that block other tasks follow, so
-        that an operator can still retry them.
+        Those of `_keys_in_doubt` come first, because deleting them could make a task run twice. A request takes at most
+        KEEP_MAX keys. The remaining room is for the failed tasks that block other tasks, so that an operator can still
+        retry them.
         """
         in_doubt = await self._keys_in_doubt(cutoffs)
         room = KEEP_MAX - len(in_doubt)

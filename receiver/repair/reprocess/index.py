@@ -1,7 +1,8 @@
 """A temporary index of the inbox that tells `receiver reprocess` in which order to process the events.
 
-All events about one *subject* are processed together. An event's subject is its task's key, which a task shares with
-its manual retries. Without a key, it is the task itself. MySQL's table has no index for this, so one is built in a
+`receiver reprocess` passes the stored result events to a function of the user again. All events about one *subject* are
+processed together. An event's subject is its task's idempotency key, which a task shares with its manual retries. If
+the event has no key, its subject is the task itself. MySQL's table has no index for this, so one is built in a
 temporary SQLite file, which needs little memory.
 
 An event is *due* if it was stored before the run began. Subjects are processed in the order in which their last due
@@ -40,8 +41,9 @@ class SubjectIndex:
         self._db.close()
 
     def add(self, event: Event, *, due: datetime | None) -> None:
-        """Add an event. `due` is when it was stored, or None if that was after the run began."""
-        # A handler gets the events of one transaction in the order of their tasks.
+        """Add an event. `due` is the time at which a due event was stored, and None for an event that is not due."""
+        # The task's id breaks ties, because that is the order in which a handler gets the events of one transaction.
+        # The column `due` holds this text, and so is NULL for an event that is not due.
         sort_key = None if due is None else f"{due.isoformat(timespec='microseconds')} {event.task_id}"
         self._db.execute(
             "INSERT OR IGNORE INTO events VALUES (?, ?, ?, ?, ?, ?, ?)",
@@ -74,7 +76,7 @@ class SubjectIndex:
         return [event_id for event_id in event_ids if not self._db.execute(query, (event_id,)).fetchone()]
 
     def count(self, after: str) -> int:
-        """Return the number of due events in the turns after `after`."""
+        """Return the number of due events that are left. `after` is the last turn that is done."""
         query = "SELECT COUNT(due) FROM turns JOIN events USING (subject) WHERE turn > ?"
         return int(self._db.execute(query, (after,)).fetchone()[0])
 
@@ -96,7 +98,8 @@ class SubjectIndex:
     def has_newer_result_elsewhere(self, event: Event) -> bool:
         """Whether a newer result of the event's task, or of a manual retry of it, is filed under another subject.
 
-        This happens if only one of the two events has a key, because older nodes send none.
+        This happens if only one of the two events has a key, because older versions of Orbit's server put none into
+        their events. A manual retry is a new task, whose `retry_of` is the id of the original.
         """
         cursor = self._db.execute(
             "SELECT 1 FROM events WHERE subject <> :subject"
@@ -107,7 +110,7 @@ class SubjectIndex:
 
 
 def any_supersedes(new: Iterable[Event], called: Iterable[Event]) -> bool:
-    """Whether any `new` event supersedes an event for which the function was `called`.
+    """Whether a `new` event supersedes one of `called`, the events that the user's function has already got.
 
     It does if it has the same subject or task, or belongs to a manual retry of that task.
     """

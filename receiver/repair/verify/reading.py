@@ -3,8 +3,11 @@
 The inbox has every stored result event, and a task's *view* is a row with its latest state. `receiver verify` and
 `receiver rebuild-view` read them through this module. A *scope* selects the rows of one receiver name and queue.
 
-Each page is a short SELECT without locks, so it delays no receiver. Large events are read one by one. Of the views,
-only the digests of the results leave the database.
+Each page is a short SELECT without locks, so it delays no receiver. Large events are read one by one. For a view, MySQL
+returns only the digest of its result, which is enough to compare it with an event.
+
+A `Lane` is a MySQL connection. `if_migrated` gives None if a table does not exist yet, as the quarantine before
+`receiver migrate`. With `or_denied=False`, a missing privilege is still an error.
 """
 
 from __future__ import annotations
@@ -40,8 +43,9 @@ _TRIES: Final = 5
 class TableReader:
     """Reads the inbox and the views. With `task_id`, only the rows of this task are returned.
 
-    `events_read` and `views_read` count the rows that were read, and `progress` is called with each increase. All
-    methods raise NotCommitted, after a few tries if the failure is temporary. Safe to cancel.
+    `events_read` and `views_read` count the rows that were read, and `progress` is called with each increase.
+    `allowance` limits the MySQL connections of the process. All methods raise NotCommitted for a failure of the
+    database, after a few tries if it is temporary. Safe to cancel.
     """
 
     def __init__(self, dsn: DSN, *, task_id: str | None = None, allowance: Allowance | None = None) -> None:
@@ -80,6 +84,8 @@ class TableReader:
         `events_read` and `progress`.
         """
         inbox = self._rows(scope)
+        # Not every inbox has the index `by_task`. Without it, all events are read, and `_filter_by_task` picks the
+        # task's.
         if self._task_id is not None and "by_task" in dict(await inbox.fetch(event_sql.INDEXES)):
             pages = inbox.pages(event_sql.TASK_PAGE, PAGE_SIZE, large=LARGE_EVENT_BYTES, task_id=self._task_id)
         else:
@@ -129,7 +135,7 @@ class TableReader:
     async def keys_and_times(
         self, scope: Scope, event_ids: Collection[str]
     ) -> dict[str, tuple[str | None, str | None]]:
-        """Return `key` and `occurred_at` of stored events."""
+        """Map the ids of stored events to two of their fields: the task's idempotency `key`, and `occurred_at`."""
         rows = await self._rows(scope).fetch(event_sql.KEYS_AND_TIMES, event_ids=list(event_ids))
         return {event_id: (key, occurred_at) for event_id, key, occurred_at in rows}
 

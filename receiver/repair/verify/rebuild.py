@@ -1,14 +1,19 @@
 """`receiver rebuild-view`: correct wrong views from the events in the inbox, even while receivers write to both.
 
-A *view* is the row with a task's latest state. The corrections for one page of rows are one transaction. Like that of a
-receiver, it first locks rows of the inbox and then rows of the views, each in the order of their keys, so the two do
-not deadlock. If a receiver has changed one of the rows since they were read, nothing of the page is changed, and the
-next pass reads them again.
+The inbox has every stored result event. A *view* is the row with a task's latest state, and with a count of the events
+that were applied to it. `find_faults` compares the two tables page by page, and yields a `Fault` for each problem. Its
+`stored` is the event in the inbox, if it concerns one.
 
-A view whose last event is not in the inbox is never set back, because it may be the inbox that is incomplete. For the
-same reason, a view stays as it is while a conflicting or invalid event of its task waits for an operator in the
-quarantine. An event whose handler has failed contradicts nothing that is stored, so it causes no task to be skipped. No
-row is deleted.
+The corrections for one page are one transaction. Like a receiver's transaction, it first locks rows of the inbox and
+then rows of the views, each in the order of their keys, so the two do not deadlock. If a receiver has changed one of
+the rows since they were read, nothing of the page is changed, and the next pass reads them again.
+
+The inbox is not trusted blindly, and no row is deleted:
+
+- A view whose last event is not in the inbox is never set back, because it may be the inbox that is incomplete.
+- A task is skipped while it is *contested*: a conflicting or invalid event of it waits for an operator in the
+  quarantine, the table of refused events. Then the stored event may be the wrong one. An event that is only there
+  because its handler has failed contradicts nothing, and does not count.
 """
 
 from __future__ import annotations
@@ -33,6 +38,7 @@ MAX_PASSES: Final = 10
 """A damaged table needs up to three passes: one for the views, one for their counts, and one that finds nothing."""
 
 CALL_S: Final = 30.0
+"""The time limit of one transaction."""
 
 
 class _RowChanged(Exception):
@@ -59,7 +65,8 @@ async def rebuild_views(
             repairable = [fault for fault in faults if is_repairable(fault)]
             refused = await reader.open_refusals(scope) if repairable and not include_refused else []
             chosen = [fault for fault in repairable if not is_contested(fault, refused)]
-            damaged = sum(fault.problem is not Problem.TWO_ENDS for fault in faults)  # TWO_ENDS needs no repair
+            # TWO_ENDS only reports that a task has ended again after a restore of Orbit. The tables are right.
+            damaged = sum(fault.problem is not Problem.TWO_ENDS for fault in faults)
             unrepaired += damaged - len(repairable)
             skipped_tasks |= {
                 fault.task_id for fault in repairable if fault.task_id is not None and is_contested(fault, refused)
@@ -67,7 +74,9 @@ async def rebuild_views(
             if dry_run:
                 changes += len({fault.task_id for fault in chosen})
                 continue
-            unrepaired += len(chosen)  # only the last pass counts, and that normally chooses none
+            # Each pass counts afresh, and the last one normally has nothing left to try. So this only shows in the
+            # result if MAX_PASSES were not enough.
+            unrepaired += len(chosen)
             attempted += len(chosen)
             changes += await _repair_page(lane, scope, chosen, is_first_pass=pass_number == 0)
         if not attempted:
@@ -78,8 +87,9 @@ async def rebuild_views(
 async def _repair_page(lane: Lane, scope: Scope, faults: Sequence[Fault], *, is_first_pass: bool) -> int:
     """Write the newest event to each view that needs one, and correct wrong counts. Return the number of changes.
 
-    The first pass only uses events that are marked as applied, so that lost views come back as they were. An event that
-    is marked as stale can only be newer than its view if the view was wrong when the event arrived.
+    An event is marked as applied if it has updated its view when it arrived, and otherwise as stale. The first pass
+    only uses applied events, so that lost views come back as they were. Later passes also use a stale event that is
+    newer than its view, which is only possible if the view was wrong when the event arrived.
     """
     events_to_write: dict[str, InboxRow] = {}
     miscounted: dict[str, Fault] = {}
@@ -130,6 +140,7 @@ async def _write_views(transaction: Transaction, scope: Scope, events_to_write: 
     views = await _lock_views(transaction, scope, sorted(events_to_write))
     writes: list[BoundStatement] = []
     for task_id, stored in events_to_write.items():
+        # Compare again, now that the view is locked.
         fault = check_row(stored, views)
         if fault is None or not is_repairable(fault) or stored.content is None:
             raise _RowChanged
@@ -139,6 +150,7 @@ async def _write_views(transaction: Transaction, scope: Scope, events_to_write: 
             "last_event_id": stored.event_id,
             "state": stored.content.state,
         }
+        # `receiver prune` has removed the result from this event, so the view keeps the one that it has.
         if stored.pruned:
             writes.append((view_sql.REPLACE_BUT_RESULT, {**key, **values}))
             continue
