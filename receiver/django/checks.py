@@ -19,7 +19,7 @@ def collect_warnings() -> list[checks.Warning]:
     Task options are only checked by `manage.py check`. That needs the tasks to be imported, which other commands that
     run the checks, such as `migrate`, must not do.
     """
-    handler = None  # stays None unless the tasks are imported, and then only the settings are checked
+    app_with_tasks = None  # stays None unless the tasks are imported, and then only the settings are checked
     if sys.argv[1:2] == ["check"]:
         from receiver.django.discovery import discover
 
@@ -27,6 +27,6 @@ def collect_warnings() -> list[checks.Warning]:
         # such a module may even exit.
         with suppress(Exception, SystemExit):
             discover(app)  # imports the project's task modules, which register their tasks with this App
-            handler = app
-    ignored_settings = find_ignored(os.environ, settings, handler)
+            app_with_tasks = app
+    ignored_settings = find_ignored(os.environ, settings, app_with_tasks)
     return [checks.Warning(ignored.reason, hint=ignored.todo, id="receiver.W001") for ignored in ignored_settings]

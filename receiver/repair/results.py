@@ -54,8 +54,8 @@ async def retry_results(
     counting_down = {delivery.delivery_id for delivery in deliveries if _is_counting_down(delivery)} - discarded
 
     expired = {delivery.delivery_id: delivery for delivery in failed if delivery.state is DeliveryState.EXPIRED}
-    refused = await _change_each(lambda delivery_id: _grant_one_more(client, expired[delivery_id]), list(expired))
-    due = _delivery_ids_in(DeliveryState.PENDING, failed) | (expired.keys() - refused)
+    not_granted = await _change_each(lambda delivery_id: _grant_one_more(client, expired[delivery_id]), list(expired))
+    due = _delivery_ids_in(DeliveryState.PENDING, failed) | (expired.keys() - not_granted)
 
     # Orbit will not send the other failed deliveries, so they need a request in the quarantine.
     not_due = [delivery for delivery in failed if delivery.delivery_id not in due]

@@ -139,7 +139,7 @@ class ReceiptCleanup(Cleanup):
         outcomes = await self._outcomes_of(run for writer_runs in runs_of.values() for run in writer_runs)
         in_orbit = await self._events_in_orbit([outcome.event_id for outcome in outcomes.values()])
         finished: list[ReceiptWriter] = []
-        in_doubt: list[ReceiptWriter] = []
+        to_check_thoroughly: list[ReceiptWriter] = []
         for writer, writer_runs in runs_of.items():
             if await self._are_all_finished(writer_runs, outcomes, in_orbit):
                 # Task ids begin with their time of creation, so the highest is that of the last run.
@@ -147,8 +147,10 @@ class ReceiptCleanup(Cleanup):
                 may_have_successor = (
                     writer.is_celery and not thorough and (last_outcome is None or last_outcome.may_continue)
                 )
-                (in_doubt if may_have_successor else finished).append(writer)
-        return finished + (await self._finished_writers(in_doubt, thorough=True) if in_doubt else [])
+                (to_check_thoroughly if may_have_successor else finished).append(writer)
+        return finished + (
+            await self._finished_writers(to_check_thoroughly, thorough=True) if to_check_thoroughly else []
+        )
 
     async def _runs_of(self, writers: Sequence[ReceiptWriter], *, thorough: bool) -> dict[ReceiptWriter, list[_Run]]:
         """Return the runs in the history of each writer.
