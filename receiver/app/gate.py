@@ -6,9 +6,13 @@ They do three things:
 - They apply `back_pressure` to `exactly_once` tasks.
 - They tell Orbit which results nobody waits for, so that it can deliver those later, in batches.
 
-The function of an `exactly_once` task, its *body*, runs in the receiver, after the worker has handed the payload back
-as the result. Revocations are only checked in the worker, never before a body. Otherwise, a replay of results after a
-restore would lose the rows of a body whose revocation came too late.
+The *receiver* is the part of the process that stores results in the application's database. The function of an
+`exactly_once` task, its *body*, runs there, in the storing transaction. The worker only *hands back* the task's payload
+as its result. Back pressure makes the worker wait with that while the receiver has too many bodies to run.
+
+Revocations are only checked in the worker, never before a body. The reason is that bodies run again when results are
+replayed after a restore of the database. If a revocation had come after the body's first run, a check would skip the
+body in the replay, and its rows would be lost.
 """
 
 from __future__ import annotations
@@ -38,40 +42,43 @@ if TYPE_CHECKING:
 class AppGate:
     """Implements the runner's protocol `Gate`. A `Word` is an attempt's outcome, and None lets the task go on.
 
-    `receiver work` sets the three attributes once its receiver has started.
+    `receiver work` sets `has_blocked`, `revoked` and `back_pressure` once its receiver has started.
     """
 
     def __init__(self, app: App) -> None:
         self._app = app
         self.has_blocked: Callable[[], bool] | None = None
-        """Returns whether any task waits for others with `after`. It is None unless the receiver of this process has
-        the App as its handler. Every result is urgent then, because another handler can do anything with it.
+        """Returns whether any task in the outbox waits for other tasks (the option `after`), and so may need a result
+        at once. It is None unless the receiver of this process passes its results to this App. No result is delayed
+        then, because we cannot know what another result handler does with it.
         """
         self.revoked: RevocationReader | None = None
-        """None in a worker without the application's database."""
+        """Reads revocations from the application's database. None in a worker that has no such database."""
         self.back_pressure: BackPressure | None = None
         """None unless the receiver of this process runs `exactly_once` bodies."""
 
     def lookup_for(self, key: str | None, _payload_version: str, _payload: Value) -> RevocationLookup | None:
         """Return the query for a task's revocations, or None if it cannot be revoked. Celery's gate overrides this."""
+        # With `reach_s=0`, a revocation does not apply to a task that is sent later with the same key.
         return RevocationLookup(key, (make_target("key", key),), reach_s=0) if key else None
 
     async def check(self, task: AssignedTask) -> Word | None:
-        """Withdraw a revoked task. Safe to cancel."""
+        """Return the outcome "cancelled" for a revoked task, so that it does not run, or else None. Safe to cancel."""
+        # `Withdrew` is the outcome of a cancelled attempt. With `asks`, the runner also asks Orbit to cancel the task.
         return Withdrew(REVOKED, None, asks=True) if await self._revocation_of(task) else None
 
     async def admit(self, task: AssignedTask) -> Word | None:
-        """Let every task pass."""
+        """Let every task start. Celery's gate applies rate limits here, just before the task's function."""
 
     def began(self, task: AssignedTask, call: AnyCall) -> None:
-        """Do nothing, because `cancel` does not stop a running task."""
+        """Do nothing. This hook notes that a task has begun, but an App's `cancel` does not stop a running task."""
 
     def ended(self, call: AnyCall) -> Word | None:
-        """Return the handler's own outcome."""
+        """Return the outcome of the task's function (`call.word`) unchanged."""
         return call.word
 
     def try_report(self, task: AssignedTask, result: str | None) -> bool:
-        """Whether a success can be reported now. Only a payload that is handed back can have to wait."""
+        """Whether a success can be reported to Orbit now. Back pressure only delays one whose body has yet to run."""
         if self.back_pressure is None or not exactly_once.awaits_body(task.task_id, result):
             return True
         return self.back_pressure.try_send(task)
@@ -93,6 +100,8 @@ class AppGate:
             return False
         if result is None or not exactly_once.is_handed_back(task.task_id, result):
             return True
+        # The result has the marker of a hand-back, which our Celery backend uses too. Nothing waits for it if it only
+        # has states for that backend: no body to run, no next task to send, and no report to a chord.
         return has_only_states(result)
 
     async def _revocation_of(self, task: AssignedTask) -> Revocation | None:

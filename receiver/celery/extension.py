@@ -68,7 +68,10 @@ class CeleryExtension(Extension["App"]):
         return () if app.celery is None else (Permission.TASKS_CANCEL,)
 
     def ignored(self, app: App, checked: Collection[str]) -> Iterable[IgnoredSetting]:
-        """Return warnings about the options in Celery's tasks, schedule and settings that have no effect."""
+        """Return warnings about the options in Celery's tasks, schedule and settings that have no effect.
+
+        `checked` names the settings that the caller has already checked, which are skipped.
+        """
         if app.celery is None:
             return ()
         from receiver.celery.sending.misspelt import find_ignored_options
@@ -84,7 +87,10 @@ class CeleryExtension(Extension["App"]):
         return {name: option_of(task) for name, task in app.celery.tasks.items()}
 
     def only_sends_task(self, callback: object) -> bool:
-        """Whether a callback of Django's `on_commit` is that of `delay_on_commit`, for a transactional task."""
+        """Whether a callback of Django's `on_commit` does nothing but send a task that would join an open transaction.
+
+        That is the callback which Celery's `delay_on_commit` registers, if the task is transactional.
+        """
         if "celery" not in sys.modules:
             return False
         from receiver.celery.sending.transactional import is_transactional_send
@@ -105,5 +111,7 @@ class CeleryExtension(Extension["App"]):
         from orbit.sdk.runner.service import registry_of
         from receiver.celery.worker.lifecycle import Worker
 
+        # As under Celery, a program that a task has started and left running is not killed with the pool's child
+        # process.
         registry_of(app).keeps_programs = True
         return Worker(app, options)

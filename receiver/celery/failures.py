@@ -20,8 +20,9 @@ from kombu.utils import json
 from orbit.runtime.exceptions import class_name, line_among, members, portable, traceback_of
 
 REQUEUE_PAUSE_S: Final = 1.0
-"""The delay for a message that is rejected with `requeue`. Without it, a task that is always rejected would fill the
-database."""
+"""The delay before a task that has raised `Reject(requeue=True)` runs again. Other modules apply it. Without it, a task
+that is always rejected would fill the database.
+"""
 
 _MAX_TEXT_LENGTH: Final = 4000
 _MAX_MESSAGE_LENGTH: Final = 1000
@@ -34,7 +35,10 @@ _run_methods: Final[set[CodeType]] = set()
 
 
 class Discarded(Exception):
-    """An operator has discarded the result for which an `exactly_once` body would have run."""
+    """An operator has discarded the result for which an `exactly_once` body would have run.
+
+    The body is the task's function, which then never runs. This is the exception that the task's failure hooks get.
+    """
 
 
 def failure_details(error: BaseException) -> dict[str, str]:
@@ -43,6 +47,7 @@ def failure_details(error: BaseException) -> dict[str, str]:
     lines = "".join(line[:_MAX_MESSAGE_LENGTH].rstrip("\n") + "\n" for line in described.format())
     return {
         "exception": class_name(error),
+        # `portable` removes the folder from which Python imported the file, so that all machines name the line alike.
         "line": portable(_failing_line(error)),
         "message": _as_utf8(str(described))[:_MAX_MESSAGE_LENGTH],
         "traceback": _as_utf8(lines)[-_MAX_TEXT_LENGTH:],
@@ -65,7 +70,10 @@ def _code_of(function: Any) -> list[CodeType]:
 
 
 def _failing_line(error: BaseException) -> str:
-    """Return the `file:line` that an exception is blamed on, ignoring the frames above the task's own code."""
+    """Return the `file:line` that an exception is blamed on: the innermost one in the user's code, if there is one.
+
+    The frames that lead to the task's own function are ignored. Of an exception group, the first member counts.
+    """
     frames = list(traceback.walk_tb(traceback_of(members(error)[0])))
     codes = [frame.f_code for frame, _ in frames]
     first_own_frame = _index_of_task_code(codes)

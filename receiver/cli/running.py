@@ -1,6 +1,13 @@
 """The options and help texts of the commands that set a receiver up and run it.
 
-Most commands here have no bodies, because `LazyCommand` calls the function that `work` names instead.
+The docstring of each command is its help text. Most commands have no other body: `LazyCommand` imports the function
+that its argument `work` names, and calls that instead, so that `--help` need not import the whole receiver. That
+argument has nothing to do with the command `receiver work`.
+
+Orbit is the task queue. It is either a separate service, or *embedded*: its tables are in the application's database,
+and it runs inside the receiver's process. `consume` only stores the results that Orbit delivers through a subscription.
+`work` does that too, and also runs the tasks. `demo` submits a task and cancels it, which gives a result without any
+worker.
 """
 
 from __future__ import annotations
@@ -210,7 +217,7 @@ def work() -> None:
     """
 
 
-# It reads no settings, because those may not load until they have a key.
+# This command reads no settings, because a project's settings may fail to load until they have a key.
 @click.command()
 def make_key() -> None:
     """Print a new key for RECEIVER_ENCRYPTION_KEYS.

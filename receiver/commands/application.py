@@ -51,7 +51,9 @@ def use_app(name: str) -> None:
             raise SettingsError("Celery's settings", str(not_imported(error))) from None
         os.environ.update(celery_variables := dsn_variable_from_celery(os.environ))
     if advice.program is None and (celery_variables or named_app()):
-        advice.name_app(name)  # commands that a message suggests must name the app too
+        # Our messages suggest commands to run, and `advice.program` is how those begin. Unless Django has already set
+        # it, make it `receiver -A NAME` if the database comes from Celery's settings or the user has given --app.
+        advice.name_app(name)
 
 
 def _import_app(name: str, handler_name: str | None) -> App:

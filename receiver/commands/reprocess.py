@@ -1,7 +1,11 @@
 """`receiver reprocess`: call a function for each stored event, for example to fill a new table.
 
 A run has a name, under which its position is stored, so repeating the command continues an interrupted run.
-`receiver.repair.reprocess` does the work. This module loads the function, shows progress and reports the numbers.
+`receiver.repair.reprocess` does the work. This module loads the function, shows progress and reports the numbers:
+
+- `processed`: the events that the function has got.
+- `stale`: those that were skipped, because a newer event of their task has superseded them.
+- `pruned`: those that were skipped, because `receiver prune` has removed their results.
 """
 
 from __future__ import annotations
@@ -51,6 +55,7 @@ def reprocess(name: str, function: str) -> None:
         with importing_application():
             handler = load_handler(function)
     except (InvalidValue, SettingsError) as error:
+        # `load_handler` blames RECEIVER_HANDLER in its errors, but here the name came from --handler.
         fail(str(error).replace(HANDLER_VARIABLE, "--handler"), EXIT_USAGE)
     warn_of_weak_tls(settings.dsn)
     counts = run_or_exit(
@@ -73,7 +78,10 @@ def reprocess(name: str, function: str) -> None:
 async def _reprocess(
     settings: Settings, name: str, function: OnResult, mistakes: Mistakes, *, show_traceback: bool
 ) -> Position:
-    """Run the function over the events. Return the final position, which also has the counts."""
+    """Run the function over the events. Return the final position, which also has the counts.
+
+    `mistakes` collects faults of the function that are only reported, such as a write outside of its transaction.
+    """
     try:
         async with Lane(settings.dsn, LaneTimes(statement_s=BUDGET_S), name="receiver-reprocess") as lane:
             await check_essentials(lane)
@@ -86,7 +94,10 @@ async def _reprocess(
                 )
             async with TableReader(settings.dsn) as reader:
                 row_count = await reader.estimate_rows()
+            # The index is a temporary SQLite file that puts the events in order, with those of one task key together.
             with closing(SubjectIndex()) as index:
+                # The last argument goes into the idempotency keys of the tasks that the function submits, so they are
+                # this run's own.
                 handler = Handler(function, mistakes, f"reprocess {settings.consumer_name} {name}")
                 return await _run_to_completion(
                     ReprocessRun(lane, index, settings.scope, name, handler), index, row_count

@@ -19,7 +19,11 @@ if TYPE_CHECKING:
 
 
 class Message:
-    """A message with its checked source and key. `content` is a digest, or None. Raises TypeError and ValueError."""
+    """A message with its checked source and key. Raises TypeError and ValueError.
+
+    `content` is an optional digest of what the message says. If a key comes again with another digest, `record` raises
+    Conflict, because that may be a different message and not a redelivery.
+    """
 
     def __init__(self, source: object, key: object, content: str | None) -> None:
         if not isinstance(source, str):

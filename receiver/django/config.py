@@ -5,6 +5,9 @@ project's entry in DATABASES becomes the DSN in ORBIT_RECEIVER_DSN. The helpers 
 database of a running Django test.
 
 Django is only imported if the process already uses it, so this module also works in projects without Django.
+
+The *handler* (RECEIVER_HANDLER) is the function or App that gets each result, and writes the user's rows for it. The
+*project's App* has the tasks from the `tasks.py` of each Django app. Our Django app is "receiver.django".
 """
 
 from __future__ import annotations
@@ -45,7 +48,9 @@ PROJECT_APP_NAME: Final = "receiver.django:app"
 """The import name of the project's App, as RECEIVER_HANDLER would have it."""
 
 _UNEXPORTED_SETTINGS: Final = frozenset({DEFAULTS_SETTING, KEYS_SETTING})
-"""These never become variables. One is a dict, and the keys must not reach every program that a task starts."""
+"""These never become variables. The first is a dict. The second has the encryption keys, which every program that a
+task starts would inherit.
+"""
 _TLS_OPTIONS: Final = (
     "ssl_ca",
     "ssl_cert",
@@ -60,11 +65,11 @@ _TLS_OPTIONS: Final = (
 def set_up_django_and_read_variables(
     variables: Mapping[str, str], *, stores_results: bool, required: bool = False
 ) -> dict[str, str]:
-    """Set Django up for a command if the project has installed this app. Return the result of `from_running_django`.
+    """Set Django up for a command if the project has our Django app. Return the result of `from_running_django`.
 
-    If the command `stores_results` and the handler seems to be forgotten, raise SettingsError, because the results
-    would be stored without the user's rows. Settings that cannot be imported are only an error if the command has no
-    DSN without them, or if they are `required`.
+    If the command `stores_results` and no handler is named or found, raise SettingsError, because the results would be
+    stored without the user's rows. A project that wants no handler says so with `RECEIVER_HANDLER = None`. Settings
+    that cannot be imported are only an error if the command has no DSN without them, or if they are `required`.
     """
     if variables.get(MODULE_VARIABLE) and not is_django_app_ready():
         _set_up_django(variables, stores_results=stores_results, required=required)
@@ -79,12 +84,13 @@ def set_up_django_and_read_variables(
 
 
 def _set_up_django(variables: Mapping[str, str], *, stores_results: bool, required: bool) -> None:
-    """Import the settings in DJANGO_SETTINGS_MODULE, and call `django.setup` if they have this app."""
+    """Import the settings in DJANGO_SETTINGS_MODULE, and call `django.setup` if they have our Django app."""
     # Import the handler before Django's settings: its module may prepare the environment, and set Django up itself.
     with suppress(SettingsError):
         load_handler(variables.get(HANDLER_VARIABLE, ""))
     if (folder := str(Path.cwd())) not in sys.path:
         sys.path.insert(0, folder)
+    # These stay false if the settings cannot be imported.
     is_installed = names_handler = False
     try:
         names_handler = bool(getattr(django_settings(), HANDLER_VARIABLE, None))
@@ -153,11 +159,14 @@ def project_variables() -> dict[str, str]:
 
 
 def register_database(database: Mapping[str, Any], explicit_dsn: str | None) -> dict[str, str]:
-    """Let connections to this entry of DATABASES get their login from Django's backend, and return its DSN variable.
+    """Return ORBIT_RECEIVER_DSN for an entry of DATABASES, and let that DSN get its login from Django's backend.
+
+    A database backend can compute a new password for each connection, such as a cloud's short-lived token. So our
+    connections ask the backend too, instead of relying on the password in the DSN.
 
     `explicit_dsn` is a DSN that is already configured; the result is then empty. If it differs from Django's, it has
-    its own account, and nothing is registered. It is equal in a process that has inherited the variable. Raises
-    SettingsError. No I/O.
+    its own account, and the backend is not asked. If it is equal, as in a child process that has inherited the
+    variable, the backend is asked. Raises SettingsError. No I/O.
     """
     try:
         django_dsn = build_dsn(database)
@@ -174,7 +183,7 @@ def register_database(database: Mapping[str, Any], explicit_dsn: str | None) -> 
 def _build_dsn_from_backend() -> str:
     """Return the DSN with which Django would connect now. This may block. Raises SettingsError."""
     try:
-        # As in any new thread of Django. It opens no connection.
+        # Create a new backend object, as Django does for each thread. This opens no connection.
         backend = import_module("django.db").connections.create_connection(database_alias())
         arguments = backend.get_connection_params()
     except Exception as error:  # noqa: BLE001 - the project's code can raise anything, and its text may have a secret

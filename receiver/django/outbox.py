@@ -3,7 +3,12 @@
 This is the transactional outbox for Django. A task is inserted as a row of `receiver_outbox` on Django's own
 connection, and a running receiver later submits it to Orbit. Only `submit` is public. The other functions serve the
 project's App, Celery and `django.tasks`. In them, `row` has the values of the task's INSERT, and `before` has
-statements that must run first in the same transaction.
+statements that must run first in the same transaction, such as those that store a large message. `row` is None if the
+caller only has such statements, and no task.
+
+Some projects have a database for each tenant, and switch one connection between them with `USE`. The setting
+RECEIVER_SHARED_OUTBOX says whether all tasks then go into the outbox of the configured database, or each tenant has its
+own outbox; see `receiver.outbox.tenants`.
 """
 
 from __future__ import annotations
@@ -38,11 +43,14 @@ __all__ = ["submit"]
 
 _HANDLER_PARAMETER: Final = "%(handler)s"
 _HANDLER_IF_SAME_DATABASE: Final = f"IF(LOWER(DATABASE()) = LOWER(%(database)s), {_HANDLER_PARAMETER}, NULL)"
-"""Makes the INSERT fail with a NULL if the connection has changed to another database, such as a tenant's.
+"""Replaces the task's handler name in the INSERT, to detect without another query that the connection has changed to
+another database, such as a tenant's. The value is then NULL, which the column refuses.
 
-See `tenants.is_wrong_database_error`. Some servers write the names of databases in lower case.
+`tenants.is_wrong_database_error` recognises that error. LOWER is needed because some servers store the names of
+databases in lower case.
 """
-# Django's checks import urls.py before any migration, and that module may be the sender.
+# The advice for a missing table. It needs --skip-checks, because Django's checks import urls.py before migrating. If
+# that import sends a task, it would fail on the missing table again.
 _MIGRATE_COMMAND: Final = "`python manage.py migrate receiver --skip-checks`"
 
 

@@ -1,10 +1,14 @@
 """Detects that a handler has forgotten an `await`, and fails its event, so that the write is not lost.
 
-The proof is that Python frees a coroutine which has never run. One that is still reachable may be awaited later. Python
-reports such a coroutine through a function of the `warnings` module, which `install_unawaited_hook` replaces.
+A forgotten `await` is only certain once Python frees a coroutine that has never run, because one that is still
+reachable may be awaited later. Python reports such a coroutine through a function of the `warnings` module, which
+`install_unawaited_hook` replaces.
 
 Python frees the coroutine at once, unless a reference cycle holds it, as the traceback of a caught error often does.
 For that case, `collect_unawaited_coroutines` runs the garbage collector after the handler and before the COMMIT.
+
+A *call* (`CallScope`) is one call of the user's handler for one result event. `call.dbapi` is its connection:
+`dbapi.ended` says that the handler has ended, and `dbapi.fail` keeps the event from being stored.
 """
 
 from __future__ import annotations
@@ -57,12 +61,18 @@ def install_unawaited_hook() -> None:
         if call is None:
             warn(coroutine)
             return
+        # `misplaced` means that the handler has failed, perhaps because it ran in a thread but needs the event loop, or
+        # the reverse, and may be repeated in the other place. No coroutine counts as harmless then.
         is_harmless = coroutine.__qualname__ in _HARMLESS and not call.misplaced
+        # Only Python's usual warning is given if nothing is lost, or if the handler has ended and the coroutine has no
+        # transaction among its arguments, so that nothing shows that it was meant to write.
         if is_harmless or (call.dbapi.ended and not calls_in_arguments):
             warn(coroutine)
         elif not call.dbapi.ended:
             call.dbapi.fail(NotAllowed(f"{coroutine.__qualname__}() was called without await"))
         elif call.succeeded:  # it is too late to fail the event
+            # The handler has already succeeded, so it is too late to fail the event. Record the lost write as a
+            # `Mistake`, which is logged and shown to the operator.
             code = coroutine.cr_code
             call.report(Mistake(MistakeKind.LATE_WRITE, f"{code.co_filename}:{code.co_firstlineno}"))
 
@@ -92,7 +102,11 @@ def collect_unawaited_coroutines(call: CallScope) -> None:
 
 
 def _find_suspects(call: CallScope, held_ids: set[int]) -> set[int]:
-    """Return the ids of the unstarted coroutines that refer to an object in `held_ids`, or share a frame with one."""
+    """Return the ids of the unstarted coroutines that could use the call's transaction.
+
+    `held_ids` has the ids of that transaction and of its session and connection. A coroutine is a suspect if it refers
+    to one of them, or if a finished frame, as a traceback keeps it, refers to both the coroutine and one of them.
+    """
     # The oldest generation is large. The call's objects can only be in it if a collection has moved them there.
     generations = (0, 1) if count_gc_promotions() == call.gc_promotions_at_start else (0, 1, 2)
     unstarted = {

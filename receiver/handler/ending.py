@@ -3,6 +3,8 @@
 The receiver commits that transaction itself, unseen by SQLAlchemy and Django. These callbacks tell both libraries
 afterwards whether it has committed, so that their listeners, their plugins and Django's `on_commit` callbacks run.
 `Handler.finish` calls this after the COMMIT or the rollback.
+
+`outcome.committed` is True or False, or None if the COMMIT got no answer, so that it may or may not have happened.
 """
 
 from __future__ import annotations
@@ -36,19 +38,22 @@ _log: Final = get_logger(__name__)
 
 
 async def run_outcome_callbacks(calls: Sequence[CallScope], outcome: TransactionOutcome) -> None:
-    """Run the `outcome_callbacks` callbacks of the calls, in order. Their errors are logged, and not raised.
+    """Run the `outcome_callbacks` of the handler calls, in order. Their errors are logged, and not raised.
 
     If this is cancelled, the remaining callbacks are skipped, as they are when the process dies.
     """
     calls_left = len(calls)
     try:
         for call in calls:
+            # The call's connection normally refuses `commit()`. From now on it accepts it, because the callbacks call
+            # it to let the libraries' listeners run.
             call.dbapi.is_reporting_outcome = True
             for callback, in_thread in call.outcome_callbacks:
                 await _run_callback(
                     call, partial(_call_and_log_errors, callback, outcome), outcome, in_thread=in_thread
                 )
             calls_left -= 1
+    # Either means that no thread could be started for a callback: our limit or the system's is reached.
     except (NotAllowed, RuntimeError) as no_thread:
         _log.error("on_commit callbacks not run", reason=str(no_thread), calls=calls_left)
     except asyncio.CancelledError:
@@ -66,10 +71,13 @@ async def _run_callback(
             if not in_thread:
                 await asyncio.create_task(greenlet_spawn(callback), name="receiver-handler", context=context)
             elif call.thread.is_busy:  # the handler has run out of time, and still uses the same objects
+                # The handler has timed out, but still runs in its thread, and uses the same session as the callback. So
+                # queue the callback behind it, and do not wait.
                 call.thread.add(partial(context.run, callback))
             else:
                 await call.thread.run(partial(context.run, callback))
     except TimeoutError:
+        # After an unconfirmed COMMIT, the timeout is expected; see IN_DOUBT_TIMEOUT_S.
         if outcome.committed is not None:
             _log.error("on_commit callback failed", reason=f"it has not ended within {CALLBACK_TIMEOUT_S:.0f} s")
 

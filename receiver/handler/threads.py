@@ -1,6 +1,7 @@
 """The thread in which the blocking code of one call of the user's handler runs.
 
-Each call has its own thread instead of one from a pool, so that no thread-local value reaches another event.
+The handler is the function that applies a result event inside the receiver's transaction. Each call has its own thread
+instead of one from a pool, so that no thread-local value reaches another event.
 
 Plugins of Django and SQLAlchemy keep what they know about a transaction in thread-local values. So with `keep_alive`, a
 thread lasts until the transaction's outcome is known. It then runs all blocking work of its call: the function,
@@ -30,7 +31,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 THREAD_NAME: Final = "receiver-handler"
-"""`background_work` skips threads with this name, because their jobs already get the context."""
+"""The module `background_work` marks each thread that a handler starts with that handler's call. It skips threads with
+this name, because their jobs already run in a copy of the call's context variables.
+"""
 
 MAX_THREADS: Final = 512
 """How many threads may run functions at once. Python cannot kill a thread, so the threads of hung calls add up."""
@@ -39,7 +42,11 @@ _thread_slots: Final = threading.BoundedSemaphore(MAX_THREADS)
 
 
 class HandlerThread(Executor):
-    """Runs jobs in order. The thread starts with a job, and ends with the last one unless `keep_alive` is set."""
+    """Runs jobs in order. The thread starts with a job, and ends with the last one unless `keep_alive` is set.
+
+    With `keep_alive`, it waits for more jobs until `close`. There are three ways to give it a job: the receiver awaits
+    `run`, asgiref calls `submit` for Django's async methods, and `add` only queues the job.
+    """
 
     def __init__(self) -> None:
         self.keep_alive = False
@@ -56,7 +63,10 @@ class HandlerThread(Executor):
         return bool(self._jobs)
 
     async def run(self, function: Callable[[], T]) -> T:
-        """Call a function in the thread, in a copy of the caller's context. After a cancellation, it runs on."""
+        """Call a function in the thread, in a copy of the caller's context.
+
+        If the caller is cancelled, as by a timeout, the function keeps running. Raises NotAllowed at `MAX_THREADS`.
+        """
         if self.is_busy:
             return await self._spare_thread().run(function)
         loop = asyncio.get_running_loop()
@@ -88,6 +98,8 @@ class HandlerThread(Executor):
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         """Queue a job for asgiref's `sync_to_async`, which uses this object as its executor."""
+        # The function that `run` has started may itself wait for this job, so queueing the job behind it could
+        # deadlock.
         if self._in_function:
             return self._spare_thread().submit(fn, *args, **kwargs)
         future: Future[T] = Future()
@@ -102,6 +114,7 @@ class HandlerThread(Executor):
                 else:
                     future.set_exception(error)
 
+        # Later jobs of this call must find the thread-local values that this job leaves.
         self.keep_alive = True
         self.add(job, on_done)
         return future
@@ -130,7 +143,10 @@ class HandlerThread(Executor):
             self._spare.close()
 
     def _spare_thread(self) -> HandlerThread:
-        """Return a spare thread for a new job, because the running job may be waiting for it, as in `asyncio.run`."""
+        """Return a second thread, for a job that must not queue behind the running one.
+
+        The running job may be waiting for the new one, as when a plain function calls async code with `asyncio.run`.
+        """
         if self._spare is None:
             self._spare = HandlerThread()
             if self._closed:

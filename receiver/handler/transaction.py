@@ -3,6 +3,10 @@
 `Transaction` is for async handlers, and `SyncTransaction` for plain functions. Both offer SQLAlchemy's own connection
 and session, on top of the DB-API connection in `dbapi`. These can do everything but end the transaction, which the
 receiver commits together with the event. `CallScope` owns all these objects, and `call.py` creates one for each call.
+
+The handler is the function that applies a result event to the user's tables. `dbapi` is a `GuardedConnection`, which
+sends statements into the receiver's transaction. `dbapi.fail` keeps the event from being stored, `dbapi.refuse` also
+raises NotAllowed, and `dbapi.ended` says that the handler has ended and may send no more.
 """
 
 from __future__ import annotations
@@ -108,7 +112,10 @@ class SyncTransaction:
             dbapi.is_used_by_thread = True
             return None
         if self._call.moved and isinstance(dbapi.failure, NotAllowed):
-            raise dbapi.failure  # `while transaction.fetch(...)` would never end, because a coroutine is true
+            # This call is being repeated in another place (`moved`), and has already failed, as by a missing `await`.
+            # Stop the function here: on the loop it gets coroutines, which are always true, so `while
+            # transaction.fetch(...)` would never end.
+            raise dbapi.failure
         return self._call.transaction
 
     @property
@@ -154,7 +161,10 @@ def run_statement(
 
 
 def count_gc_promotions() -> int:
-    """Return how often the garbage collector has moved objects into its oldest generation."""
+    """Return how often the garbage collector has moved objects into its oldest generation.
+
+    If this has not changed during a call, `awaits` need not search that large generation for forgotten coroutines.
+    """
     return sum(generation["collections"] for generation in gc.get_stats()[1:])
 
 
@@ -176,8 +186,13 @@ class CallScope:
     - `end_callbacks` run when the handler has ended, and can fail the event.
     - `outcome_callbacks` run in a copy of `context` when the transaction has ended. Each is paired with a flag: true
       for the call's thread, false for the event loop.
-    - `misplaced` is set if a function should be tried in a thread instead of on the event loop, or the reverse. `moved`
-      has such functions from earlier tries of this call, each with its `awaitable_error`. See `running`.
+    - An async function runs on the event loop, and any other in a thread. For a wrapper, that choice can be wrong. If
+      it fails in a way that suggests so, `running` sets `misplaced`, and the call is undone and repeated with the
+      function in the other place. `moved` has the functions that earlier tries have moved, each with its
+      `awaitable_error`.
+    - `returned` says that the handler has raised no exception, and `succeeded` that nothing else has failed the event.
+    - `mistakes` collects faults of the handler that are only reported, such as a write after it has ended.
+    - `origin` identifies the call, so that the tasks that it submits get the same idempotency keys in a replay.
     - Only `receiver.django` uses `django_state`.
     """
 
@@ -234,7 +249,12 @@ class CallScope:
         self.thread.close()
 
     def ids_referenced_elsewhere(self) -> set[int]:
-        """Return the ids of the handler's transaction, session and connection, if other objects refer to them."""
+        """Return the ids of the handler's transaction, session and connection, if other objects refer to them.
+
+        If none does, no coroutine with a forgotten `await` can hold them, and `awaits` skips its search.
+        `own_references` counts the references that are always there: this scope's attribute, and the session's to its
+        connection.
+        """
         members = vars(self)
         own_references = {
             "transaction": 1,
@@ -271,7 +291,9 @@ class CallScope:
         if "session" not in vars(self) or self.dbapi.failure is not None or self.dbapi.ended:
             return False
         session: Any = self.session.sync_session
-        # A listener of `before_commit` must see the changes while they are pending. `prepare` flushes after it.
+        # A session is inactive after a failed flush, which `flush` must turn into a failure of the event. Pending
+        # changes are left alone if the session has a listener of `before_commit`, because that must see them unflushed.
+        # `prepare` flushes after calling it.
         return not session.is_active or (not session.dispatch.before_commit and bool(session.unflushed()))
 
     def flush(self) -> None:
@@ -282,6 +304,7 @@ class CallScope:
             if self.session.is_active:
                 self.session.sync_session.flush()
             else:
+                # The handler has caught the error of a flush. This sends no ROLLBACK, but fails the event.
                 self.dbapi.rollback()
         self.dbapi.refuse("each flush of the session makes new changes")
 
@@ -390,7 +413,11 @@ class OnlyAsync(AttributeError):
 
 
 def _only_async(name: str) -> property:
-    """Return a property that raises OnlyAsync, by which `running` recognizes a function that needs the event loop."""
+    """Return a property that raises OnlyAsync, by which `running` recognizes a function that needs the event loop.
+
+    A plain wrapper around an async handler runs in a thread, and so gets the blocking session. If the wrapped code then
+    asks for a member such as `run_sync`, that shows that it expects the async one.
+    """
 
     def refuse(self: _RefusesToEnd) -> NoReturn:
         error = OnlyAsync(f"only the session or connection of an async handler has {name}")
@@ -444,10 +471,15 @@ class _Session(_RefusesToEnd, Session):
         return transaction
 
     def unflushed(self) -> frozenset[int] | None:
-        """See `StatementGuard.unflushed`."""
+        """Return the ids of the objects with unwritten changes, or None while `begin` sets its savepoint.
+
+        The statement guard compares these between a SAVEPOINT and the rollback to it, to detect a savepoint of which
+        the session does not know.
+        """
         return None if self._beginning else frozenset(map(id, (*self.new, *self.dirty, *self.deleted)))
 
     def add(self, instance: object, *arguments: Any, **options: Any) -> None:
         if self.dbapi.ended:
-            self.dbapi.on_late()  # nothing will flush it
+            # The handler has ended, so nothing will flush this object. Treat it like a statement that comes too late.
+            self.dbapi.on_late()
         super().add(instance, *arguments, **options)

@@ -1,7 +1,7 @@
 """The possible outcomes of storing a result event, and the exceptions for an event that was not stored.
 
-Code, logs, metrics and documentation use the same words. The inbox is the table with a row for each stored event, and
-the view is the row with a task's latest state.
+Logs, metrics and the documentation use the values of `Outcome` too. The inbox is the table with a row for each stored
+event, and the view is the row with a task's latest state.
 
 EventRefused           the event was not stored, and trying again at once would not help; it is logged each time
 ├── InvalidEvent       it is not a result event for this receiver
@@ -128,7 +128,8 @@ FIX_HANDLER_ADVICE: Final = "repair your task or handler; if you change its code
 
 
 class NoRoute(LookupError):
-    """The router has neither a function for the type of a task, nor ignores it."""
+    """The `Router`, a handler that picks a function by the task's type, neither has one for this type nor ignores
+    it."""
 
     def __str__(self) -> str:
         return "the router has no function for this type of task: add one with on(), or ignore() the type"
@@ -137,7 +138,8 @@ class NoRoute(LookupError):
 class HandlerFailed(EventRefused):
     """Your own function raised an exception, or one of its statements failed with `errno`. `line` is in your code.
 
-    `reason` is a fixed text of ours. `error` is the original exception. It may have user data, so no message shows it.
+    `exception` is the name of the exception's class. `reason` is a fixed text of ours. `error` is the original
+    exception. It may have user data, so no message shows it.
     """
 
     outcome = Outcome.HANDLER_FAILED
@@ -167,6 +169,7 @@ class HandlerFailed(EventRefused):
     @property
     def signature(self) -> str:
         """What was raised, and where. It is the same for all events that fail in the same way."""
+        # Some exceptions of ours have a `subject` that says what they are about. It is shown as `Class(subject)`.
         subject = f"({cast('HasSubject', self.error).subject})" if issubclass(type(self.error), HasSubject) else ""
         return signature(self.exception + subject, self.errno, self.line)
 

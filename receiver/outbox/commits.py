@@ -1,6 +1,7 @@
 """Get notified of each COMMIT on the MySQL server, so that an idle relay need not poll the outbox.
 
-The relay is the loop that submits the outbox's rows to Orbit. Only the leading relay (`leadership`) runs this watch.
+The relay is the loop that submits the outbox's rows to Orbit. Of the relays of one queue, only the elected leader runs
+this watch; see `leadership`. A *lane* is a MySQL connection.
 
 A server numbers its own transactions consecutively, with GTIDs (global transaction ids). WAIT_FOR_EXECUTED_GTID_SET
 returns when the transaction with a given number has committed, so waiting for the next number waits for any COMMIT.
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
     from receiver.outbox.poll_timer import PollTimer
 
 WAIT_TIMEOUT_S: Final = 3
-"""The length of one wait. It is short, because the server continues a wait after its receiver has stopped."""
+"""The length of one wait. It is short, because MySQL keeps a wait running even after the process has stopped."""
 RETRY_AFTER_S: Final = 30.0
 """After a wait has failed, the relay polls on a timer for this long."""
 MIN_CONNECTIONS: Final = 9
@@ -50,7 +51,10 @@ class GtidPosition(NamedTuple):
 
     @property
     def number(self) -> int:
-        """The number of the server's own next transaction, which is the first one that it has not used."""
+        """The number of the server's own next transaction, which is the first one that it has not used.
+
+        For `uuid:1-41`, that is 42. For `uuid:1-41:50`, it is also 42, because the server fills gaps first.
+        """
         for part in self.executed.split(","):
             server, _, intervals = part.strip().partition(":")
             first, _, last = intervals.partition(":")[0].partition("-")
@@ -72,6 +76,7 @@ def find_connection_shortage(allowance: Allowance) -> str | None:
     """Return why the receiver's connection limit leaves no connection for the watch, or None if it leaves one."""
     if allowance.most < MIN_CONNECTIONS:
         return f"RECEIVER_MAX_CONNECTIONS leaves the receiver fewer than {MIN_CONNECTIONS} connections"
+    # `crowded` means that MySQL has at some time refused this process a connection because it had too many.
     return "the server has had no connection left" if allowance.crowded else None
 
 

@@ -3,6 +3,9 @@
 Senders of tasks use it to insert a row into the outbox, and to read results. The pool is abstract: `dsn_connections`
 opens its connections with ORBIT_RECEIVER_DSN, and `receiver.django.sending` with Django's settings.
 
+In the methods, `row` has the values of a task's INSERT, and `before` has statements that run first in the same
+transaction. `row` is None for a write that sends no task, such as one of Celery's result backend.
+
 No two processes ever use the same connection. Idle connections are stored by process id, because a server such as uWSGI
 forks without running Python's fork hooks.
 """
@@ -27,18 +30,21 @@ ANSWER_TIMEOUT_S: Final = 2 * LOCK_TIMEOUT_S
 """The timeout for each answer. MySQL ends a lock wait sooner, so that a lock does not look like an outage."""
 
 IS_READ_ONLY: Final = "{is_read_only}"
-"""A placeholder in a query for `fetch`, which becomes a condition that is true on a read-only server. A query that
-returns a row beginning with NULL under this condition saves the round trip of a separate check.
+"""A placeholder that a query for `fetch` can have, to save the round trip of a separate check for a read-only server.
+`fetch` replaces it with a condition that is true on such a server. The query must then return a row that begins with
+NULL, as with `... UNION ALL SELECT NULL, NULL FROM DUAL WHERE {is_read_only}`.
 """
 
 _STALE_MESSAGE: Final = "the server is read-only, so its rows may be out of date"
 _MAX_IDLE: Final = 8
 _idle_connections: Final[dict[tuple[int, Hashable], LifoQueue[Any]]] = {}
-"""By process id and database. A forked child leaves its parent's alone, because closing them would end them."""
+"""The idle connections, by process id and database. A forked child neither uses nor closes those that it has inherited,
+because closing them would end the parent's sessions.
+"""
 _MAX_SENDERS: Final = 10
 _sender_limits: Final[dict[int, Semaphore]] = {}
-"""One semaphore for each process, so that a thousand greenlets do not use up MySQL's connections. Whoever holds it
-waits for no other pool.
+"""A semaphore for each process id, which limits concurrent sends, so that a thousand greenlets do not use up MySQL's
+connections. It cannot cause a deadlock with another pool, because a thread that holds it waits for none.
 """
 
 
@@ -54,7 +60,7 @@ class OwnConnections(ABC):
 
     @abstractmethod
     def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[CompanionWrite] = ()) -> None:
-        """Like `commit`, but raises `failure` for the errors in `retry_on`."""
+        """Call `commit`, and raise the caller's exception class `failure` instead of the errors in `retry_on`."""
 
     def commit(self, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None:
         """Commit the statements `before`, and a task's row if there is one. After an error, they may have committed."""
@@ -85,6 +91,8 @@ class OwnConnections(ABC):
         needs_primary = waits_out_outages()
 
         def read(connection: Any, is_new: bool) -> list[tuple[Any, ...]]:
+            # An idle connection may lead to a server that a failover has made read-only. NoPrimary then makes `_borrow`
+            # try a new connection, whose server is accepted as it is unless the caller `needs_primary`.
             must_check_primary, query_checks_primary = needs_primary or not is_new, IS_READ_ONLY in query
             if must_check_primary and not query_checks_primary and not is_on_primary(connection):
                 raise NoPrimary(_STALE_MESSAGE)

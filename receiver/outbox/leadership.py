@@ -6,6 +6,10 @@ rows. It holds a named lock in MySQL (GET_LOCK), and the other relays wait for t
 The lock only saves work, and correctness does not depend on it: whoever sends a row, and however often, Orbit
 recognises its idempotency key. So no transaction checks the lock, and any relay may send a row that the leader has
 left.
+
+On the connection that holds the lock, the leader also runs the *commit watch* (`commits`). That is a statement which
+returns at the server's next COMMIT, upon which the relay polls. A *lane* is a MySQL connection, and the *allowance*
+limits how many of them this process keeps open. `allowance.crowded` means that the server has run out of them.
 """
 
 from __future__ import annotations
@@ -35,13 +39,18 @@ SESSION_TIMEOUT_S: Final = 2 * WAIT_TIMEOUT_S
 """After this long without a statement, the server ends the session of a frozen or lost leader, and so frees the lock.
 """
 LOCK_RETRY_S: Final = 1.0
-"""A relay that could not start a task at once does not queue for the lock. It checks this often whether it is free."""
+"""A relay whose worker is busy, or that cannot reach Orbit, would be a poor leader. So it does not wait in line for the
+lock, but only checks this often whether the lock is free.
+"""
 
 _RAISE_SLOW_LOG_LIMIT: Final = sql(f"SET SESSION long_query_time = {5 * WAIT_TIMEOUT_S}")
 """Without this, every idle wait could appear in the server's slow query log."""
 _ACQUIRE_LOCK: Final = sql(
     "SELECT IF(IS_USED_LOCK($name) = CONNECTION_ID() OR GET_LOCK($name, $wait_s), CONNECTION_ID(), NULL)"
 )
+"""Return this session's id if it holds the lock or gets it, or else NULL. IS_USED_LOCK avoids taking the lock a second
+time, which would need a second release.
+"""
 _RELEASE_LOCK: Final = sql("SELECT RELEASE_LOCK($name)")
 _VERSION: Final = sql("SELECT VERSION()")
 
@@ -71,6 +80,7 @@ class Leadership:
     @property
     def can_resign_now(self) -> bool:
         """Whether `resign` would take effect at once. A running wait for a COMMIT cannot be interrupted."""
+        # `holds_watch` means that the watch is between two waits, until the relay has polled.
         return self._poll_timer.holds_watch or not self.watch.is_watching
 
     def resign(self) -> None:
@@ -97,7 +107,8 @@ class Leadership:
                 reason = "the wait for a COMMIT has failed" + (f" with error {error.errno}" if error.errno else "")
             self.session_id = None
             if draining.is_set() or reason is None:
-                await asyncio.Event().wait()  # until the drain is over
+                # The receiver is shutting down, and this method never returns. Wait until the caller cancels it.
+                await asyncio.Event().wait()
             else:
                 self.watch.give_up(reason)
                 await asyncio.sleep(commits.RETRY_AFTER_S)
@@ -108,8 +119,9 @@ class Leadership:
         if is_oceanbase(version):
             return "OceanBase announces no commits, and keeps the named locks of a lost session for a minute"
         async with self._lanes.separate("lead", waits_s=WAIT_TIMEOUT_S, silence_s=SESSION_TIMEOUT_S) as lane:
-            # The relay polls after each COMMIT, just when this process reads after a COMMIT of its own. With only one
-            # idle connection for both reads, an idle receiver would open a new one again and again.
+            # After a COMMIT of this process, two reads happen at the same moment: the relay's poll, which the watch
+            # triggers, and the read that follows that COMMIT anyway. If only one idle connection were kept, an idle
+            # receiver would open and close a second one again and again.
             with allowance.keeping_one_more():
                 while not (allowance.crowded or draining.is_set()):
                     await self._step(lane, allowance)
@@ -122,11 +134,15 @@ class Leadership:
             self.session_id = None
             await lane.read(lambda tx: tx.fetch(_RELEASE_LOCK, {"name": self.lock_name}), budget_s=CALL_TIMEOUT_S)
             self.watch.stop()
-            if self._has_lost_lock:  # behind a proxy with several servers, no poll may ever see the lock
+            # A poll has not seen our lock. Behind a proxy with several servers, that can happen every time. So pause
+            # before taking the lock again, instead of winning and losing it in a tight loop.
+            if self._has_lost_lock:
                 self._has_lost_lock = False
                 async with _keep_in_use(lane, allowance):
                     await asyncio.sleep(LOCK_RETRY_S)
-        is_new_leader = self.session_id is None  # the previous leader may have left rows
+        # A new leader must trigger a poll without waiting for a COMMIT, because the previous leader may have left rows.
+        is_new_leader = self.session_id is None
+        # A leader without a watch also repeats this in each round, which keeps its session from timing out.
         if is_new_leader or not self.watch.is_watching:
             can_start_task = self._can_start_task()
             wait_s = WAIT_TIMEOUT_S if can_start_task else 0
@@ -143,7 +159,8 @@ class Leadership:
                 self._poll_timer.note_activity()
         has_commit = self.watch.is_watching and (is_new_leader or await self.watch.wait(lane))
         async with _keep_in_use(lane, allowance):
-            # A busy relay may not pause for a long time, and the server ends a session after SESSION_TIMEOUT_S.
+            # `notify_commit` only returns when the relay has polled and pauses, which a busy relay may not do for a
+            # long time. Limit the wait, because the server ends a session that is silent for SESSION_TIMEOUT_S.
             with suppress(TimeoutError):
                 async with asyncio.timeout(WAIT_TIMEOUT_S):
                     if has_commit:

@@ -36,7 +36,8 @@ class OutageWaiter(NamedTuple):
 _RETRY_PAUSE_S: Final = 0.5
 _WAITER: Final[ContextVar[OutageWaiter | None]] = ContextVar("receiver_waiter", default=None)
 
-_log: Final = getLogger("receiver.celery")  # Celery's beat has the application's logging, not ours
+# This is a standard logger, because Celery's beat runs with the application's logging, where ours is not set up.
+_log: Final = getLogger("receiver.celery")
 
 
 @contextmanager
@@ -50,7 +51,7 @@ def waiting_out_outages(waiter: OutageWaiter) -> Iterator[None]:
 
 
 def waits_out_outages() -> bool:
-    """Whether the caller is inside of `waiting`."""
+    """Whether the caller is inside of `waiting_out_outages`."""
     return _WAITER.get() is not None
 
 
@@ -59,13 +60,17 @@ def is_outage(error: BaseException) -> bool:
     from orbit.mysql.errors import means_outage  # a sender only needs it after an error
 
     match error.args:
-        case (int(errno), *_):  # it is 0 for a connection that the driver has already given up
+        # The first argument is MySQL's error number. It is 0 for a connection that the driver has already given up.
+        case (int(errno), *_):
             return means_outage(errno or None)
     return isinstance(error, NoPrimary)
 
 
 def retry_during_outage(call: Callable[[], T], can_repeat: Callable[[Exception], bool] = is_outage) -> T:
-    """Call a function again after each error that `can_repeat` accepts. Outside of `waiting`, call it once."""
+    """Call a function, and repeat it after each error that `can_repeat` accepts, until the waiter gives up.
+
+    Outside of `waiting_out_outages`, the function is called only once.
+    """
     if (waiter := _WAITER.get()) is None:
         return call()
     failure: Exception | None = None

@@ -26,8 +26,9 @@ TaskResultState = Literal["PENDING", "SUCCEEDED", "FAILED", "CANCELLED", "NEEDS_
 class TaskResult(Generic[R]):
     """What the application's own tables say about a task.
 
-    A PENDING task has no stored result yet; it may wait, or run. REFUSED and DISCARDED are states of the outbox.
-    `result` is what the function has returned, and None in any other state than SUCCEEDED.
+    A PENDING task has no stored result yet; it may wait, or run. REFUSED and DISCARDED mean that its row in the outbox
+    was set aside or given up, and is not being submitted. `result` is what the function has returned, and None in any
+    other state than SUCCEEDED.
     """
 
     key: str
@@ -42,10 +43,14 @@ def build_task_result(key: str, rows: Iterable[Sequence[Any]], decode: Callable[
 
     `decode` turns the event of a success into the function's return value. Its exceptions are raised.
     """
+    # A key can have several rows. Take the one whose task has got furthest.
     if (progress := furthest_progress(rows)) is None:
         return None
+    # `is_set_aside` means that the outbox row is refused or discarded.
     state: Any = progress.state.upper() if progress.is_set_aside else "PENDING"
     result = error_code = None
+    # With RESUBMITTED, an operator has sent the work again as a new task. The stored result is then the old task's, and
+    # does not count.
     if progress.reason != RESUBMITTED and (event := progress.event) is not None:
         state, error_code = event.state, event.error_code
         result = decode(event) if state == "SUCCEEDED" and progress.result is not None else None

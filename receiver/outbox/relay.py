@@ -8,7 +8,11 @@ a COMMIT (`unclaimed`). Whenever several relays may work on the same rows, or th
 are claimed first. `dispatch` makes that decision.
 
 A *lane* is one of the receiver's MySQL connections. A *blocked* row waits for other tasks, and is not sent until a
-check releases it.
+check releases it. A row's *outcome* is its next state after a try: submitted, refused, or waiting for another try.
+
+A row names its queue in Orbit, or has NO_QUEUE. Such a row belongs to the only queue whose receivers use this database.
+If there are several, it is *ambiguous*, and is refused. Otherwise, `record_queue` stores in the row to which queue it
+was sent, so that no relay sends it to another one later.
 """
 
 from __future__ import annotations
@@ -63,10 +67,12 @@ _log: Final = get_logger(__name__)
 class Relay:
     """Submits the tasks of the client's queue. Any number of relays can share a table.
 
-    - `removed_until` asks Orbit up to which time its retention has removed tasks.
-    - Once `draining` is set, no more rows are taken.
+    - `removed_until` asks Orbit up to which time its retention has removed tasks. An older row is refused, because
+      Orbit may have forgotten its idempotency key, and would run the task a second time.
+    - Once `draining` is set, at a shutdown, no more rows are taken.
     - `check_blocked` checks the blocked rows that are due, and returns their number. Only an App's receiver has it.
-    - `is_awaited` says whether the rows of a handler must be marked as submitted at once, and not with the next batch.
+    - `is_awaited` gets a task's handler name, and says whether its row must be marked as submitted at once. Rows that
+      were sent without a claim are otherwise marked in batches, every GROUP_S seconds.
 
     The caller also runs `leadership.run`. Without that, each batch is claimed.
     """
@@ -120,7 +126,8 @@ class Relay:
 
     async def run(self) -> Never:
         """Relay until this is cancelled. Rows that are claimed at that moment wait until their claim expires."""
-        # Repeat the warning about tasks whose payloads differed in a replay, until an operator dismisses them.
+        # A replay after a restore may have submitted a task again with another payload than Orbit has for its key.
+        # Repeat the warning about such tasks at each start, until an operator dismisses them.
         with suppress(NotCommitted):  # the receiver reports an outage of its database itself
             changed_payloads.warn(await self._outbox.changed_keys())
         with self.poll_timer.listening():
@@ -182,14 +189,17 @@ class Relay:
         if polled is None:
             await asyncio.sleep(MAX_ERROR_PAUSE_S)
             return 0
+        # `executed` names the commits that this poll has seen, so that the commit watch need not wake us for them.
         self.leadership.watch.note_seen(polled.executed)
         self.has_blocked = polled.has_blocked
         if polled.needs_check or (polled.has_blocked and time.monotonic() >= self._next_check_at):
             self._start_blocked_checks()
+        # `polled.leader` is the MySQL session that really holds the leader's lock.
         if session_id is not None and polled.leader != session_id:
             self.leadership.note_lost(session_id)
         role = determine_role(polled.leader, session_id)
-        # This relay may have become the leader during the poll.
+        # A standby relay polls rarely, because another one leads. Compare with the current session id again, because
+        # this relay may have become the leader during the poll.
         self.poll_timer.is_standby = role is Role.STANDBY and polled.leader != self.leadership.session_id
         action = self._policy.choose(polled, role, self._get_status(polled), time.monotonic())
         if action is Action.SKIP:
@@ -204,7 +214,9 @@ class Relay:
     async def _read_due(self, *, is_leader: bool) -> PollResult | None:
         """Query the due rows. Return None if the table is missing or may not be read.
 
-        The leader's query also refreshes the list of receivers before it expires, so that no task has to wait for that.
+        `sent` excludes the rows that this relay has sent without a claim, and has not marked yet. Shortly before the
+        list for `_queues_with_one_sender` expires, the leader reads it again in the same query, so that no task has to
+        wait for a separate one.
         """
         poll = partial(
             claims.poll,
@@ -222,7 +234,10 @@ class Relay:
         return await if_migrated(self._lanes.read(poll, budget_s=CALL_TIMEOUT_S))
 
     def _get_status(self, polled: PollResult) -> RelayStatus:
+        """Gather the facts from which `DispatchPolicy` chooses what to do with the polled rows."""
         rows = [row for queue_rows in polled.queues.values() for row in queue_rows]
+        # If only other processes' workers can run these tasks, one of their relays should become the leader and send
+        # them.
         are_all_for_others = polled.is_complete and self._sender.are_for_other_workers(rows, self._worker)
         return RelayStatus(
             can_hand_over=are_all_for_others and self.leadership.can_resign_now,
@@ -232,9 +247,10 @@ class Relay:
         )
 
     async def _queues_with_one_sender(self) -> set[str]:
-        """Return the values of `queue_id` whose rows need no claim, from a cached list of the receivers.
+        """Return the values of `queue_id` whose rows need no claim, because only receivers of one name can send them.
 
-        The cache is safe, because a new receiver leaves the leader's rows alone for longer than the list is kept.
+        The list of receivers is cached for GROUP_S. That is safe, because a newly started receiver leaves the leader's
+        rows alone for longer than that.
         """
         if (now := time.monotonic()) >= self._receiver_queues_expire_at:
             self._receiver_queues = await self._outbox.receiver_queues()
@@ -281,6 +297,7 @@ class Relay:
         if self._check_task is not None and self._check_task.done():
             self._check_task.result()
             self._check_task = None
+        # `_next_check_at` is 0 until the first call, so this warns only once.
         if self._check_blocked is None and not self._next_check_at:
             _log.warning("tasks wait in the outbox", reason="only the receiver of an App releases tasks with `after`")
         self._next_check_at = time.monotonic() + BLOCKED_CHECK_INTERVAL_S
@@ -303,7 +320,10 @@ class Relay:
     ) -> None:
         """Send the due rows once, while a lock of the application keeps their claims and outcomes from being stored.
 
-        No row can record that it was submitted, so all are sent again every LEASE_S seconds. Orbit recognises the keys.
+        An open transaction of the application can hold a gap lock on the outbox's index, which blocks any change of a
+        row's state or `due_at`. So this claims *in place*: it changes neither, and pages through the rows, which stay
+        due. As no row can be marked as submitted, all are sent again every LEASE_S seconds, and only new ones in
+        between. Orbit recognises their idempotency keys, and runs no task twice.
         """
         self._log_wait_reason(LOCKED_REASON)
         in_place = claims.InPlaceClaim(repeat=time.monotonic() >= self._resend_at.get(queue_id, 0))
@@ -340,7 +360,8 @@ class Relay:
     ) -> list[DueTask] | None:
         """Store the rows' next states. Return the rows that were skipped because of a lock, or None after a failure.
 
-        After a failure, rows are claimed until this works again, because only a claim can work around a lock.
+        After a failure, the relay sends nothing without a claim until this works again. The cause may be a lock of the
+        application, and only the path with a claim can work around that; see `_send_in_place`.
         """
         record_queue = queue_id == NO_QUEUE and not is_claimed
         record = partial(
@@ -361,7 +382,7 @@ class Relay:
         return locked_rows
 
     def _adjust_batch_size(self, outcomes: dict[DueTask, SendResult]) -> None:
-        """Halve the batch size if the whole batch must wait, and otherwise double it.
+        """Halve the batch size if Orbit has taken no row of the batch and all must be tried again. Otherwise double it.
 
         A proxy can refuse a whole request because of one task, and smaller batches isolate that task.
         """

@@ -2,7 +2,11 @@
 
 The rest of this module guards against the mistakes that would lose a task or submit it wrongly: a statement that is
 never executed, a connection with autocommit, and an `after` with an unknown key. For that, importing this module adds
-event listeners to all SQLAlchemy engines, and wraps `Session.get_bind`.
+event listeners to all SQLAlchemy engines. They leave the application's own statements alone. The import also wraps
+`Session.get_bind`, so that a session with `binds` finds an engine for the outbox.
+
+A *handler* is the application's function that applies a result, and CURRENT_CALL is its running call, if any. Only the
+parameter `handler` of `task` means something else: the name of the task's type.
 """
 
 from __future__ import annotations
@@ -59,13 +63,16 @@ class _ProgressQuery(TextClause):
 
 
 class _CompanionStatement(TextClause):
-    """A statement that belongs to a task's INSERT. It has its own class, so that the same checks recognise it."""
+    """A statement that must commit with a task's INSERT, such as one that stores a large message.
+
+    It has its own class, so that `_require_transaction` and the wrapper of `get_bind` recognise it.
+    """
 
     inherit_cache = True
 
 
 PROGRESS: Final = _ProgressQuery(to_named_style(progress_query()))
-"""The query of `task.result`. `progress_parameters` returns its parameters."""
+"""The query with which `task.result(key)` reads a task's state. `records.outbox.progress` builds its parameters."""
 
 
 def task(handler: str, payload: object, *, key: str, **options: Unpack[Options]) -> TaskInsert:
@@ -82,16 +89,18 @@ def task(handler: str, payload: object, *, key: str, **options: Unpack[Options])
 
 
 def build_insert(row: dict[str, Any]) -> TaskInsert:
-    """Return the INSERT for a row of `build_row` or `with_payload_comparison`.
+    """Return the INSERT for a task's column values, as `receiver.outbox.request.build_row` makes them.
 
     Call this directly from the function that the application has called, because the warning about an unexecuted
     statement names that function's caller.
     """
     if (call := CURRENT_CALL.get()) is None:
+        # `receiver.django` adds a check here. It refuses inside Django's `atomic`, which this statement could not join.
         for check in BEFORE_SUBMIT_CHECKS:
             check()
     caller = sys._getframe(2)  # noqa: SLF001 - documented
     awaited_keys = after.required_keys(row)
+    # The guard keeps one of the column values, and SQLAlchemy has to ask for it. That is how it notices the execution.
     guard = _ExecutionGuard(row.pop("request_hex"), caller.f_code.co_filename, caller.f_lineno)
     _NEWEST_GUARD.set(weakref.ref(guard))
     if call is not None:
@@ -119,6 +128,7 @@ class _ExecutionGuard:
     def provide_request_hex(self) -> str:
         """Return the value of the column `request`. SQLAlchemy calls this when it executes the statement."""
         self._is_unexecuted = False
+        # Tell a relay in this process, which submits the outbox's rows to Orbit, to poll sooner.
         note_write()
         return self._request_hex
 
@@ -142,7 +152,11 @@ class _ExecutionGuard:
 
 
 def excuse_newest_statement() -> None:
-    """Do not warn if the caller's last statement is never executed, because the application gets an error."""
+    """Turn off the "never executed" warning for the task statement that was last built in this context.
+
+    Call this when an error may have kept that statement from running. The application gets the error, so the task is
+    not lost silently, and the warning would only mislead.
+    """
     if guard := _NEWEST_GUARD.get()():
         guard.excuse()
 
@@ -150,7 +164,9 @@ def excuse_newest_statement() -> None:
 @event.listens_for(Engine, "handle_error")
 def _add_advice(context: ExceptionContext) -> None:
     """Add advice to errors of the outbox's INSERT, because MySQL's own messages do not say what is wrong."""
-    excuse_newest_statement()  # a session flushes first, so a duplicate row can keep the INSERT from running
+    # Any database error counts, not only the INSERT's own. A session flushes its pending rows before it executes a
+    # statement, so an error in one of those keeps the INSERT from running.
+    excuse_newest_statement()
     if context.sqlalchemy_exception is not None and (advice := outbox_advice(context.original_exception)):
         context.sqlalchemy_exception.add_detail(advice)
 
@@ -164,7 +180,8 @@ def _require_transaction(cursor: Any, _text: str, _values: object, context: Any)
     if isinstance(context.invoked_statement, TaskInsert | _CompanionStatement):
         if not has_autocommit(context.root_connection):
             return
-        # Not every driver knows of an explicit BEGIN, but only in a transaction does a savepoint outlast its statement.
+        # Even with autocommit, the application may have executed BEGIN, which not every driver notices. So test it with
+        # a savepoint: outside of a transaction, it ends with its own statement, and releasing it fails.
         try:
             cursor.execute("SAVEPOINT receiver_outbox")
             cursor.execute("RELEASE SAVEPOINT receiver_outbox")
@@ -198,6 +215,7 @@ def _fall_back_to_only_engine(get_bind: Callable[..., Any]) -> Callable[..., Any
             return get_bind(session, *arguments, **options)
         except UnboundExecutionError as error:
             if isinstance(options.get("clause"), TaskInsert | _CompanionStatement | _ProgressQuery):
+                # SQLAlchemy 2.0 has no public attribute for a session's engines.
                 binds = session.binds if hasattr(session, "binds") else session._Session__binds  # noqa: SLF001 - in 2.0
                 if len(engines := set(binds.values())) == 1:
                     return engines.pop()

@@ -23,6 +23,7 @@ def bind_of(session: Any) -> Engine | Connection:
     try:
         bind: Engine | Connection = session.get_bind(mapper=None, clause=_SAMPLE_WRITE)
     except UnboundExecutionError:
+        # SQLAlchemy 2.0 has no public attribute for a session's engines.
         binds = session.binds if hasattr(session, "binds") else session._Session__binds  # noqa: SLF001 - in 2.0
         if len(set(binds.values())) != 1:
             raise AmbiguousBind(

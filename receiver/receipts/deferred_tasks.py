@@ -1,8 +1,9 @@
 """Collects the tasks that a function of `once(session=...)` sends, so that they are written just before its COMMIT.
 
-A task is sent by writing a row to the outbox table. If that happened at once, in the session's own transaction, the
-task of `commit(); task.delay(order.id); close()` would be rolled back. So the sender calls `defer_task` instead, and
-`sessions` runs the collected writers.
+A task is sent by writing a row to the outbox table. The function's own `session.commit()` only ends a savepoint,
+because `once` makes the real COMMIT. Suppose that the function runs `session.commit(); task.delay(order.id);
+session.close()`. If the row were written at once through the session, `close()` would roll it back. So the sender calls
+`defer_task` instead, and `receiver.receipts.sessions` runs the collected writers before the real COMMIT.
 """
 
 from __future__ import annotations

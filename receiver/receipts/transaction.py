@@ -26,7 +26,7 @@ class Transaction(Protocol):
 
     @property
     def is_open(self) -> bool:
-        """Whether the application has a transaction of its own, which `begin` may not end."""
+        """Whether the application has already opened a transaction itself, which `once` must not commit or end."""
 
     @property
     def is_broken(self) -> bool:
@@ -43,10 +43,13 @@ class Transaction(Protocol):
         """Whether an error says that the server takes no writes now."""
 
     def is_part_of(self, outer: Transaction) -> bool:
-        """Whether `call_without_receipt` would write in the transaction of this outer call."""
+        """For a `once` inside another `once`: whether this call would write in the transaction of the `outer` one."""
 
     def call_without_receipt(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Call a function in an ordinary transaction, or in a savepoint."""
+        """Call a function in an ordinary transaction, or in a savepoint if one is open.
+
+        This is for a call that needs no receipt of its own, as when the receipt of an outer `once` covers it.
+        """
 
     def begin(self) -> None:
         """Open the transaction."""
@@ -61,7 +64,7 @@ class Transaction(Protocol):
         """Call a function in the open transaction."""
 
     def prepare_commit(self) -> None:
-        """Write the tasks that wait for the COMMIT."""
+        """Insert into the outbox the tasks that the function has sent, if they were held back until the COMMIT."""
 
     def commit(self) -> None:
         """Send the COMMIT. After any error, the outcome is unknown."""

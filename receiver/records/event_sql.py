@@ -8,7 +8,11 @@ REMOVE deletes a row in either state. The column `applied` says whether the even
 row in `receiver_task_views` with the task's latest state. `$scope` selects the rows of one receiver name and queue.
 Tables that older releases have created have no index but the primary key.
 
-Every transaction locks events before views, each in the order of their keys. Pruning skips rows that are locked.
+`accepted_at` is when the row was stored. A *page* is one batch of a long scan: at most `$most` rows that follow the
+event id `$after`, and in a scan by time, the time `$at`.
+
+To avoid deadlocks, every transaction locks events before views, each in the order of their keys. Pruning skips rows
+that are locked.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -33,16 +37,19 @@ ANY: Final = sql("SELECT 1 FROM receiver_inbox WHERE $scope LIMIT 1")
 READ: Final = sql(f"SELECT {_COLUMNS} FROM {_BY_ID} {_WHERE_EVENT_IDS}")
 STORED_IDS: Final = sql(f"SELECT event_id FROM {_BY_ID} {_WHERE_EVENT_IDS}")
 """Find those of the given ids that the inbox has."""
-# For MySQL, a text with a number that does not fit into a double is not JSON.
 WITHOUT_RESULTS: Final = sql(
     "SELECT event_id, CASE WHEN JSON_VALID(event) THEN JSON_REMOVE(event, '$.result')"
     f" ELSE event COLLATE utf8mb4_bin END, event_sha256, applied, accepted_at FROM {_BY_ID}"
     " WHERE $scope AND event_id IN ($event_ids) ORDER BY accepted_at, event_id"
 )
+"""Read events without their results, which can be large. An event comes whole if MySQL cannot parse it. That happens
+even to valid JSON, if it has a number that does not fit into a double.
+"""
 KEYS_AND_TIMES: Final = sql(
     f"SELECT event_id, JSON_VALUE(event, '$.key'), JSON_VALUE(event, '$.occurred_at') FROM {_BY_ID}"
     " WHERE $scope AND event_id IN ($event_ids) AND JSON_VALID(event)"
 )
+"""For `receiver verify`: read the idempotency key of each event's task, and when the event occurred."""
 _SELECT_IDS_AND_NEWEST: Final = "SELECT GROUP_CONCAT(event_id), MAX(CONCAT(accepted_at, ' ', event_id)) FROM"
 SEEN_AMONG: Final = sql(f"{_SELECT_IDS_AND_NEWEST} {_BY_ID} WHERE $scope AND event_id IN ($event_ids)")
 SEEN_BETWEEN: Final = sql(
@@ -50,8 +57,9 @@ SEEN_BETWEEN: Final = sql(
     " AND $last"
     " ORDER BY event_id LIMIT $most) AS found"
 )
-"""SEEN_AMONG and SEEN_BETWEEN read the stored ids as one text, and the time and id of the newest of these rows. One
-value costs the driver far less than a row for each id.
+"""SEEN_AMONG and SEEN_BETWEEN serve the check for lost events. Each returns one row: the stored ids, separated by
+commas, and the time and id of the newest of these events. One long value costs the driver far less than a row for each
+id.
 """
 
 PAGE: Final = sql(f"SELECT {_COLUMNS} FROM {_BY_ID} WHERE {_NEXT_PAGE} LOCK IN SHARE MODE")
@@ -71,7 +79,9 @@ PRUNABLE_PAGE: Final = sql(
 can be pruned if it was stored before `before` and, unless `all` is set, still has its result."""
 
 LOCK_SHARED: Final = sql(f"SELECT event_id FROM {_BY_ID} {_WHERE_EVENT_IDS} LOCK IN SHARE MODE")
+"""Keep events from being pruned while their task's view is rebuilt from them."""
 LOCK: Final = sql(f"SELECT event_id, event, applied FROM {_BY_ID} {_WHERE_EVENT_IDS} FOR UPDATE SKIP LOCKED")
+"""Lock events in order to prune them."""
 MARK_APPLIED: Final = sql(f"UPDATE receiver_inbox SET applied = 1 {_WHERE_EVENT_IDS}")
 REMOVE_RESULT: Final = sql(
     "UPDATE receiver_inbox SET event = $event WHERE $scope AND event_id = $event_id AND event_sha256 = $event_sha256"
@@ -83,9 +93,13 @@ INDEXES: Final = sql(
     "SELECT INDEX_NAME, GROUP_CONCAT(COLUMN_NAME ORDER BY SEQ_IN_INDEX) FROM information_schema.STATISTICS"
     " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'receiver_inbox' AND IS_VISIBLE = 'YES' GROUP BY INDEX_NAME"
 )
+"""List the inbox's indexes with their columns. A table of an older release may lack some. Our messages then suggest the
+CREATE_..._INDEX statements below to the operator.
+"""
 CREATE_TIME_INDEX: Final = "CREATE INDEX by_time ON receiver_inbox (consumer_name, queue_id, accepted_at)"
 CREATE_TASK_INDEX: Final = f"CREATE INDEX by_task ON receiver_inbox (({TASK_OF_EVENT}))"
 _SELECT_WITH_TIMEOUT: Final = "SELECT /*+ MAX_EXECUTION_TIME(2000) */"
+"""Without the index by_time, the queries with this prefix scan the inbox. So MySQL stops them after two seconds."""
 TIME_RANGE: Final = sql(f"{_SELECT_WITH_TIMEOUT} MIN(accepted_at), MAX(accepted_at) FROM receiver_inbox WHERE $scope")
 NEWEST: Final = sql(
     f"{_SELECT_WITH_TIMEOUT} event_id FROM receiver_inbox WHERE $scope ORDER BY accepted_at DESC LIMIT $count"
@@ -106,15 +120,18 @@ IDS_SINCE: Final = sql(_SINCE)
 IDS_SINCE_LOCKING: Final = sql(f"{_SINCE} LOCK IN SHARE MODE")
 """Unlike IDS_SINCE, this also waits for rows that are not committed yet."""
 
-# A checksum of the event's idempotency key, for an index on that expression.
-# Unlike MySQL's JSON functions, this reads only the beginning of a large event, and cannot fail an INSERT.
+# A checksum of the event's idempotency key, for an index on that expression. It covers the JSON text from `"key":` to
+# the end of the key's value, within 270 characters. Unlike MySQL's JSON functions, this reads only the beginning of a
+# large event, and cannot make an INSERT fail.
 _KEY_HASH: Final = """CRC32(SUBSTRING_INDEX(SUBSTRING({0}, LOCATE(_utf8mb4'"key":', {0}), 270), _utf8mb4'","', 1))"""
 CREATE_KEY_INDEX: Final = f"CREATE INDEX by_key ON receiver_inbox (({_KEY_HASH.format('event')}))"
 IDS_BY_KEY: Final = sql(
     "SELECT /*+ MAX_EXECUTION_TIME(2000) INDEX(receiver_inbox by_key) */ event_id FROM receiver_inbox WHERE $scope"
     f" AND {_KEY_HASH.format('event')} = {_KEY_HASH.format('$member')} ORDER BY accepted_at DESC LIMIT 200"
 )
-"""Find the newest events with a given key. Only checksums are compared, so events with other keys can be among them."""
+"""Find the newest events with a given key. `$member` is the key as an event's JSON has it: `"key":"order-1","`. Only
+checksums are compared, so events with other keys can be among them.
+"""
 
 OLD_EVENTS: Final = sql(
     f"SELECT accepted_at, event_id, {TASK_OF_EVENT} FROM receiver_inbox FORCE INDEX (by_time)"

@@ -6,9 +6,12 @@ receiver that notices a restore pauses until an operator says that the restore i
 
     no row ──RESUME──▶ running ──PAUSE──▶ paused ──RESUME──▶ running
 
-RAISE moves the time of a running row forward. `receiver.restore.fence` says when each of these happens.
+RAISE moves the time of a running row forward. A receiver runs PAUSE when it notices a restore. RESUME is the operator's
+word that the restore is over, given by starting a receiver or running a replay. `receiver.restore.fence` runs all
+three. `$scope` selects the row of one receiver name and queue.
 
-A transaction that stores events reads the row without a lock. One that resumes locks it before `receiver_state`.
+A transaction that stores events reads the row without a lock. The one that runs RESUME locks this row first, and then
+its row in the table `receiver_state`.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -31,7 +34,9 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.statement import Statement
 
-# One microsecond would do. But receivers of 0.4.0 only go on when the fence is above all that they have seen.
+# The fence's next time. This release only needs it to grow, so adding a microsecond would be enough. It also jumps to
+# the current time for the sake of receivers of 0.4.0: after a restore, these only go on once the fence is later than
+# every time that they have seen in it.
 _NEXT_TIME: Final = "GREATEST(raised_at + INTERVAL 1 MICROSECOND, UTC_TIMESTAMP(6))"
 _SEEN: Final = "CAST($seen AS DATETIME(6))"
 """The highest time that this process has seen in the row."""
@@ -41,14 +46,17 @@ _CLUSTER: Final = "OceanBase"
 def _select_with_server(rest: str) -> Statement:
     """Return a SELECT of the server's id and an increasing number, followed by the SQL `rest`.
 
-    Any server of an OceanBase cluster may answer, each with its own UUID_SHORT(). But there, no restart or new leader
-    undoes a commit. So the cluster counts as one run of one server, and its commit number orders the readings.
+    With MySQL, the number is UUID_SHORT(); see `server_run_id`. OceanBase, a cluster that is compatible with MySQL,
+    gets other SQL. Any of its servers may answer, each with its own UUID_SHORT(). But no restart or new leader undoes a
+    commit there. So the cluster counts as one run of one server, and its commit number, CURRENT_SCN(), orders the
+    readings.
     """
     for_oceanbase = sql(f"SELECT '{_CLUSTER}', CURRENT_SCN(){rest}")
     return replace(sql(f"SELECT {SERVER_ID}, UUID_SHORT(){rest}"), oceanbase_text=for_oceanbase.text)
 
 
 READ: Final = _select_with_server(", MAX(raised_at), MAX(paused) FROM 0_receiver_fence WHERE $scope")
+"""Read the fence. With MAX, the query returns the server's columns even if the fence has no row."""
 READ_SERVER: Final = _select_with_server("")
 CHECK_TABLES: Final = sql("SELECT 1 FROM 0_receiver_fence, receiver_inbox, receiver_task_views LIMIT 0")
 """Fails if one of the tables is missing, as during a restore."""
@@ -56,16 +64,23 @@ RAISE: Final = sql(
     f"UPDATE 0_receiver_fence SET raised_at = GREATEST({_NEXT_TIME}, {_SEEN})"
     " WHERE $scope AND raised_at >= $least AND NOT paused"
 )
-# This puts the fence back where it was, so that the next start or replay raises it above every dump.
+"""Move the fence forward, unless it is paused or lower than `$least`, the lowest time that the caller expects. A lower
+time means that a dump has replaced the row, and raising it would hide that restore.
+"""
 PAUSE: Final = sql(
     f"UPDATE 0_receiver_fence SET paused = 1, raised_at = GREATEST(raised_at, {_SEEN})"
     " WHERE $scope AND raised_at = $found"
 )
+"""Mark the row as paused, unless its time has changed since the caller read it as `$found`. This also undoes what the
+dump did to the time, by setting it back up to `$seen`. The next RESUME then raises it above the time in any dump, even
+if the server's clock has gone back.
+"""
 RESUME: Final = sql(
     "INSERT INTO 0_receiver_fence (consumer_name, queue_id, raised_at, paused)"
     " VALUES ($consumer_name, $queue_id, UTC_TIMESTAMP(6), 0)"
     f" ON DUPLICATE KEY UPDATE raised_at = {_NEXT_TIME}, paused = 0"
 )
+"""Create the row, or end its pause and move its time forward."""
 
 
 class FenceReading(msgspec.Struct, frozen=True):

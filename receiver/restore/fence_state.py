@@ -1,8 +1,13 @@
 """Decide from the readings of the fence whether a restore of the database has begun, and whether it is over. No I/O.
 
 The *fence* is a row with a time, `raised_at`, that receivers keep raising. So it only gets lower if the database
-returns to an earlier state; see `receiver.restore.fence`, which does the reading. A restore is over when an operator
-declares that, by starting a receiver or running a replay.
+returns to an earlier state; see `receiver.restore.fence`, which does the reading. A receiver that notices a restore
+pauses, and marks the row as `paused`. A restore is over when an operator declares that, by starting a receiver or
+running a *replay*, the command that stores lost events again. Either clears that mark, and stores its own reading of
+the fence, which is called `resumed` here.
+
+The *loss check* is a second witness. It regularly looks whether the database has every event that was acknowledged to
+Orbit, and calls `note_complete` or `note_loss`.
 
 A reading also has `server_run`, which changes with each restart or failover of MySQL, and `number`, which orders the
 readings within one such run. `raised_at` is only compared with other values of its own row, never with a clock.
@@ -19,7 +24,10 @@ if TYPE_CHECKING:
     from receiver.records.fence import FenceReading
 
 LATE_ACKS_S: Final = 60.0
-"""Events that a failover has lost can still be acknowledged while their lease lasts. This is twice that time."""
+"""For this long after a failover, a missing event is blamed on the failover, and not on a restore. An event that the
+old server committed and the new one lacks can still be acknowledged until its delivery's lease ends, and only then
+shows as lost. This is twice the length of a lease.
+"""
 
 
 @dataclass(slots=True)
@@ -28,9 +36,11 @@ class FenceState:
 
     seen: FenceReading
     restoring: bool = False
-    """Whether a restore was noticed. No reading takes this back, because a dump can hold any row."""
+    """Whether a restore was noticed. A later good reading does not clear this, because it may come from the dump."""
     access_denied: bool = False
-    """Whether the server has refused the account since `seen`, as one that has come back empty does."""
+    """Whether the server has refused the account since `seen`. A server that has come back empty does that, because it
+    has lost the account too. A lower fence after that is a restore, and no failover.
+    """
     paused_at: datetime | None = None
     """The fence's time when its row last said `paused`."""
     last_complete: FenceReading | None = None
@@ -50,6 +60,7 @@ class FenceState:
             return
         is_lower = reading.raised_at < before.raised_at
         may_be_failover = reading.server_run != before.server_run and not self.access_denied
+        # Queries run concurrently, so a newer reading may have been recorded since this one's query was sent.
         is_newest = reading.server_run != self.seen.server_run or reading.raised_at >= self.seen.raised_at
         if reading.paused:
             self.restoring, self.paused_at = True, reading.raised_at
@@ -60,6 +71,8 @@ class FenceState:
 
     def note_complete(self, now_s: float) -> None:
         """Record that the database has every acknowledged event. `now_s` is a monotonic time."""
+        # The server has restarted or failed over since the last complete check, so losses may still turn up for a
+        # while.
         if self.last_complete is not None and self.last_complete.server_run != self.seen.server_run:
             self.failover_until = now_s + LATE_ACKS_S
         elif self.failover_until is not None and now_s >= self.failover_until:
@@ -69,12 +82,17 @@ class FenceState:
     def note_loss(self, resumed: FenceReading | None) -> None:
         """Record that acknowledged events are missing. `resumed` is the reading that the last start or replay left.
 
-        A running server loses no committed rows by itself, so somebody is replacing its tables. The fence does not show
-        this if the dump lacks it, or was taken after its last raise.
+        A running server loses no committed rows by itself, so somebody is replacing its tables, and this counts as a
+        restore. The fence alone does not show such a restore if the dump lacks the fence's table, or was taken after
+        the fence was last raised.
         """
         last_complete = self.last_complete
+        # The loss proves no restore if the events may have been missing from the start, or if a failover can explain
+        # it.
         if last_complete is None or last_complete.server_run != self.seen.server_run or self.failover_until is not None:
             return
+        # A start or replay after the last complete check means that the operator has already declared this restore
+        # over.
         is_declared_over = (
             resumed is not None
             and resumed.server_run == last_complete.server_run
@@ -85,15 +103,17 @@ class FenceState:
     def is_over(self, reading: FenceReading, resumed: FenceReading | None) -> bool:
         """Whether a start or a replay has followed the restore. `resumed` is the reading that the last of these stored.
 
-        Usually, it has cleared the `paused` mark in the row. It can also come before this process has written that
-        mark. It is then recognised because `resumed` is later than the last good reading.
+        There are two ways to tell. Usually, this process has seen the row `paused`, and the start or replay has since
+        cleared that mark and raised the fence. But it can also come before any process has written the mark. It is then
+        recognised because `resumed` is later than the last good reading.
         """
         if reading.paused:
             return False
         if self.paused_at is not None and reading.raised_at > max(self.paused_at, self.seen.raised_at):
             return True
-        # If `resumed` is from another run of the server, it may have come with the dump. If it is above the fence, it
-        # was stored before the dump replaced the fence.
+        # `resumed` only counts if it was stored after the dump was loaded. If it is from another run of the server, it
+        # may itself be a row of the dump. If its time is above the fence's, it was stored before the dump lowered the
+        # fence.
         if resumed is None or resumed.server_run != reading.server_run or resumed.raised_at > reading.raised_at:
             return False
         return resumed.server_run != self.seen.server_run or resumed.number > self.seen.number

@@ -98,7 +98,8 @@ async def _lost_among(
     # The client joins these calls into a few requests.
     known = await asyncio.gather(*(_is_in_orbit(client, entry) for entry in entries))
     unknown = [entry for entry, is_known in zip(entries, known, strict=True) if not is_known]
-    # Ask for this time last, because retention goes on meanwhile.
+    # Ask for this time after the tasks. Retention goes on meanwhile, so with an earlier time, a task that it has just
+    # deleted would look lost.
     if unknown and (until := await removed_until()):
         removed = parse_time(until, "removed_until")
         unknown = [entry for entry in unknown if not _may_be_removed(entry, removed)]
@@ -122,7 +123,9 @@ async def find_removed_tasks(
 async def _is_in_orbit(client: OrbitClient, entry: OutboxEntry) -> bool:
     try:
         await client.get_task(entry.task_id or "")
-    except InvalidRequest:  # somebody has changed the id, and submitting the task again brings it back
+    except InvalidRequest:
+        # The row's task id is malformed, so somebody has edited it. Count the task as lost, because submitting it again
+        # under its key brings the right id back.
         return False
     except HTTPError as error:
         if error.code == ErrorCode.PERMISSION_DENIED:
@@ -136,8 +139,9 @@ async def _is_in_orbit(client: OrbitClient, entry: OutboxEntry) -> bool:
 def _may_be_removed(entry: OutboxEntry, removed_until: datetime) -> bool:
     """Whether the task is old enough to have finished by this time.
 
-    A task is older than its row if a replay, or the application, has written a key that Orbit already had. So the
-    task's id counts too, whose first 12 digits are the time of its creation in milliseconds.
+    Usually, the `created_at` of its outbox row tells. But the row can be younger than the task, if a replay or the
+    application has written a key for which Orbit already had a task. So the task's id counts too, whose first 12
+    hexadecimal digits are the time of its creation in milliseconds.
     """
     if entry.created_at.replace(tzinfo=UTC) <= removed_until:
         return True

@@ -1,8 +1,9 @@
 """Find events that are lost for good: a restore has removed them from the inbox, and Orbit has deleted them too.
 
-No replay can recover such events, so they are reported to the operator. Orbit keeps the ids of the last acknowledged
-events that its retention has deleted. If the receiver's database was restored to a time before any deleted event, it
-also lacks these last ones, so comparing them is enough.
+The inbox is the receiver's table of stored events. A *replay* reads events from Orbit again, so it cannot recover
+these, and they are reported to the operator instead. Orbit's retention deletes old events, but keeps the ids of the
+newest acknowledged ones that it has deleted. A restore loses all events after the time of its backup. So if it has lost
+any deleted event, it has also lost these newest ones, and it is enough to look for them in the inbox.
 
 Orbit replaces these ids as it deletes more. So an event that was once found missing is recorded in `receiver_state`,
 until it is stored or an operator dismisses it.
@@ -92,6 +93,7 @@ class PermanentLosses:
 
         The inbox cannot be compared with Orbit for their events.
         """
+        # Only the page's `removed_until` is needed. Asking for a task id that does not exist keeps the page empty.
         page = await none_if_unsupported(self._client.list_replay(self._subscription_id, task_id="0" * 32))
         return None if page is None else page.removed_until or None
 
@@ -103,11 +105,14 @@ class PermanentLosses:
             entry.event_id: parse_time(entry.occurred_at, "occurred_at")
             for entry in (removed.entries if removed else ())
         }
-        # An event that was noted as missing gets no time, so that a later prune cannot hide its loss.
+        # Below, an event is excused if it is older than the last prune, which could have deleted it on purpose. An
+        # event that was already recorded as missing gets None for its time, so that a later prune cannot hide its loss.
         occurred_at_of |= dict.fromkeys(record.missing)
         if not occurred_at_of:
             return record, [], []
         names = await read_names(self._lanes, self._scope, await self._client.get_subscription(self._subscription_id))
+        # An event is exempt if it is stored, was discarded, or was pruned, under the receiver's current or earlier
+        # names.
         exemptions = await read_exemptions(self._lanes, self._scope, names.others, occurred_at_of)
         absent = [
             event_id

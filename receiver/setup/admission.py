@@ -1,12 +1,16 @@
 """Check, on each new connection and in each transaction that stores events, that this receiver may still store them.
 
-The answer can change while a receiver runs. The DSN can come to lead to another database, a backup can be restored, the
-receiver can be renamed or get a handler, and old tasks can be pruned.
+The answer can change while a receiver runs. The DSN can start to point to another database, a backup can be restored,
+the receiver can be renamed or get a handler, and old tasks can be pruned.
 
 An instance or a command that changes the name or the handler, or prunes tasks, first commits a *note* about this, which
 is a named value in `receiver_state`. A storing transaction reads the notes after its events have arrived, so it sees
 every note that is older than their delivery. A refusal pauses the receiver, which then repeats the check until it
 passes.
+
+The *fence* is a row by which `receiver.restore.fence` notices that a backup is being restored. The *binding* is Orbit's
+record of the database into which a subscription's results go. A *lane* is one MySQL connection, which reconnects by
+itself.
 """
 
 from __future__ import annotations
@@ -47,7 +51,9 @@ class Refusal(NotCommitted):
     """The database works, but this receiver must not store anything in it. `reason` says what to do."""
 
     def __init__(self, reason: str) -> None:
-        super().__init__(None, Kind.CONFIGURATION, Stage.OPENING, reason)  # at this stage, no event loses an attempt
+        # Stage.OPENING says that the transaction never began, so the refusal does not count as a failed attempt of its
+        # events.
+        super().__init__(None, Kind.CONFIGURATION, Stage.OPENING, reason)
         self.args = (reason,)
 
 
@@ -55,7 +61,7 @@ class Admission:
     """The checks of one process. Until `prepare`, they admit everything, so that the start can test the database."""
 
     def __init__(self, settings: ConsumeSettings, check_fence: Check, check_server: Check | None = None) -> None:
-        """`check_fence` runs in each storing transaction, and `check_server` on each new connection."""
+        """Take the fence's checks for a restore: one for each storing transaction, and one for each new connection."""
         self._settings = settings
         self._check_fence = check_fence
         self._check_server = check_server
@@ -81,13 +87,15 @@ class Admission:
     async def admit_connection(self, transaction: Transaction) -> None:
         """Raise Refusal if the DSN now leads to another database. A lane can reconnect without a noticeable outage.
 
-        Unlike `bind`, this does not write a missing database id, because a restore may be about to insert that row.
+        The database is recognised by an id that is stored in it. Unlike `setup.binding.bind` at the start, this does
+        not write a missing id, because a restore may be about to insert that row.
         """
         is_bound_database, has_id = True, False
         if self._binding is not None:
             database = await identify_database(transaction, self._settings)
             is_bound_database, has_id = database.matches(self._binding), database.database_id is not None
-        # A database without an id may yet become ours, on a server that has come back empty.
+        # `check_server` notices a server that has come back without our tables. Run it also for a database that has no
+        # id: this may be our own, which is empty until a backup is loaded.
         if self._check_server is not None and (is_bound_database or not has_id):
             await self._check_server(transaction)
         if not is_bound_database:
@@ -112,7 +120,8 @@ class Admission:
         pruned_until = await self.check(transaction)
         if pruned_until is None or self._settings.handler is None:
             return {}
-        # Only a restored Orbit delivers an event that old, and the pruned inbox cannot recognise it as a duplicate.
+        # Pruning has deleted the inbox rows of events this old, so the inbox cannot recognise such an event as a
+        # duplicate, and the handler would get it twice. Only an Orbit that was restored from a backup delivers one.
         too_old = {event.event_id for event in events if event.occurred_at <= pruned_until}
         return {event_id: InvalidEvent(_PRUNED_REASON) for event_id in too_old - self._requested}
 
@@ -123,6 +132,7 @@ class Admission:
         """
         settings, name = self._settings, self._settings.consumer_name
         names_note = names.NOTE_PREFIX + settings.subscription_id
+        # Each note is stored under an owner: a receiver's name, or SHARED_OWNER if it belongs to no single name.
         parameters = {
             "owners": [name, SHARED_OWNER, *self.earlier_names],
             "queue_id": settings.scope["queue_id"],

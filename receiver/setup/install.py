@@ -32,7 +32,9 @@ class AlreadyInstalled(InstallRefused):
 
 
 async def init(dsn: DSN) -> int:
-    """Create all tables. Return the number of their foreign keys in information_schema, in both directions.
+    """Create all tables. Return the number of foreign keys that lead from or to them.
+
+    The command prints that number. It should be 0, because the receiver's tables are designed to have none.
 
     Raises InstallRefused before any DDL, or if another process creates the same tables at the same time. Raises
     NotCommitted or CommitUnconfirmed if a CREATE TABLE failed or was not confirmed. MySQL commits each of them
@@ -41,6 +43,7 @@ async def init(dsn: DSN) -> int:
     async with Lane(dsn, name="receiver-init") as lane:
         await _refuse_existing_tables(lane)
         try:
+            # Create the tables of `schema.sql`, and then run the steps of `receiver migrate` that add to them.
             for statement in (*map(Statement, ddl()), *(step.statement for step in STEPS)):
                 await execute_ddl(lane, statement, budget_s=CALL_TIMEOUT_S)
         except NotCommitted as error:
@@ -59,6 +62,8 @@ async def _refuse_existing_tables(lane: Lane) -> None:
     """
     present = {row[0] for row in await RowReader(lane, {}, CALL_TIMEOUT_S).fetch(_TABLE_NAMES)}
     if existing := [name for name in metadata.tables if name in present]:
+        # SHAPES has the tables without which a receiver cannot run. With only some of them, the installation is
+        # incomplete.
         error_class = AlreadyInstalled if present >= SHAPES.keys() else InstallRefused
         raise error_class(f"the table {existing[0]} already exists; run init only once for a database")
     if present >= ORBIT_TABLES:

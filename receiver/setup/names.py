@@ -4,7 +4,8 @@ The inbox stores events under the receiver's name. The earlier names are needed 
 one of them is not handled again.
 
 Orbit remembers the names, because the receiver's database can be restored to a time before a rename. The database
-remembers them too, because Orbit can be restored as well, and because some commands do not ask Orbit.
+remembers them too, in a value of `receiver_state` for each subscription, because Orbit can be restored as well, and
+because some commands do not ask Orbit.
 """
 
 from __future__ import annotations
@@ -68,7 +69,10 @@ async def record_names(transaction: Transaction, queue_id: str, subscription_id:
 
 
 async def take_over_refused(transaction: Transaction, queue_id: str, names: ReceiverNames) -> None:
-    """Move quarantined events that are not stored to the current name, under which Orbit now delivers them."""
+    """After a rename, move the refused events in the quarantine (the dead-letter table) to the current name.
+
+    Orbit now delivers them to the receiver of that name. Events that were stored in the meantime are not moved.
+    """
     await transaction.execute(
         quarantine.TAKE_OVER, {"name": names.current, "others": names.others, "queue_id": queue_id}
     )

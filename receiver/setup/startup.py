@@ -4,8 +4,10 @@ There are two checks. `check_at_start` refuses everything that is not as intende
 an outage and before maintenance commands, only refuses what would store events wrongly or not at all. Both accept
 columns, indexes and triggers that somebody has added.
 
-An account only sees triggers with the TRIGGER privilege, which the receiver's account does not have. This is no
-problem, because the `Store` does not use any value that a trigger can change.
+Triggers are only visible with the TRIGGER privilege, which the receiver's account does not have. This is no problem,
+because the code that stores events does not rely on any value that a trigger can change.
+
+The *quarantine* is the optional dead-letter table for refused events. A *lane* is a MySQL connection.
 """
 
 from __future__ import annotations
@@ -67,6 +69,7 @@ async def check_at_start(lane: Lane) -> None:
     """
     # Only this check advises `init`, because a table that goes missing later may be about to come back from a dump.
     settings, tables = await lane.read(lambda tx: check_database(tx, "run: receiver init"), budget_s=CALL_TIMEOUT_S)
+    # A `breaking` difference would store events wrongly. An `unwelcome` one would not, but should be corrected.
     if refused := [*settings, *tables.breaking, *tables.unwelcome]:
         raise DatabaseRefused(refused)
     if missing := await lane.read(check_quarantine, budget_s=CALL_TIMEOUT_S):
@@ -89,12 +92,15 @@ async def find_time_zone_mismatch(transaction: Transaction) -> tuple[str, str] |
     Raises DatabaseRefused if the server does not know the zone of the DSN.
     """
     try:
+        # `DO 0` does nothing. But running it like a handler's statement makes the session switch to the DSN's time
+        # zone.
         await transaction.run_as_application(b"DO 0")
     except StatementFailed as error:
         if error.errno != _UNKNOWN_ZONE:
             raise
         needed = "an offset such as +08:00, or a name in the server's time zone tables"
         raise DatabaseRefused([Problem("time_zone in the DSN", str(transaction.time_zone), needed)]) from None
+    # A zone in the DSN is the user's own choice. Without one, the handler's session is in UTC.
     if transaction.time_zone is not None:
         return None
     ((zone, differs),) = await transaction.fetch(_SERVER_ZONE)

@@ -37,8 +37,10 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 COUNT_COMMAND: Final = "outbox_count_waiting"
-"""The remote control command. It is also its own destination, so that a worker of 0.6.0 ignores it and logs no
-error."""
+"""The name of the remote control command, which the sender also gives as the command's destination. Our workers treat
+that destination as "all workers". A worker of 0.6.0, which lacks the command, takes it for the name of another worker,
+and so ignores the command instead of logging an error.
+"""
 REPLY_TIMEOUT_S: Final = 2.0
 _POLL_INTERVAL_S: Final = 0.1
 
@@ -81,8 +83,10 @@ def _task_kinds_in_queue(app: App, queue_name: str) -> set[tuple[str, str, str]]
 def _count_not_relayed(queue_name: str, queue_id: str) -> int:
     """Count the outbox rows that are not relayed, after giving the relay a moment for those that wait now.
 
-    A row that is submitted to Orbit but not yet marked as such would be counted twice. Rows that are written during the
-    wait are left out, because while tasks keep coming, the outbox always has some in that state.
+    A row that the relay has submitted to Orbit but not yet marked as submitted would be counted twice: here and in
+    Orbit. So this waits until the rows that existed at its start are marked, for at most half of `REPLY_TIMEOUT_S`.
+    `age_us` leaves out the rows that are written during the wait, because while tasks keep coming, the outbox always
+    has some unmarked rows.
     """
     started_at = time.monotonic()
     while True:
@@ -96,7 +100,8 @@ def _count_not_relayed(queue_name: str, queue_id: str) -> int:
 async def _count_in_orbit(settings: ConsumeSettings) -> DueTasks:
     from orbit.sdk import OrbitClient  # a sender needs no client
 
-    # Other commands wait for this one, and the sender does not wait longer.
+    # The worker's other remote control commands wait until this one ends, and the sender stops waiting for the reply
+    # after REPLY_TIMEOUT_S anyway.
     async with asyncio.timeout(REPLY_TIMEOUT_S), OrbitClient(settings.url, settings.credentials) as client:
         return await client.count_due_tasks()
 
@@ -106,7 +111,8 @@ def _ask_worker(queue_name: str) -> int | None:
     celery = next((app for app in celery_apps() if app.conf.worker_enable_remote_control), None)
     if celery is None:
         return None
-    with suppress(NotOffered):  # the table for remote control is missing or hidden
+    # Remote control goes through a table. NotOffered means that it is missing, or that the account may not use it.
+    with suppress(NotOffered):
         for reply in celery.control.broadcast(
             COUNT_COMMAND, {"queue": queue_name}, [COUNT_COMMAND], reply=True, timeout=REPLY_TIMEOUT_S
         ):
@@ -115,7 +121,10 @@ def _ask_worker(queue_name: str) -> int | None:
 
 
 def _count_without_worker(queue_name: str) -> int:
+    """Count from the database alone: the submitted rows that have no stored result, plus the unsubmitted ones."""
     queue_id = _queue_id()
+    # Results are stored under a receiver's name, so list all names. `[""]` avoids an empty IN list, which is invalid
+    # SQL.
     names = [consumer_name for consumer_name, _ in _fetch(SCOPES.text)] or [""]
     in_orbit = _count_rows(WITHOUT_RESULT, queue_name, queue_id, names=names)
     return in_orbit + _count_rows(NOT_RELAYED, queue_name, queue_id, age_us=0)

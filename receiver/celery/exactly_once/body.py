@@ -3,10 +3,14 @@
 This takes up to three stages:
 
 1. The worker does not call the task. It *hands the message back* as the task's result (`hand_back`).
-2. The receiver stores that result exactly once, and calls the body in the same transaction (`run_body`). With our
-result backend, the task's state and its next steps commit there too.
+2. The receiver (the consumer of results) stores that result exactly once, and calls the body in the same transaction
+   (`run_body`). With our result backend, the task's *outcome* commits there too: its state, and its next steps, such
+   as the rest of its chain. An `OutcomeCollector` gathers these while the body runs.
 3. Hooks and signals must wait for that commit. So the transaction also sends an *announcement*, an internal task in
-which a worker runs them. It is left out if nothing needs it, which the stored result calls `quiet`.
+   which a worker runs them. It is left out if nothing needs it, which the stored result calls `quiet`.
+
+The *tracer* is Celery's function that calls a task, and then stores its state and calls its hooks. The field `end` of
+an announcement's message says how the task has ended.
 """
 
 from __future__ import annotations
@@ -60,6 +64,7 @@ _ASYNC_BODY_MESSAGE: Final = (
 
 def hand_back(task: Any, message: Message, payload: Raw, task_id: str, *, needs_value: bool) -> object:
     """Return the worker's result, which has the message. `needs_value` says if the backend or a step gets the value."""
+    # A collector is only active with our result backend. `versions` records this in the result, for `run_body`.
     commits_outcome = collecting.current_collector() is not None
     skips_announcement = (commits_outcome or not needs_value) and not success_listeners.has_listeners(task)
     versions = hand_back_versions(message, commits_outcome=commits_outcome)
@@ -71,7 +76,9 @@ def run_body(
 ) -> None:
     """Call the body in the receiver's transaction `tx`, and write its outcome and its announcement there.
 
-    If the body fails, this raises what `translate_exception` makes of its exception.
+    If the body fails, this raises what `translate_exception` makes of its exception: `Retrying` to have the result
+    delivered again, `GivingUp` to discard it, or else the exception itself. The first two only apply to a result that
+    Orbit has `delivered`. In a replay, `attempt` is 0.
     """
     run, attempt = _BodyRun(task, message), attempt_of(event.event_id)
     if (called_task := find_exactly_once_task(celery, message)) is None:
@@ -79,7 +86,9 @@ def run_body(
     extra_kwargs = {"tx": tx} if exactly_once.takes_tx(called_task.run) else {}
     execute = partial(run.execute_body, called_task, extra_kwargs, attempt)
     skips_announcement = exactly_once.can_skip_announcement(event)
-    # The result decides, and not this process's setting alone, so that a replay gives the steps the same keys.
+    # CELERY_WITH_END means that the worker had our result backend, and so expects the outcome to commit with the body.
+    # Follow the result here, and not only this process's setting, which may have changed since. A replay then sends the
+    # next steps in the same way as the first time, and so with the same idempotency keys.
     commits_outcome = exactly_once.handed_back_versions(event) == exactly_once.CELERY_WITH_END
     try:
         if commits_outcome and has_our_backend:
@@ -88,6 +97,7 @@ def run_body(
                 end = execute(skips_announcement=skips_announcement)
             _write_outcome_in_transaction(tx, event, collector)
             if end:
+                # COMMITTED tells the announcement's worker that the state and the next steps are already written.
                 announcement = build_announcement(message, **end, **{COMMITTED: True})
                 writing.write(require_our_backend(announcement, message["queue"]))
         else:
@@ -130,6 +140,7 @@ class _BodyRun(TracedRun):
         from receiver.celery.exactly_once import unflushed  # a process that only defines tasks needs no SQLAlchemy
 
         task = self._task
+        # A retry of the body is another delivery of the same result, so each earlier delivery counts as a retry.
         self._request_dict["retries"] = (self._request_dict.get("retries") or 0) + max(attempt - 1, 0)
         function = (
             partial(_run_map, task, partial(called_task, **extra_kwargs))
@@ -142,7 +153,9 @@ class _BodyRun(TracedRun):
                 task.before_start(*self._tracer_arguments[:3])
                 value = function(*errbacks.restore_arguments(task, self._request_dict, args), **kwargs)
                 _refuse_coroutines(value if task.name in MAP_TASKS else [value])
-                # Without a listener, Celery would drop unflushed changes too, which the task may intend.
+                # `sessions` watches SQLAlchemy's sessions for changes that the body leaves unflushed. Under Celery, a
+                # success hook or signal listener might have committed them, so they get a warning. Without such a
+                # listener, Celery would drop them too, which the task may intend.
                 if success_listeners.has_listeners(task):
                     sessions.note_return()
                 if collecting.current_collector() is not None:
@@ -156,7 +169,10 @@ class _BodyRun(TracedRun):
             raise _BodyFinished(value, None)
 
         began = time.monotonic()
-        # The message that `self.retry()` sends is kept back, and the exception drops it: the result is delivered again.
+        # `self.retry()` sends a new message and then raises Retry. `defer_successors` holds that message back, and
+        # drops it when the exception leaves this block. The retry is made by delivering the same result again instead.
+        # `_propagating_first_sent` lets next steps inherit the time at which this work was first sent, which
+        # revocations need.
         with self._propagating_first_sent(), defer_successors(self._request_dict), unflushed.watching() as sessions:
             try:
                 self._trace(body, eager=True)
@@ -210,6 +226,7 @@ class _BodyRun(TracedRun):
 
 
 def _refuse_coroutines(returned: Any) -> None:
+    """Raise NotAllowed if the body has returned a coroutine, which nobody would await."""
     if coroutines := [value for value in returned if awaiting.is_unstarted_coroutine(value)]:
         for coroutine in coroutines:
             coroutine.close()

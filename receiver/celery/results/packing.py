@@ -5,12 +5,16 @@ messages of its next steps. It is attached to the task's result, and the transac
 
 Most outcomes fit as they are. Otherwise, there are two remedies:
 
-- Large states and messages are written to MySQL beforehand, and the outcome only refers to them. They mean nothing
-  until it commits.
+- Large states and messages are written to MySQL beforehand, and the outcome only refers to them. Those rows have no
+  effect until the outcome commits. A message that is stored in this way is sent `by_reference`.
 - If that is not enough, as for a chord of thousands of tasks, the outcome is split into parts. Each part is sent as an
   internal *carrier* task, which does nothing but return that part as its own outcome.
 
 So the transaction that stores a result never has more to write than a result can hold.
+
+A `TaskOutcome` has `states` (rows of the result backend), `steps` (messages to send), `chords` (chords that the task
+has started), `members` (reports that a member of a chord has finished), `closed` (chords whose callback it sends), and
+the time `at`, which orders the states of one task.
 """
 
 from __future__ import annotations
@@ -35,20 +39,27 @@ if TYPE_CHECKING:
     from receiver.records.outbox.inserts import CompanionWrite
 
 CARRIED: Final = "CARRIED"
-"""The `state` in the field `end` of a message, by which a worker recognises a carrier task."""
+"""Marks a carrier task. An internal task's message says what to do in its field `end`, and this is the `state` there.
+"""
 
 AVAILABLE_BYTES: Final = Limits().result_bytes - 32 * KIB
-"""The bytes for an outcome and the task's value. The rest of a result is for its marker and the details of a
-failure."""
+"""The bytes for an outcome and the task's value. The rest of a result is reserved for the prefix that marks it as
+having an outcome, and for the details of a failure.
+"""
 _MAX_INLINE_PAYLOAD_BYTES: Final = AVAILABLE_BYTES // 4
-"""If the outcome does not fit, a larger message is written beforehand. Escaping can double its size within a part."""
+"""If the outcome does not fit as it is, a message above this size is written beforehand. The limit is low enough for
+any other message to fit into one part, although JSON escaping can double its size there.
+"""
 _MAX_INLINE_CONTENT_BYTES: Final = 4 * KIB
 _CARRIER_BYTES: Final = 4 * KIB
 """An upper bound for the size of a carrier task's outbox row."""
 
 
 class PackedOutcome(NamedTuple):
-    """An outcome (`end`), and the statements that must commit `before` it. Each inner list is one transaction."""
+    """The outcome to attach to the result (`end`), and the SQL statements that must commit `before` that result.
+
+    Each inner list of `before` is one transaction.
+    """
 
     end: TaskOutcome
     before: list[list[CompanionWrite]]
@@ -61,6 +72,7 @@ def encoded_size(part: object) -> int:
 
 def pack(collector: OutcomeCollector, headers: Mapping[str, Any], max_bytes: int) -> PackedOutcome:
     """Return the collected outcome in at most `max_bytes`, if that is possible. `headers` are those of its task."""
+    # Adding up the raw sizes is a cheap way to skip encoding an outcome that is certainly too large.
     raw_size = sum(len(state.content) for state in collector.states.values())
     raw_size += sum(len(sent.task.payload) for sent in collector.sent)
     if raw_size <= max_bytes:
@@ -92,8 +104,9 @@ def _move_into_carriers(
         closed=outcome.closed,
         at=outcome.at,
     )
-    # A member that ends before its chord is written would make that chord look lost. So new chords stay here if they
-    # fit. Otherwise, they go before the steps, and the carriers run one after the other.
+    # A new chord must be written before the steps that are its members are sent. A member that finished first would
+    # report to an unknown chord, which would look like a lost one. So new chords stay in the task's own outcome if they
+    # fit. Otherwise, they go into the first parts, and the carriers run one after the other to keep that order.
     has_room_for_chords = encoded_size(staying) + encoded_size(outcome.chords) + _CARRIER_BYTES <= max_bytes
     staying.chords = outcome.chords if has_room_for_chords else []
     moving = [
@@ -137,6 +150,7 @@ def _build_outcome(
         if sent.chord is None:
             outcome.steps.append(step_from_row(row))
         else:
+            # This message is a chord's callback. Its outbox row is blocked until the `sent.size` members have finished.
             outcome.chords.append(NewChord(sent.chord, step_from_row(chords.as_blocked_row(row)), sent.size))
     return PackedOutcome(outcome, prior_writes)
 

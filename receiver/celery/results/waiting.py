@@ -35,13 +35,15 @@ class WaitHint:
         self._is_written = False
 
     def write_once(self, result_ids: Collection[str]) -> None:
-        """Write that these stored ids are still missing. If that fails, their values come with the next batch."""
+        """Write hints for the results that `get` still lacks. If that fails, they only arrive later, with a batch."""
         if self._is_written or len(result_ids) > _MAX_IDS or time.monotonic() < WaitHint._paused_until:
             return
         self._is_written = True
         pool = own_connection.get_pool()
         try:
-            # Like `own_connection.commit`, but in an empty context, because a hint is not worth waiting out an outage.
+            # `own_connection.commit` would retry during an outage of MySQL, which a hint is not worth, so call the pool
+            # directly. As there, the empty context hides this write from the guard that forbids a result handler to use
+            # another connection. The argument None means that no task is inserted, only the hints.
             Context().run(pool.send, None, OperationalError, [write_awaited(result_ids)])
         except (OperationalError, pool.error):
             WaitHint._paused_until = time.monotonic() + _PAUSE_AFTER_FAILURE_S

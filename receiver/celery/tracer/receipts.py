@@ -3,6 +3,8 @@
 `once` commits a *receipt* with the application's rows, as proof that a piece of work is done, so that a later attempt
 or retry skips it. For that, it must know which tasks are tries of the same work, and whether the task has already
 failed. An *attempt* is one execution of a task by Orbit's runner, which keeps it in `ATTEMPT`.
+
+The *tracer* is Celery's function that calls a task, and then stores its state and calls its hooks.
 """
 
 from __future__ import annotations
@@ -35,8 +37,9 @@ class CeleryRun(runs.Run):
     """What `once` knows about a running Celery task.
 
     Celery's retry is a new task for Orbit, so receipts are stored under the task's *lineage*: the idempotency key that
-    retries inherit from the first task. A replacement can inherit it too, and the items of a map share it. Both are
-    other work, so each has its own `scope` within the lineage.
+    retries inherit from the first task. A task that `Task.replace` has put in its place can inherit the lineage too,
+    and the items of `celery.map` share one. These do other work than the first task, and must not be skipped because of
+    its receipts. So each has its own `scope` within the lineage.
     """
 
     def __init__(self, attempt: RunningAttempt, task: Any, message: Message, lineage: steps.Lineage) -> None:
@@ -44,8 +47,10 @@ class CeleryRun(runs.Run):
         self.is_idempotent = is_idempotent(task)
         self.is_wholly_in_once = is_wrapped_in_once(task)
         self.is_retry = self.is_retry or bool(message["headers"].get("retries"))
+        # A task that has no idempotency key in Orbit has no lineage either.
         self.task_key = self.context.key and lineage.key
         self.celery_id = id_label_of(message)
+        # NESTING_HEADER is Celery's count of how often the task has been replaced.
         self.scope = (
             f"celery {message['headers'].get(steps.NESTING_HEADER) or 0}"  # stored receipts depend on this text
         )
@@ -64,10 +69,15 @@ class CeleryRun(runs.Run):
         self.has_used_once = True
 
     def _variables(self) -> Mapping[str, str]:
+        """Return the environment variables that name the database, including a DSN from Celery's settings."""
         return database_variables()
 
     def _can_resume_elsewhere(self) -> bool:
-        """True until the task has ended. Its message is sent again for that, so it needs no remaining attempt."""
+        """Whether a stopping worker may interrupt the task between two steps, for another worker to continue it.
+
+        The base class requires a remaining attempt for that. A Celery task needs none, because its message is sent
+        again instead. But once the task has ended and only its hooks run, there is nothing to continue.
+        """
         return collecting.collector_if_task_ended() is None
 
 
@@ -94,7 +104,8 @@ class _MapItems(list[Any]):
             yield item
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return list, (self.copy(),)  # a signal's receiver can copy or pickle the task's arguments
+        # A signal listener can copy or pickle the task's arguments. It then gets a plain list, without the run.
+        return list, (self.copy(),)
 
 
 def begin_run(task: Any, message: Message, lineage: steps.Lineage, kwargs: dict[str, Any]) -> dict[str, Any]:
@@ -126,12 +137,14 @@ def _call_in_attempt(call: Callable[[], object]) -> object:
             run.error = error
         raise
     if attempt is not None:
+        # `call_to_end` has waited for the task's `once` transactions, and lets no new ones begin. Allow them again,
+        # because the hooks after a success may use `once`.
         attempt.transactions.reopen()
     return value
 
 
 def note_failure() -> None:
-    """Refuse `once` for the rest of the running attempt."""
+    """Record that the task has failed: refuse `once` for the rest of the attempt, and abort its open transactions."""
     if (run := _current_run()) is not None:
         _FAILED_RUN.set(run)
         run.attempt.transactions.abort()

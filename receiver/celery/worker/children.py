@@ -23,14 +23,16 @@ def as_pool_process(celery: Any, hostname: str, slot: int) -> Iterator[None]:
 
     `slot` is the child's index in the pool. A child that replaces another has the same one.
     """
-    # Applications choose a port, a device or a log file by these. Unlike Celery's, the process is no daemon, so that a
-    # task can have children.
+    # Applications read the index, identity or name of the pool's process to choose a port, a device or a log file. They
+    # may ask billiard (Celery's fork of multiprocessing) or multiprocessing itself. Unlike Celery's processes, this one
+    # is no daemon, so that a task can start child processes.
     for process in (billiard.current_process(), multiprocessing.current_process()):
         vars(process).update(index=slot, _identity=(slot + 1,))
         process.name = f"ForkPoolWorker-{slot + 1}"
     platforms.set_mp_process_title("celeryd", hostname=hostname)
     celery.loader.init_worker_process()
     signals.worker_process_init.send(sender=hostname)
+    # As in Celery's pool, `result.get()` inside a task raises an error, because it could deadlock the pool.
     with denied_join_result():
         yield
     signals.worker_process_shutdown.send(sender=hostname, pid=os.getpid(), exitcode=0)

@@ -4,8 +4,12 @@ Each task gets two kinds of function. A *handler* runs its messages in the worke
 function* runs in the transaction that stores its result. Ours calls the application's `on_failure`, and sends an
 *announcement* if Celery's tracer has not seen the outcome: an internal task that runs Celery's hooks and signals.
 
+Orbit, the task server, gives a task only to a worker that has registered the task's handler name and *version*. So we
+use versions for routing: `version_for_queue` encodes the name of a Celery queue in one.
+
 Most messages go to the handler that has their task's name. Each queue also has shared handlers: for messages that were
-sent to it instead of their task's usual queue, for large messages, and for announcements.
+sent to it instead of their task's usual queue, for large messages, and for announcements. The Celery task's real name
+is then in the label `task`.
 """
 
 from __future__ import annotations
@@ -68,10 +72,12 @@ class TaskRegistrar:
         self._attached_function_count = 0
         self._has_backend = backend.is_used_by(self._celery)
         self._handlers = Handlers(self._celery)
+        # The application's `on_failure` functions, by task name. `ignore("*")` lets a task have none.
         self._failure_functions = Router()
         self._failure_functions.ignore("*")
         if not isinstance(self._celery.connection_for_write().transport, Transport):
             problem = f'must be "{TRANSPORT}", and broker_url must have no + before its ://'
+            # The application may have the setting, but under a name that Celery does not read.
             if unread := misspelt.check_prefixed_setting(self._celery, "broker_transport"):
                 problem = "is not set. {}; {}".format(*unread)
             raise SettingsError("Celery's broker_transport", problem)
@@ -79,15 +85,20 @@ class TaskRegistrar:
             self._celery.loader.init_worker()
         except Exception as error:  # noqa: BLE001 - the application's modules can do anything
             raise SettingsError("Celery's tasks", str(not_imported(error))) from None
+        # The library celery-aio-pool replaces Celery's tracer. Undo that before the next line builds the tracers.
         aio_pool.bypass_tracer()
         trace.setup_worker_optimizations(self._celery, TracedRun.hostname)
         for name in (OTHER_QUEUE_HANDLER, LARGE_HANDLER):
             app.on(name)(self._dispatch_by_task_label)
+        # This internal task tells the result backend which tasks were revoked. The queue None means that all workers
+        # run it.
         revocation_handler = register(
             self._handlers.announce_revocation, ANNOUNCE_HANDLER, revoking.NOTICE_VERSION, PAYLOAD_VERSION
         )
         app.add_handler(revocation_handler, None)
         if self._has_backend:
+            # Internal tasks that a worker of any queue can run: they send a chord's callback, or carry a part of a
+            # large outcome.
             self._add_announcement_handlers(self._handlers.run_for_any_worker, ANY_WORKER_VERSION, None)
         self.gate = registry_of(app).gate = CeleryGate(app)
 
@@ -101,6 +112,8 @@ class TaskRegistrar:
             for queue in sorted(celery.amqp.queues.keys() - self._queue_names):
                 self._add_queue(queue)
                 self._queue_names.add(queue)
+            # The decorators `on_success` and `on_failure` append to this list, which all Celery apps of the process
+            # share.
             for task, is_for_success, function in RESULT_FUNCTIONS[self._attached_function_count :]:
                 if task.name in self._task_names:
                     self._attach_result_function(celery.tasks[task.name], is_for_success, function)
@@ -117,6 +130,8 @@ class TaskRegistrar:
             self._add_handler(function, name, version_for_queue(queue), queue)
         self._add_announcement_handlers(self._handlers.announce, version_for_queue(queue), queue)
         if self._has_backend:
+            # Announcements that need our result backend have their own version, so that no worker without it takes
+            # them.
             self._add_announcement_handlers(self._handlers.announce, backend_version_of(queue), queue)
 
     def _add_announcement_handlers(self, announce: bodies.Handler, version: str, queue: str | None) -> None:
@@ -133,6 +148,7 @@ class TaskRegistrar:
         self._app.for_each_key(lambda key_id: self._app.add_handler(handler_for_key(handler, key_id), queue))
 
     def _add_task(self, task: Any) -> None:
+        """Register one Celery task: its handler, its result functions, and its body if it has `exactly_once`."""
         failures.register_task_code(task)
         awaiting.prepare_task(task)
         name = name_of(task.name)
@@ -143,6 +159,9 @@ class TaskRegistrar:
         self._app.on(name, state=_FAILURE_STATES)(partial(self._on_failure_event, task))
         if self._has_backend:
             self._app.add_resolution(name, UserFunction(partial(self._on_resolved_as_success, task)))
+        # The worker does not call an `exactly_once` task, but returns its message as the result. The task's function,
+        # its *body*, then runs in the transaction that stores this result. Register it for each format of such a result
+        # (`CELERY_BODIES`), and for each handler under which the message can arrive, including `celery.map`.
         for versions in exactly_once.CELERY_BODIES if is_exactly_once(task) else ():
             for shared_handler in (OTHER_QUEUE_HANDLER, LARGE_HANDLER):
                 self._app.add_body(shared_handler, versions, UserFunction(self._dispatch_by_task_label))
@@ -157,16 +176,21 @@ class TaskRegistrar:
             raise TypeError(f"{task.name}: {exactly_once.NO_ON_SUCCESS_MESSAGE}")
         else:
             self._app.on(name_of(task.name), state="SUCCEEDED")(with_decoded_result(function, task.run))
+            # `on_success` needs the return value, so the worker must put it into the result.
             self._handlers.keeps_value.add(task.name)
 
     async def _on_failure_event(self, task: Any, tx: Transaction, event: Event) -> None:
         """Handle a result that is no success: announce it if Celery does not know of it, and call `on_failure`."""
+        # A retry, Ignore or a requeue ends the task in Orbit, but is no failure for Celery. NEEDS_REVIEW, the state of
+        # a task that waits for an operator's decision, always counts as one.
         if event.error_code in NON_FINAL_CODES and event.state != "NEEDS_REVIEW":
             return
-        # Celery has already learnt of such a failure, when the task entered NEEDS_REVIEW.
+        # A failure that comes from neither an attempt nor a decision of Orbit is an operator's verdict on a task in
+        # NEEDS_REVIEW. Celery has already learnt of the failure when the task entered that state.
         is_resolved_by_operator = event.state == "FAILED" and not (event.attempt_id or event.decision)
         has_backend = self._handlers.has_our_backend(task)
-        # Without an attempt, the error code is an operator's own choice, so it does not show what Celery knows.
+        # An operator who cancels a task chooses the error code freely. So even a code from CODES_KNOWN_TO_CELERY does
+        # not mean that Celery has seen this cancellation.
         is_cancelled_by_operator = event.state == "CANCELLED" and not event.attempt_id and has_backend
         is_known_to_celery = event.error_code in CODES_KNOWN_TO_CELERY or is_resolved_by_operator
         if is_cancelled_by_operator or not is_known_to_celery:
@@ -179,6 +203,7 @@ class TaskRegistrar:
 
         if self._handlers.has_our_backend(task):
             await announcing.send_announcement(tx, event, task, has_backend=True)
+        # Also call the result function that an ordinary success would have got, such as the task's `on_success`.
         if (function := self._app.own_function_for(event)) is not None:
             await running.run(function, transaction.call_of(tx), [event])
 

@@ -5,8 +5,12 @@ counted in its *join*, a row of `receiver_joins`. A new row with `after` has no 
 after its request. A periodic *check* (`receiver.flows.checks`) makes the join, and releases the row once the join is
 complete. The dashboard, `receiver status` and pruning also read these rows.
 
-In the parameters, `$own` is the receiver's queue, and `$queue_id` a value of the column, which is empty if the row
-names no queue.
+A row is identified by its idempotency key (`operation_key`) and its `queue_id`, which is empty if the row names no
+queue. In the parameters, `$queue_id` is a value of that column, `$own` is the receiver's queue, and `$most` limits the
+rows that are read. A *revocation* is a row of `receiver_revocations` that cancels the task with some key.
+
+The `due_at` of a row with `after` is the time of its next check, at most CHECK_LONGEST_S ahead. A chord's row needs no
+checks, because its members release it. So its `due_at` is decades ahead, beyond CHORDS_AHEAD_S.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -40,7 +44,7 @@ IS_CANCELLED: Final = (
 )
 """A condition for the outbox row `o`: its key was revoked after the row was written."""
 _MAX_REVOCATIONS: Final = 1000
-"""Each round reads this many of the newest revocations. The row of any older one waits for its regular check."""
+"""URGENT reads this many of the newest revocations. A row with an older one is only found at its regular check."""
 _AFTER_KEYS_PAGE_SIZE: Final = 5
 """It is small, because the awaited keys of one row can take more than 1 MB."""
 
@@ -51,6 +55,7 @@ LOCK_DUE: Final = sql(
     f" WHERE state = '{RowState.BLOCKED}' AND queue_id = $queue_id AND due_at <= UTC_TIMESTAMP(6)"
     f" AND {HAS_VALID_KEY} ORDER BY due_at LIMIT {MAX_ROWS_PER_ROUND} FOR UPDATE SKIP LOCKED"
 )
+"""Lock the rows whose check is due."""
 URGENT: Final = sql(
     "(SELECT operation_key, queue_id, 0 FROM receiver_joins FORCE INDEX (by_state)"
     f" WHERE state = '{JoinState.READY}' AND queue_id IN ($own, '')"
@@ -63,7 +68,9 @@ URGENT: Final = sql(
     " WHERE r.kind = 'key' AND r.queue_id IN ($own, '') AND o.queue_id IN ($own, '')"
     f" AND o.state = '{RowState.BLOCKED}' AND r.revoked_at >= o.created_at)"
 )
-"""Find the rows to check before they are due: those whose join is complete, and those that were just cancelled."""
+"""Find the rows to check before they are due. The first half finds joins that are complete, but could not release their
+row because it was locked (READY). The second half finds rows that were just cancelled.
+"""
 CANCELLED: Final = sql(
     "SELECT o.operation_key FROM receiver_revocations AS r FORCE INDEX (PRIMARY)"
     " STRAIGHT_JOIN receiver_outbox AS o FORCE INDEX (PRIMARY) ON o.operation_key = r.target AND o.queue_id = $queue_id"
@@ -74,21 +81,25 @@ TRY_LOCK_KEYS: Final = sql(
     f"SELECT {AFTER_KEYS} FROM receiver_outbox FORCE INDEX (PRIMARY) {BLOCKED_ROW}"
     f" AND {HAS_AFTER_KEYS} FOR UPDATE SKIP LOCKED"
 )
-"""Lock a row that has no join yet, and read its awaited keys. TRY_ means that a locked row is skipped."""
+"""Lock a row that has no join yet, and read its awaited keys. In these names, TRY_ means that a row is skipped if
+somebody else has locked it. BLOCKED_ROW and RELEASABLE_ROW are WHERE clauses for a single row."""
 LOCK_ROW: Final = sql(f"SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY) {BLOCKED_ROW} FOR UPDATE")
 _SELECT_RELEASABLE: Final = (
     f"SELECT CAST(request AS BINARY), reason, created_at FROM receiver_outbox FORCE INDEX (PRIMARY) {RELEASABLE_ROW}"
 )
 LOCK_TASK: Final = sql(f"{_SELECT_RELEASABLE} FOR UPDATE")
+"""Lock a row in order to release it, and read its request."""
 TRY_LOCK_TASK: Final = sql(f"{_SELECT_RELEASABLE} FOR UPDATE SKIP LOCKED")
 IS_BLOCKED: Final = sql(f"SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY) {RELEASABLE_ROW}")
+"""After TRY_LOCK_TASK has found nothing, this tells whether the row was only locked, or needs no release any more."""
 
-# The pages, `status` and pruning, which lock nothing here.
+# The queries of the dashboard, `receiver status` and pruning. They lock nothing.
 
 COUNT_AND_AGE: Final = sql(
     "SELECT COUNT(*), COALESCE(TIMESTAMPDIFF(SECOND, MIN(created_at), UTC_TIMESTAMP(6)), 0)"
     f" FROM (SELECT created_at FROM receiver_outbox {_WHERE_BLOCKED} LIMIT $most) AS found"
 )
+"""Count the blocked rows, and find the age of the oldest in seconds."""
 UNCHECKED: Final = sql(
     "SELECT COUNT(*) - COUNT(j.join_id), COALESCE(MAX(TIMESTAMPDIFF(SECOND,"
     " IF(j.join_id IS NULL, o.created_at, GREATEST(o.created_at, o.due_at)), UTC_TIMESTAMP(6))), 0)"
@@ -97,22 +108,25 @@ UNCHECKED: Final = sql(
     f" LEFT JOIN receiver_joins AS j ON j.join_id = RTRIM(CONCAT('{AFTER_PREFIX}', o.operation_key, ' ', o.queue_id))"
     f" AND j.state IN ('{JoinState.WAITING}', '{JoinState.HELD}')"
 )
-"""Count the rows with `after` that have no join yet, and find by how many seconds a check is overdue. A check that
-fails has still postponed its row, so a row without a join is overdue by its whole age.
+"""Show whether the checks keep up: count the rows with `after` that have no join yet, and find by how many seconds the
+latest check is overdue. A row with a join is overdue since its `due_at`. A row without one is overdue since it was
+written, because a check moves `due_at` forward even if it then fails to make the join.
 """
 NAMES: Final = sql(
     "SELECT operation_key, queue_id, handler, "
     + ", ".join(_PAYLOAD_FIELD.format(path) for path in ("headers.task", "headers.id", "end.chord"))
     + f" FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys) AND state = '{RowState.BLOCKED}'"
 )
-"""The columns of `BlockedNames`."""
+"""Read the columns of `BlockedNames` for some blocked rows."""
 BY_CALLBACK: Final = sql(
     f"SELECT operation_key FROM (SELECT operation_key, queue_id, due_at FROM receiver_outbox {_WHERE_BLOCKED}"
     f" ORDER BY due_at DESC LIMIT {MAX_CHORDS_SEARCHED}) AS newest"
     " STRAIGHT_JOIN receiver_outbox FORCE INDEX (PRIMARY) USING (operation_key, queue_id)"
     f" WHERE CAST({_PAYLOAD_FIELD.format('headers.id')} AS BINARY) IN ($ids) ORDER BY newest.due_at DESC LIMIT 1"
 )
-"""Find a chord by its callback's Celery id. A chord's row is never due, so chords are the last of the blocked rows."""
+"""Find a chord by its callback's Celery id. Chords have the highest `due_at`, so this order reads the newest ones
+first.
+"""
 READ_AFTER_KEYS: Final = sql(
     f"SELECT {AFTER_KEYS} FROM receiver_outbox FORCE INDEX (PRIMARY)"
     " WHERE operation_key = $key AND queue_id = $queue_id"
@@ -128,6 +142,9 @@ AFTER_KEYS_PAGE: Final = sql(
     f" AND due_at < ADDDATE(UTC_TIMESTAMP(6), INTERVAL {CHORDS_AHEAD_S} SECOND) AND {HAS_AFTER_KEYS}"
     f" ORDER BY due_at, operation_key LIMIT {_AFTER_KEYS_PAGE_SIZE}"
 )
+"""For pruning: read the awaited keys of rows that have no join yet. The page follows the row with the `due_at` `$at`
+and the key `$after`.
+"""
 READ_ANNOUNCEMENTS: Final = sql(
     "SELECT operation_key, "
     + ", ".join(_PAYLOAD_FIELD.format(path) for path in ("end.state", "end.code", "end.chord"))
@@ -138,6 +155,7 @@ REQUESTS: Final = sql(
     f"SELECT operation_key, state, {REQUEST_BYTES} FROM receiver_outbox"
     " FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys) AND queue_id IN ($queue_id, '')"
 )
+"""Read the state of some rows, and their requests to Orbit without the awaited keys."""
 _SELECT_KEYS: Final = (
     "SELECT CAST(operation_key AS BINARY) FROM receiver_outbox FORCE INDEX (by_state) WHERE queue_id IN ($queue_id, '')"
 )
@@ -145,8 +163,9 @@ LIVE_KEYS: Final = sql(
     f"({_SELECT_KEYS} AND state IN ('{RowState.WAITING}', '{RowState.REFUSED}') LIMIT $most)"
     f" UNION ALL ({_SELECT_KEYS} AND state = '{RowState.SUBMITTED}' AND due_at >= $since LIMIT $most)"
 )
-"""Find the keys of tasks that may still run or report: unsent rows, and those submitted since `$since`. A refused row
-counts as live, and so does a failing result, because each is reported as a problem of its own.
+"""Find the keys of tasks that may still run or report to a chord, for the check for stalled work: unsent rows, and
+those submitted since `$since`. A refused row counts as live, and so does a task whose result cannot be stored. Each of
+these is already reported as a problem of its own.
 """
 
 

@@ -7,7 +7,10 @@ backdating it: its `due_at` lies before its `created_at` by a *head start*. That
   ends, and tasks that are due now go before a backlog of delayed ones, such as reminders.
 - A day for each step of priority, unless the task is delayed by an hour or more, and so has no reason to overtake.
 
-Rows of releases up to 0.6.0 only have the days.
+For example, with priority 0, an undelayed task has a head start of 60 minutes, and one that is delayed by 10 minutes
+has 50. The delay itself is enforced by Orbit, to which the relay submits the row.
+
+In rows that releases up to 0.6.0 have written, the head start only has the days for the priority.
 """
 
 from __future__ import annotations
@@ -31,7 +34,8 @@ _SECOND: Final = timedelta(seconds=1)
 def head_start_s(task: SubmitTask, now: datetime) -> int:
     """Return the head start of a task that is written `now`, which is in UTC and has no zone.
 
-    It is never a whole number of days, so that `lateness` can tell the row from one of an earlier release.
+    It is never a whole number of days, not even 0, so that `lateness` can tell the row from one of an earlier release.
+    That is why a task with a long delay gets 1 second.
     """
     delay = (available_at(task, now) - now) // _SECOND * _SECOND
     if delay >= HORIZON:
@@ -42,13 +46,17 @@ def head_start_s(task: SubmitTask, now: datetime) -> int:
 def lateness(created_at: datetime, due_at: datetime, now: datetime, *, sent_at: datetime, lease_s: float) -> timedelta:
     """Return by how much a waiting row is overdue, for monitoring. `sent_at` is when a relay last submitted any row.
 
-    This is the row's age, less the time for which it was meant to let others go first. That time is only excused while
-    other rows are in fact being sent, so that a relay that has stopped is noticed even if only delayed tasks wait.
+    This is the row's age, less the *excused* time for which it was meant to let other rows go first. But a row is
+    always at least as late as the time since `sent_at`, up to its age. So a relay that has stopped is noticed even if
+    only delayed tasks wait.
+
+    A relay that takes a row *claims* it, by setting its `due_at` to `lease_s` seconds in the future.
     """
     age, head_start = now - created_at, created_at - due_at
     excused = timedelta(0)
     if 0 < (due_at - now).total_seconds() <= lease_s:
         excused = age  # a relay is sending it, and the claim has replaced its head start
     elif head_start > timedelta(0) and timedelta(0) < head_start % PRIORITY_STEP <= HORIZON:
+        # Without the days for the priority, the head start is HORIZON less the delay. So this is the task's delay.
         excused = HORIZON - head_start % PRIORITY_STEP
     return min(age, max(age - excused, now - sent_at))

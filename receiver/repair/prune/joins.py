@@ -7,7 +7,8 @@ Celery chord. The waiting task has a blocked row in the outbox until it is relea
   to it any more. The module `chords` decides that.
 - Any other join is deleted when its waiting task is older than its retention, and can neither run nor be retried.
 
-Rows are locked without waiting, and each is deleted by its whole primary key.
+`receiver prune` and the automatic retention call this. To avoid deadlocks with the application, rows are locked without
+waiting, and each is deleted by its whole primary key.
 """
 
 from __future__ import annotations
@@ -51,17 +52,25 @@ class JoinCleanup(Cleanup):
             await self._remove([join for join in page if not join.is_open_chord and await self._is_due(join, cutoffs)])
 
     async def _is_due(self, join: pruning.OldJoin, cutoffs: Cutoffs) -> bool:
-        """Whether the join can be deleted. Its `row_` fields describe the outbox row of the waiting task."""
+        """Whether the join can be deleted.
+
+        `row_state` and `row_at` describe the outbox row of the waiting task, and `view_state` and `view_at` that task's
+        last stored result. Each is None if there is no such row.
+        """
+        # The task named no queue, and was sent to another one, whose receiver must decide.
         if join.chosen_queue_id not in {None, self._queue_id}:
             return False
         if join.row_state == RowState.DISCARDED:
             return join.row_at is not None and join.row_at < cutoffs.failed
         if join.row_state is not None:
+            # Keep the join while the task has not been sent, has no result yet, or is still within its retention.
             if join.row_state != RowState.SUBMITTED or join.view_state is None or join.view_at is None:
                 return False
             if not cutoffs.is_due(join.view_state, join.view_at):
                 return False
-        # `receiver prune` deletes the row of a failed task even if an operator can still retry that.
+        # An operator may still retry a task that has not succeeded, and the retry needs the members' results. A missing
+        # outbox row does not rule that out, because `receiver prune` deletes the rows of failed tasks too. So ask
+        # Orbit.
         return join.view_state == SUCCEEDED or join.key is None or not await can_still_run(self._client, join.key)
 
     async def remove_broken_chords(self, before: datetime) -> None:
@@ -72,11 +81,16 @@ class JoinCleanup(Cleanup):
                 for join in page
                 if join.is_open_chord
             }
+            # `[""]` avoids an empty IN list in the SQL, if no receiver has stored a result yet.
             abandoned = await find_abandoned_chords(self._rows, await self._outbox.receiver_names() or [""], chords)
             await self._remove([chords[chord] for chord in abandoned])
 
     async def remove_rows_without_chords(self, before: datetime) -> None:
-        """Delete the blocked rows from before this time whose chords were deleted, or have been sent again."""
+        """Delete the blocked rows of chord callbacks from before this time for which no open join exists.
+
+        Nothing can release such a row: its chord was deleted, or was sent again and now has another row.
+        """
+        # A chord's row has a `due_at` decades ahead, so starting there skips the rows that are blocked by `after`.
         since = await self._outbox.now() + timedelta(seconds=CHORDS_AHEAD_S)
         async for page in self._outbox.pages(RowState.BLOCKED, since=since, queues=(self._queue_id, NO_QUEUE)):
             old = [entry for entry in page if entry.created_at < before]

@@ -1,8 +1,8 @@
 """Delete the rows of Celery's auxiliary tables that no task can need any more.
 
-These are *bodies* (messages that are too large for the outbox, and are stored in parts), revocations, and the commands
-and replies of remote control. An installation works without these tables. So if one is missing or hidden from the
-account, there is nothing to delete.
+These are *bodies* (messages that are too large for the outbox, and are stored in parts), revocations (records that a
+task was cancelled), and the commands and replies of remote control. An installation works without these tables. So if
+one is missing or hidden from the account, there is nothing to delete.
 
 The application writes these tables, and must never get a deadlock from us. So rows are first locked without waiting,
 together with their entries in the index by time, and then each is deleted by its whole primary key.
@@ -39,7 +39,8 @@ class LeftoverCleanup(Cleanup):
     async def remove_bodies(self, before: datetime) -> None:
         """Remove the messages from before this time whose tasks have left the outbox, and cannot run again."""
         async for body in self._bodies_between(LONG_AGO, before):
-            # An operator's retry has the same reference, but no row in the outbox.
+            # If an operator retries a task in Orbit, the new task refers to the same body, but has no row in the
+            # outbox. So also ask Orbit whether a task with this key can still run.
             if not body.in_outbox and not await can_still_run(self._client, body.key):
                 await self._remove_body(body)
 
@@ -84,6 +85,8 @@ class LeftoverCleanup(Cleanup):
         oldest = rows[0][0] if rows else before
         if oldest >= before:
             return
+        # Move `before` back until no revocation before it could apply to an unfinished task. If even the oldest
+        # revocation could apply to one, there is nothing to delete.
         async for task in self._unfinished_tasks():
             if task.created_at <= oldest + REVOCATION_REACH:
                 return
@@ -114,5 +117,6 @@ async def _delete_revocations(before: datetime, queues: list[str], tx: Transacti
 
 async def _delete_control_messages(tx: Transaction) -> int:
     rows = await tx.fetch(control.LOCK_TO_DELETE, {"most": BATCH_SIZE})
+    # A `slot` is the primary key of a command or reply. Delete only as many as fit into one batch; the caller repeats.
     slots = next(split_into_batches((slot, size) for slot, size in rows), [])
     return await execute_each(tx, control.DELETE, [(slot,) for slot in slots])
