@@ -3,6 +3,9 @@
 The order is settings, subscription and database. If those allow a start, the retention and the problems of `receiver
 status` follow. In a project that shows no sign of using Orbit, the command only checks what `first_time` (message
 deduplication) needs.
+
+Orbit is the task queue. It is either a separate service, or *embedded* in the project's database. The *subscription* is
+what makes Orbit deliver task results (events) to this receiver. The *retention* says how long finished tasks are kept.
 """
 
 from __future__ import annotations
@@ -68,6 +71,7 @@ def _project_uses_orbit(*, as_json: bool) -> bool:
 
 def _prepare_orbit_variables(*, as_json: bool) -> Mapping[str, str]:
     """Return the environment with Orbit's address and token. Exit if an embedded Orbit cannot be started."""
+    # A Django project names its result handler in its settings. Copy that into the environment, as `consume` does.
     export_django_handler()
     try:
         return get_orbit_variables()
@@ -78,7 +82,8 @@ def _prepare_orbit_variables(*, as_json: bool) -> Mapping[str, str]:
         if has_embedded_app():
             _print_check(Check(CheckState.FAILED, "settings", str(error)), as_json=as_json)
             raise SystemExit(EXIT_FAILURE) from None
-        return os.environ  # `diagnose` names this setting together with all others
+        # Go on with the plain environment, so that `diagnose` reports this wrong setting together with all others.
+        return os.environ
 
 
 async def _print_checks(checks: AsyncIterator[Check], *, as_json: bool) -> bool:
@@ -131,11 +136,14 @@ def _checks_from_survey(survey: Survey) -> Iterator[Check]:
     """Turn what `receiver status` finds into checks. None of them fails, because none prevents a start."""
     for reason in survey.unanswered:
         yield Check(CheckState.WARNING, "events", f"not checked: {reason}")
+    # The survey looks for lost events by comparing the database with Orbit, which no longer has the events up to
+    # `not_compared_until`. `gone_at_least` is set if some of those are known to be missing from the database.
     if until := survey.fields.get("not_compared_until"):
         detail = f"Orbit has removed those up to {until}, so only the last of them were compared"
         has_lost_events = "gone_at_least" in survey.fields
         yield Check(CheckState.WARNING if has_lost_events else CheckState.OK, "events", detail)
     for problem in (*survey.problems, *survey.warnings):
+        # `source` is the part that has the problem ("beat" is Celery's scheduler). It decides the name of the check.
         name = {"Orbit": "subscription", "outbox": "outbox", "beat": "beat"}.get(problem.source, "events")
         yield Check(CheckState.WARNING, name, problem.title, problem.todo)
 

@@ -5,6 +5,9 @@ be known elsewhere: in the outbox (not submitted yet, or blocked until other tas
 result was refused), or in Orbit. `show task` searches all of these.
 
 Output is a mapping of field names to JSON values (`Members`), and `word` turns a text into such a value.
+
+A *key* is a task's idempotency key. Each retry is a new task in Orbit, so one key or one Celery id can stand for
+several tasks. Orbit's list of the tasks with one Celery id is that id's *history*.
 """
 
 from __future__ import annotations
@@ -65,7 +68,11 @@ if TYPE_CHECKING:
 async def show_task(
     settings: Settings, task_id: str | None, *, key: str | None, show_result: bool, as_json: bool
 ) -> None:
-    """Print the view of a task, and what the quarantine and the outbox know of it."""
+    """Print the view of a task, and what the quarantine and the outbox know of it.
+
+    Without a view, print whatever else is known, and exit with 1. In both cases, `print_task_state` adds the task's
+    state on stderr, in the words of the dashboard.
+    """
     if (task_id is None) == (key is None):
         raise click.UsageError("give either TASK_ID or --key")
     async with open_tables(settings) as (queries, quarantine):
@@ -82,6 +89,7 @@ async def show_task(
             if outbox_entry is not None:
                 Printer(as_json).members(await _describe_outbox_task(outbox_entry))
             if history is not None:
+                # There is no view to print, so the fields of the history's newest task take its place.
                 print_with_history(Printer(as_json), run_of(history.tasks[-1]), history)
             await print_task_state(settings, key or view_id)
             _exit_not_found(
@@ -104,6 +112,7 @@ async def show_task(
         event_summary = members(summarize_event(last_events[0]))
         names = ("error_code", "key", "handler", "retry_of", "labels")
         fields |= {name: event_summary[name] for name in names if msgspec.json.decode(event_summary[name])}
+        # Adds the field `damage` only if the stored text is not a valid JSON object.
         fields |= damage_field("event", last_events[0].event, is_object=True)
     if view.result is not None:
         fields |= json_field("result", view.result)
@@ -125,6 +134,8 @@ async def show_event(settings: Settings, event_id: str, *, show_result: bool, as
             _exit_not_found(settings, f"event {event_id}")
     body_state = classify_body(stored.event, stored.sha256)
     fields = event_fields(stored) | {"sha256": word(stored.sha256)}
+    # This field is only present if the id inside the event's JSON differs from the row's id, because somebody has
+    # changed or copied the row.
     if ID_IN_TEXT_FIELD in fields:
         print_stderr("the row and its text have different ids; see event_foreign in docs/reference/stored-events.md")
     intact = body_state is not BodyState.CHANGED and ID_IN_TEXT_FIELD not in fields
@@ -152,6 +163,8 @@ async def _exit_if_blocked(settings: Settings, id_text: str, *, as_json: bool) -
     """If the id names a task that waits for others, such as a chord's callback, print its progress and exit with 1."""
     async with Lane(settings.dsn, name="receiver-queries") as lane:
         queue_id = settings.credentials.queue_id
+        # A flow is such a waiting task. Its `join` counts the tasks that it waits for, and has the key of its outbox
+        # row.
         if (flow := await FlowReader(lane, queue_id).find(id_text)) is None:
             return
         rows = await Outbox(lane, queue_id).find_by_keys(flow.join.key or "")
@@ -162,9 +175,10 @@ async def _exit_if_blocked(settings: Settings, id_text: str, *, as_json: bool) -
 
 
 async def _find_outbox_entry(settings: Settings, key: str) -> OutboxEntry | None:
-    """Return the outbox's row with this key, or None.
+    """Return the outbox's row with this key, or None. A blocked row gets its progress as its `reason`.
 
-    A key can have two rows, one with a queue and one without. Then prefer a row that is not submitted.
+    A sender may name Orbit's queue or leave it open, so one key can have a row of each kind. Then prefer a row that is
+    not submitted. Rows of other queues are only used if there are no others.
     """
     async with Lane(settings.dsn, name="receiver-queries") as lane:
         outbox = Outbox(lane, settings.credentials.queue_id)
@@ -182,12 +196,13 @@ async def _find_last_task_id(settings: Settings, queries: Queries, key: str, out
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
             events = [summarize_event(event) for event in await find_events_by_key(queries, client, key)]
-    except NoKeyIndex as error:
+    except NoKeyIndex as error:  # the inbox is too large to search by key, and Orbit could not be asked
         if outbox_entry is None:
             raise
         print_stderr(f"manual retries are not shown: {error}")
         return outbox_entry.task_id or ""
-    # A task that was retried can be resolved later, so the last event need not be that of the last retry.
+    # The newest event need not be that of the newest task: an operator can retry a task, and afterwards decide the
+    # outcome of the original one. So skip each task that another one names as its `retry_of`.
     retried_ids = {event.retry_of for event in events}
     return next((event.task_id for event in reversed(events) if event.task_id not in retried_ids), "")
 

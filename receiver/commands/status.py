@@ -6,6 +6,10 @@ what a running receiver says about itself.
 
 The order of the fields is public, because scripts read them by position. Fields that a release has added therefore come
 after those of earlier releases.
+
+A *problem* makes the command exit with 1. Warnings and notes are only printed. The *verdict* is the one sentence that
+the dashboard also shows, such as "Everything works". A task *needs review* if it is unknown whether it has done its
+work, as after the death of its worker. A *flow* is a task that waits for other tasks.
 """
 
 from __future__ import annotations
@@ -79,6 +83,7 @@ def _print_as_text(report: dict[str, Any]) -> None:
     fields = dict(report)
     notes = [*fields.pop("notes", []), *_describe_beat_entries(fields.pop("beat_entries", []))]
     notes += [f"warning: {warning}" for warning in fields.pop("warnings", [])]
+    # The sentences below say what these long fields contain. Only --json prints the fields themselves.
     for name in ("flows", "flows_stalled", "tasks_not_started_command", "outbox_changed_keys"):
         fields.pop(name, None)
     for name in fields.keys() & {"paused_queues", "unserved_queues", "missing_keys"}:
@@ -100,7 +105,7 @@ def _print_task_advice(report: dict[str, Any]) -> None:
     if report.get("tasks_failed"):
         print_stderr(f"tasks that have failed: {_format_count(report, 'tasks_failed')}; see: receiver tasks")
     if report.get("tasks_needing_review"):
-        # An older Orbit gives no verdict, and only supports the second command.
+        # The verdict is missing if Orbit is too old to list tasks for the dashboard. `receiver tasks` then fails too.
         command = "receiver tasks" if "verdict" in report else "orbit task list"
         print_stderr(f"tasks that need review: {_format_count(report, 'tasks_needing_review')}; see: {command}")
     if retry_command := report.get("tasks_not_started_command"):
@@ -134,6 +139,8 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
             _read_task_overview(settings, client),
         )
     report, problems = dict(survey.fields), list(survey.problems)
+    # `causes` are Orbit's counts of tasks by state and cause of failure. An "unstarted" task has failed without
+    # running, for lack of a worker. `is_capped` says that Orbit has stopped counting at its limit.
     if causes is not None:
         reviews, unstarted = sum_reviews(causes), sum_unstarted(causes)
         report["tasks_needing_review"] = reviews.tasks
@@ -165,6 +172,8 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
     _move_to_end(report, _STALL_FIELDS)
     if survey.warnings:
         report["warnings"] = [as_typed(f"{warning.title}. {warning.todo}") for warning in survey.warnings]
+    # None means that the quarantine (dead-letter table) is missing or unusable. If the database has not answered at
+    # all, the field is absent.
     if report.get("quarantined", 0) is None:
         problems.append(NO_QUARANTINE)
     messages = survey.unanswered + [f"{problem.source}: {problem.title}. {problem.todo}" for problem in problems]

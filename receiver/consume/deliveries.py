@@ -4,6 +4,13 @@ A delivery carries one event, usually a task's result. `DeliveryHandler` puts th
 stores them in MySQL and yields a decision for each: `Acknowledge` (it is committed), `Release` (Orbit should deliver it
 again later) or `Pause` (the database is unavailable). This module counts, logs and traces each decision, and passes it
 on to Orbit.
+
+Orbit gives each delivery a limited number of *attempts* (its budget), and leases it to one receiver at a time. "The
+handler" in comments is the user's function that runs in the storing transaction, while `event.handler` is the name of
+the task's type.
+
+An `exactly_once` task is a special case. Its worker only hands the payload back as the result, and the task's real
+function, its *body*, runs here, in the transaction that stores this result.
 """
 
 from __future__ import annotations
@@ -103,6 +110,7 @@ class DeliveryHandler:
             )
             for position, delivery in enumerate(deliveries)
         }
+        # The deliveries to discard in Orbit, which is only possible after they were released.
         given_up: list[str] = []
         try:
             async with aclosing(self._queue.put(list(undecided.values()))) as decisions:
@@ -127,8 +135,9 @@ class DeliveryHandler:
                         decided, entries, decision, none_applied=self._tally.last_applied_at == last_applied_at
                     )
                     if isinstance(decision.error, Discarded):
-                        # A worker can die after an `exactly_once` task has given up, and before it has told Orbit.
-                        # No operator would finish that discard, so it is done here.
+                        # The event is discarded in the quarantine, but Orbit still delivers it. If it is for the body
+                        # of a Celery task, that task may have given up by itself, in a process that died before it told
+                        # Orbit. No operator would finish that discard, so it is done here.
                         given_up += [
                             delivery.delivery_id
                             for delivery in decided
@@ -165,13 +174,15 @@ class DeliveryHandler:
         for delivery, entry in zip(deliveries, entries, strict=True):
             self._report_not_stored(delivery.delivery_id, delivery.attempt_budget, entry, decision)
             if isinstance(decision.error, HandlerFailed) and not decision.error.unknown_type:
-                # A failure is not new if another event was applied meanwhile. Failing events are tried last, so they
-                # fail in a row even if the handler works for all others.
+                # The tally reports a broken handler after several `new` failures in a row. So a failure only counts as
+                # new in the event's first delivery, and if no event was applied since this batch began. The queue tries
+                # failing events last, so they fail in a row even if the handler works for all others.
                 self._tally.record_handler_failure(decision.error.cause, new=entry.epoch == 1 and none_applied)
 
     def _report_not_stored(self, delivery_id: str, budget: int, entry: Entry, decision: Release | Pause) -> None:
-        """Log and count an event that was not stored, and offer it to the quarantine. `budget` is its limit of
-        attempts.
+        """Log and count an event that was not stored, and offer it to the quarantine.
+
+        `budget` is the delivery's limit of attempts. An event that was discarded or merely postponed is only logged.
         """
         error, paused = decision.error, isinstance(decision, Pause)
         if isinstance(error, Discarded):
@@ -180,9 +191,11 @@ class DeliveryHandler:
         fields = _error_log_fields(error) | _event_log_fields(entry)
         if _is_slow_body(entry, error):
             fields["todo"] = f"if this task is too slow for exactly_once, {USE_ONCE_ADVICE}"
+        # `Kind.RETRY` is a conflict with another transaction, which has nothing to do with an outage.
         is_due_to_outage = (
             self._queue.health.outage and isinstance(error, NotCommitted) and error.kind is not Kind.RETRY
         )
+        # An event is postponed if it was not its fault that it could not be stored in time, so it keeps its attempt.
         postponed = not decision.uses_attempt and not isinstance(error, HandlerFailed)
         if isinstance(decision, Release) and postponed and not is_due_to_outage:
             if decision.delay_s:  # without a delay, the event has only waited in the queue for too long
@@ -194,8 +207,10 @@ class DeliveryHandler:
             self._count_attempt(entry.attempt, budget)
         if isinstance(error, DatabaseError):
             fields["paused"] = paused
+        # An outage fails many events, so only its first one is logged above debug level, and any in its last attempt.
         is_repeat = self._is_outage_already_logged(decision.outcome) and entry.attempt < budget
-        # An unknown type is normal during a deploy. If it lasts, `status` and the alerts report it from the quarantine.
+        # A task type that this process has no function for is normal during a deploy, so it is only a warning. If it
+        # lasts, `status` and the alerts report it from the quarantine.
         is_unknown_type = isinstance(error, HandlerFailed) and error.unknown_type
         level = "warning" if is_unknown_type else None
         _count_and_log(self._tally, decision.outcome, [entry], level="debug" if is_repeat else level, **fields)
@@ -251,9 +266,12 @@ def _own_retry_decision(decision: Release | Pause) -> Retrying | GivingUp | None
 def _exception_for_sdk(decision: Release | Pause) -> Exception:
     """Return the exception that tells the SDK how to end the delivery: pause, retry later, or let the lease end."""
     if isinstance(decision, Pause):
+        # For the SDK, `started` means that the delivery uses up an attempt.
         return Unavailable(started=decision.uses_attempt)
     if decision.delay_s is None:
         return decision.error
+    # The two only differ for an older Orbit, which ignores delays. There, `NeverAtOnce` always uses an attempt, so that
+    # an event whose handler fails is not redelivered without end.
     retry_class = NeverAtOnce if isinstance(decision.error, HandlerFailed) else RetryLater
     return retry_class(decision.delay_s, started=decision.uses_attempt, cause=_release_cause(decision))
 
@@ -271,6 +289,7 @@ def _error_log_fields(error: Exception) -> dict[str, Any]:
     if isinstance(error, CommitUnconfirmed | NotCommitted):
         return failure_log_fields(error)
     if isinstance(error, EventConflict):
+        # Two events have the same id: these are the digests of the stored one and of the one that has just arrived.
         return {"recorded_sha256": error.recorded_sha256, "given_sha256": error.given_sha256}
     if isinstance(error, HandlerFailed) and error.unknown_type:
         return {"reason": str(error), "todo": _AFTER_DEPLOY}
@@ -297,6 +316,7 @@ def _event_log_fields(entry: Entry) -> dict[str, str]:
 def _task_log_fields(entry: Entry) -> dict[str, str]:
     """Return the task's name and Celery's id, in the fields that the task's own log records have."""
     name, labels = entry.event.handler, entry.event.labels
+    # These task types of Orbit run many different tasks of the application, whose real name is in a label.
     if name in CARRIERS or name == DJANGO_TASK_HANDLER:
         name = labels.get(TASK_LABEL, name)
     fields = {"task_name": name, **id_label(labels)} if name else {}

@@ -14,6 +14,11 @@
 4. Requests. An operator can request a retry; see `receiver.repair.results`. A worker takes a lease on the request, so
    that no other runs the same failing function. If it dies, another takes the request later. That an event is stored
    only once does not depend on this lease, but on the inbox table.
+
+A *delivery* is Orbit's record of sending one event to this receiver, and has a limited number of attempts. To make it
+*due* is to end its backoff, so that Orbit sends it now. Its *cause* is a text by which Orbit groups failures, such as
+an exception's class and line. Two causes are not failures that a fix would end: RETRYING (the task has itself asked for
+a later retry) and DISCARDED (it was given up).
 """
 
 from __future__ import annotations
@@ -104,7 +109,7 @@ class EarlyRetry:
             failures = await self._client.list_failures(self._subscription_id)
             causes = [group.cause for group in failures.causes if group.waiting]
             if RETRYING not in causes:
-                await self._make_due(None)
+                await self._make_due(None)  # all causes in one call
                 return
             for cause in causes:  # a task's own countdown has nothing to do with a fix
                 if cause != RETRYING:
@@ -150,8 +155,9 @@ class EarlyRetry:
         delivery_by_event = {
             entry.event_id: entry.delivery_id
             for entry in await self._quarantine.list_open(2 * MAX_EVENTS)
-            # This is a stored format: in all releases, a detail begins with the class of the exception. The row may be
-            # an older release's, which would not fill a column of its own.
+            # `NoRoute` is the exception for an unknown task type. It is recognised by the text of `detail`, which
+            # begins with the exception's class in all releases. A new column would not do, because the older release
+            # that writes these rows would not fill it.
             if entry.delivery_id in delivery_ids and entry.event_id and entry.detail.startswith(NoRoute.__name__)
         }
         if not delivery_by_event:
@@ -175,7 +181,8 @@ class EarlyRetry:
         while True:
             await asyncio.sleep(PROBE_INTERVAL_S)
             try:
-                # The quarantine has the failures of all receivers, so Orbit is left alone while there are none.
+                # Only ask Orbit if there may be failures: the last round found some, or the quarantine, which all
+                # receivers write to, has open entries. Without that table, `open_ids` is None, and Orbit is asked.
                 open_ids = await if_migrated(self._quarantine.open_delivery_ids())
                 has_failures = (has_failures or open_ids != set()) and await self._probe_causes()
                 if open_ids:  # copy Orbit's discards, for readers of the quarantine that do not ask Orbit
@@ -207,7 +214,10 @@ class EarlyRetry:
     async def _try_to_store(
         self, events: list[Event], largest_group: int = TAKE_OVER_BATCH_SIZE
     ) -> dict[str, FinalDecision]:
-        """Store events without their deliveries. Return the decisions by the events' ids."""
+        """Store events without their deliveries. Return the decisions by the events' ids.
+
+        At most `largest_group` events share one transaction.
+        """
         started_at, deadline = time.monotonic(), lease_clock.now() + PROBE_INTERVAL_S
         entries = [
             QueueEntry(event=event, deadline=deadline, low_priority=True, largest_group=largest_group)
@@ -258,6 +268,7 @@ class EarlyRetry:
 
     async def _run_requested_retry(self, entry: QuarantineEntry, event: Event | UnparsedEvent) -> None:
         try:
+            # Events from before the last pruning are normally refused, but an operator has asked for this one.
             with self._admission.requested(entry.event_id):
                 applied = await retry_in_queue(self._queue, self._quarantine, entry.delivery_id)
         except EventRefused as error:
@@ -283,10 +294,12 @@ class EarlyRetry:
     async def _record_refusal(
         self, entry: QuarantineEntry, event: Event | UnparsedEvent, outcome: Outcome, error: Exception
     ) -> None:
-        """Record the new cause, which ends the request. A discarded event stays discarded, and Celery is not told
-        again.
+        """Write the new reason for the refusal into the quarantine's entry, which also ends the request.
+
+        A discarded event stays discarded, and its failure is not reported to Celery a second time.
         """
         refused = RefusedEvent.from_error(entry.delivery_id, event, outcome, error)
+        # The suffix is the only record that the task has given up by itself, so the new detail must keep it.
         if entry.has_given_up:
             refused = dataclasses.replace(refused, detail=f"{refused.detail}: {GIVEN_UP_SUFFIX}")
         raised = error.error if isinstance(error, HandlerFailed) else None
@@ -299,6 +312,8 @@ class EarlyRetry:
         """Have a stored event delivered again, because only that acknowledges it."""
         client, subscription_id = self._client, self._subscription_id
         try:
+            # An event from before the subscription came by a replay and has no delivery, so the quarantine uses the
+            # event's id instead. Orbit is then simply told that it is stored.
             if entry.delivery_id == entry.event_id:
                 await results.note_replayed(client, subscription_id, [entry.delivery_id])
             else:

@@ -4,6 +4,9 @@ Such a function runs while its event is being stored. When it fails, it raises `
 `receiver.inbox.attempts`), and `DeliveryHandler` passes that to `OwnRetries`. For a retry, the delivery is released
 with the function's own delay. If it gives up, the failure is recorded in the quarantine (the dead-letter table), and
 the delivery is discarded in Orbit.
+
+A *delivery* is Orbit's record of sending one event to this receiver. To *release* it is to give it back, so that Orbit
+sends it again after a delay. To *discard* it is to end it for good.
 """
 
 from __future__ import annotations
@@ -47,7 +50,11 @@ class OwnRetries:
         self._quarantine = quarantine
 
     async def prepare_release(self, delivery: Delivery, decision: Retrying | GivingUp) -> NeverAtOnce:
-        """Prepare the release of a delivery, and return the exception that tells the SDK to release it."""
+        """Prepare the release of a delivery, and return the exception that tells the SDK to release it.
+
+        `NeverAtOnce` carries the delay and a `cause`, by which Orbit groups released deliveries. The cause RETRYING
+        marks a retry that the function has asked for, and DISCARDED makes the caller pass the delivery to `discard`.
+        """
         event, error = delivery.event, decision.error
         failure = HandlerFailed(event.event_id, class_name(error), line_of(error), None, GIVEN_UP_SUFFIX, error)
         log_fields = {
@@ -63,8 +70,10 @@ class OwnRetries:
         try:
             refused = RefusedEvent.from_error(delivery.delivery_id, event, Outcome.HANDLER_FAILED, failure)
             await self._quarantine.keep(refused, even_if_full=True)
+            # This discards the entry, and queues a task that tells Celery of the failure, which `end` describes.
             await self._quarantine.give_up(delivery.delivery_id, event, decision.end)
         except DatabaseError as problem:
+            # Nothing may be discarded without that record, so the delivery comes again like any that has failed.
             _log.warning("failure of a task not recorded", **log_fields, reason=str(problem))
             return NeverAtOnce(retry_delay(delivery.attempt), cause=f"{failure.outcome}: {failure.signature}")
         _log.error("task has failed for good", **log_fields, reason=failure.signature, **details(error))

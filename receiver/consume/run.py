@@ -15,7 +15,11 @@ Probe                            tests the database at the start and during an o
 LossWatch, Recovery              find the acknowledged events that a restore has lost, and replay them
 Monitor, Tally                   metrics and health checks
 
-A `Lane` is one database connection, and a `LanePool` is a pool of them.
+A `Lane` is one database connection, and a `LanePool` is a pool of them. The `allowance` limits how many connections all
+of them keep open together.
+
+An event is a task's result, and a delivery is Orbit's record of sending it to this receiver. The user's handler
+is a plain function, or an `App`, which defines tasks together with the functions that handle their results.
 """
 
 from __future__ import annotations
@@ -94,7 +98,7 @@ MAX_IN_FLIGHT: Final = 768
 """The most deliveries that a receiver holds: a batch that arrives, one in a transaction, and one being acknowledged."""
 MAX_IN_FLIGHT_UNBATCHED: Final = 256
 """The limit instead of MAX_IN_FLIGHT if the handler is called once for each event. That is slower, so the rest of the
-subscription's window is left to other receivers."""
+subscription's window (Orbit's limit on unacknowledged deliveries) is left to other receivers."""
 MAX_IN_FLIGHT_BYTES: Final = 16 * 1024 * 1024
 """The most bytes of events that a receiver holds: enough for 64 results of the largest size."""
 DRAIN_S: Final = 10.0
@@ -133,8 +137,10 @@ async def consume(
     outages of Orbit or the database, it waits.
     """
     dsn, allowance, transactions = settings.dsn, settings.allowance, settings.transactions
+    # When a restore begins, the receiver pauses. It exits instead if an embedded Orbit's tables are restored too.
     fence = Fence(settings, halt_after_restore if settings.embedded else None)
     admission = Admission(settings, fence.check, fence.check_server)
+    # The lanes share `hosts`, so that they agree on the database's primary server, and run the same checks on it.
     hosts = Hosts(dsn.hosts, admit=admission.admit_connection, guard=fence.guard)
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
@@ -185,6 +191,8 @@ async def consume(
             _nothing_removed if settings.embedded else loss_check.permanent_losses.removed_until,
             shutdown.drain,
             _blocked_rows_check(client, lanes, settings, admission),
+            # Whether the application may ask for such a task's result at once, so that its outbox row must get Orbit's
+            # task id before the result is stored.
             is_awaited=settings.handler.needs_row_at_once if isinstance(settings.handler, App) else lambda _: False,
         )
         check_tables = partial(are_tables_consistent, dsn, Scope(**settings.scope), allowance)
@@ -235,7 +243,9 @@ async def consume(
         try:
             async with while_ready(monitor):
                 outages = _pause_in_outages(queue.health, consumer, store, probe, partial(fence.advance, lanes))
+                # Mistakes are misuses by the handler, such as a write outside of the event's transaction.
                 mistakes = keep_recording_mistakes(settings.mistakes, lanes, settings.scope)
+                # The fence is a time in a row, which is raised after events were stored. A restore sets it back.
                 fence_updates = fence.follow_storing(lanes)
                 background_loops = [
                     outages,
@@ -245,7 +255,7 @@ async def consume(
                     relay.run(),
                     relay.leadership.run(allowance, shutdown.drain),
                     fence_updates,
-                    allowance.close_spare(),
+                    allowance.close_spare(),  # closes the idle connections that a burst has left
                 ]
                 if applies_retention:
                     retention_job = RetentionJob(client, lanes, settings, fence.check, admission.earlier_names)
@@ -307,7 +317,12 @@ async def retry_while_unavailable(call: Callable[[], Awaitable[T]], *, has_answe
 
 
 def _apply_back_pressure(handler: OnResult | None, transactions: int) -> BackPressure | None:
-    """Make an App's worker in this process slow down while too many `exactly_once` tasks wait to run here."""
+    """Make an App's worker in this process slow down while too many `exactly_once` tasks wait to run here.
+
+    The function (body) of such a task runs in the transaction that stores its result, so a worker can take these tasks
+    faster than they are run. The `InboxQueue` reports its load to the returned object, and the worker reads it through
+    the App's `gate`.
+    """
     if not isinstance(handler, App) or not handler.has_bodies:
         return None
     gate = gate_of(handler)
@@ -333,9 +348,11 @@ def _blocked_rows_check(
 
 
 async def _nothing_removed() -> None:
-    """Replaces the relay's query for the time up to which Orbit has removed old tasks, if Orbit is embedded.
+    """Return None, which tells the relay that Orbit has not removed any old tasks.
 
-    An embedded Orbit is restored together with the outbox, so no row comes back whose key it has forgotten.
+    A restore can bring back outbox rows that were already submitted. A separate Orbit may have removed those tasks and
+    their idempotency keys since, so the relay asks up to which time it has. An embedded Orbit is restored together with
+    the outbox, so that cannot happen, and this function replaces the query.
     """
 
 
@@ -372,12 +389,14 @@ async def _pause_in_outages(
     """Pause the consumer whenever the database is unavailable, and resume it when a probe succeeds."""
 
     async def is_outage_over(in_doubt: Event | None, probes: int) -> bool:
-        # The fence must learn of a missing database, and of a replay. The probe then reports what is wrong.
+        # Update the fence first, because that is how it notices that the database was dropped for a restore, or that an
+        # operator has ended the restore with a replay. An error is left to the probe, which logs what is wrong.
         with suppress(DatabaseError):
             await advance_fence()
         return await probe.is_outage_over(in_doubt, probes)
 
     while True:
+        # Looking up no events serves as a ping, by which an idle receiver notices an outage.
         await health.until_outage(partial(store.recorded, ()))
         consumer.pause()
         await health.until_available(is_outage_over)

@@ -76,8 +76,11 @@ class _Dashboard:
             await send({"type": "websocket.close"})
         if scope["type"] != "http":
             return
-        separate_loops()  # under gevent, a WSGI adapter's loop would otherwise seem to run in our threads too
-        match await self._call_authorize(Request(scope)):  # without `receive`, it cannot use up the form
+        # Under gevent, all greenlets share asyncio's record of the running loop. Without this call, the loop of a WSGI
+        # adapter would seem to run in our threads too, and they could not start their own.
+        separate_loops()
+        # `authorize` gets a request without `receive`, so it cannot consume the POST body that we still need.
+        match await self._call_authorize(Request(scope)):
             case Response() as response:
                 pass
             case (str(user), "view" | "change" as permission) if user.strip():
@@ -132,7 +135,8 @@ class _Dashboard:
         return response
 
     def _make_page(self, page_request: PageRequest, queued_at: float) -> Response:
-        from receiver.dashboard import hosted  # it loads most of the receiver
+        # Imported here, in our own thread, because it loads most of the receiver.
+        from receiver.dashboard import hosted
 
         page = hosted.respond(page_request, self._read_environment, waited_s=time.monotonic() - queued_at)
         for change in page_request.change_log:

@@ -5,6 +5,10 @@ row in the outbox table that Orbit does not have yet. See `receiver.observe.task
 
 Everything here is safe to repeat and to cancel. A run is retried and resolved with an idempotency key that depends on
 its id alone, so a double click, or two operators at once, only act once.
+
+A *run* is one task in Orbit; each retry makes a new one. To *resolve* a task is to decide its outcome by hand, if its
+worker has died. To *start* one is to let it run without the tasks that it waits for. `task.facts` has what each place
+knows of a task: its `run`, its outbox row (`unsent`), and its entry in the dead-letter table (`refusal`).
 """
 
 from __future__ import annotations
@@ -145,6 +149,7 @@ async def _change_outbox_rows(reader: TaskReader, action: Action, tasks: Sequenc
     change_refused = outbox.retry if action is Action.RETRY else outbox.discard
     await change_refused([entries[task.ref] for task in refused])
     change_blocked = repairs.start if action is Action.START else repairs.discard
+    # A blocked task has a `flow`, whose `join` is the row that counts the tasks that it waits for.
     released = [
         task for task in blocked if task.facts.flow and await change_blocked(reader.lanes, task.facts.flow.join)
     ]
@@ -156,9 +161,12 @@ async def _change_outbox_rows(reader: TaskReader, action: Action, tasks: Sequenc
 async def _revoke(reader: TaskReader, tasks: Sequence[Task]) -> None:
     """Cancel tasks that wait in the outbox, by writing a revocation for each.
 
-    A worker may be submitting the row at this moment, so only a revocation is certain to stop it. It also tells Celery.
+    A revocation is a row that makes workers drop a task instead of running it. A worker may be submitting the outbox
+    row at this moment, so only a revocation is certain to stop the task. Celery also learns of the cancellation that
+    way.
     """
     queue_id = reader.settings.credentials.queue_id
+    # Only a Celery task has a `call`. It is revoked by Celery's id, and any other task by its idempotency key.
     targets = sorted(
         revocations.make_target("id", task.labels.get(ID_LABEL, ""))
         if task.call

@@ -33,8 +33,9 @@ _POOL_NAME: Final = "dashboard"
 
 @asynccontextmanager
 async def connect(read_variables: Callable[[], Mapping[str, str]], user: str) -> AsyncIterator[Connections]:
-    """Yield connections that act on behalf of the user. Raises Unavailable, OrbitError and DatabaseError. Safe to
-    cancel.
+    """Yield connections that act on behalf of the user, whose name appears in Orbit's audit log.
+
+    Raises Unavailable, OrbitError and DatabaseError. Safe to cancel.
     """
     async with AsyncExitStack() as stack:
         try:
@@ -45,11 +46,13 @@ async def connect(read_variables: Callable[[], Mapping[str, str]], user: str) ->
 
 
 async def _open(stack: AsyncExitStack, variables: dict[str, str], user: str) -> Connections:
-    variables.pop(HANDLER_VARIABLE, None)  # reading the settings would import the handler
+    # The dashboard never calls the user's result handler, but loading the settings would import it.
+    variables.pop(HANDLER_VARIABLE, None)
     dsn, transport = load_dsn(variables), None
     if await _uses_embedded(variables, dsn):
         from receiver.dashboard.embedded import open_in_process_node
 
+        # The node is Orbit's server. Its code runs in this process, and the pages share its pool of connections.
         node = await stack.enter_async_context(open_in_process_node(dsn, variables, lanes=POOL_SIZE, name=_POOL_NAME))
         if not await _has_embedded_queue(node.pool):
             raise Unavailable(NOT_RECORDED)
@@ -59,14 +62,18 @@ async def _open(stack: AsyncExitStack, variables: dict[str, str], user: str) -> 
     settings = load_consume_settings(variables)
     client = OrbitClient(settings.url, settings.credentials, transport=transport, on_behalf_of=user)
     await stack.enter_async_context(client)
+    # The last field is for the health checks of a running receiver, which a web process does not have.
     return Connections(await with_subscription(settings, client), client, lanes, {})
 
 
 async def _uses_embedded(variables: Mapping[str, str], dsn: DSN) -> bool:
     """Whether the settings mean an embedded Orbit. Raises Unavailable if there is no Orbit of either kind."""
+    # The project asks for an embedded Orbit by installing its Django app. Without that app, it can still have one if
+    # the settings name no separate Orbit.
     if not may_be_embedded(variables, asked_for=has_embedded_app()):
         return False
-    if not has_embedded_app():  # `receiver init --embedded` works without the Django app
+    # `receiver init --embedded` sets one up without the Django app, so only the database can tell.
+    if not has_embedded_app():
         async with LanePool(dsn, 1, name=_POOL_NAME) as lanes:
             if not await _has_embedded_queue(lanes):
                 raise Unavailable(_no_orbit_message())

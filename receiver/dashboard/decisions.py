@@ -5,6 +5,10 @@ Each view first shows a confirmation page, and only acts when that page's form i
 A bulk change takes a series of requests, each of about two seconds. The form's hidden fields carry the progress, so any
 web process can continue it, and nothing is left behind if the operator leaves. It only affects tasks that already had
 their state when the confirmation page was shown. So a retry that fails meanwhile is not retried again.
+
+Forms name a task by its *ref*, such as "run:<id>". A ref means exactly one run, so that an old page cannot change a
+later retry. *Conditions* are the fields that filter a list. *Cursors* say where a list continues: None is its start,
+and an empty mapping its end.
 """
 
 from __future__ import annotations
@@ -108,7 +112,8 @@ async def _confirmation_page(
         }
         selection = {"all": "on", **{name: at for name, at in times.items() if at}}
     tasks = [task for task in selected if action in task.status.actions]
-    # `back` names the page to return to. `of` is the task whose page that is, if the button was for one of its members.
+    # `back` names the page to return to. The page of a task that waits for other tasks also has buttons for those
+    # others. `of` then names the waiting task, so that the operator returns to its page.
     hidden_fields = {
         **conditions,
         **selection,
@@ -126,6 +131,7 @@ async def _confirmation_page(
         "left_out": max(len(refs), len(selected)) - len(tasks),
         "has_results": any(task.status.place is Location.RESULT for task in tasks),
         "has_others": any(task.status.place is not Location.RESULT for task in tasks),
+        # An effect is a warning that a task may already have done some of its work. Such tasks are listed first.
         "effects": Counter(task.status.effect for task in tasks if task.status.effect),
         "tasks": sorted(tasks, key=lambda task: task.status.effect is None)[:MAX_TASKS_SHOWN],
         "conditions": {} if refs else conditions,
@@ -179,7 +185,7 @@ async def _continue_bulk_change(reader: TaskReader, request: PageRequest, decisi
                 break
     except (OrbitError, DatabaseError) as error:
         interruption = explain_error(error)
-    if cursors is not None and not cursors:
+    if cursors is not None and not cursors:  # the list is at its end; None means that the first batch has failed
         return _redirect_when_done(fields, decision.action, counts, parse_count(fields, "total"), [])
     progress = {
         "from": format_cursors(cursors) if cursors else "",
@@ -210,7 +216,8 @@ async def _apply_and_record(
         if changed:
             action = decision.action.value
             request.change_log.append(f"{action}: {', '.join(f'{task.name} {task.id}' for task in changed)}")
-            ids = " ".join(task.id for task in changed)  # the log would only name the type of a list
+            # One string, because the logger would replace a list with the name of its type.
+            ids = " ".join(task.id for task in changed)
             _log.info("tasks changed by a person", action=action, by=request.user, ids=ids)
     return Counter("stopping" if task.status.state is DisplayState.RUNNING else "changed" for task in changed)
 
@@ -240,7 +247,7 @@ async def change_queue(reader: TaskReader, request: PageRequest) -> Content | Pa
     if name not in reader.queues.names:
         raise InvalidValue("The queue", "is not known to any worker")
     if not (request.is_post and "confirmed" in request.fields):
-        old_workers = [worker for worker in reader.queues.workers if not worker.name]
+        old_workers = [worker for worker in reader.queues.workers if not worker.name]  # older releases send no name
         return Content("pause.html", {"name": name, "pauses": is_pause, "old_workers": len(old_workers)})
     change = reader.client.pause_queue if is_pause else reader.client.resume_queue
     await change(reader.settings.credentials.queue_id, queue_name=name)

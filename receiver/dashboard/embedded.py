@@ -41,11 +41,13 @@ async def open_in_process_node(
     dsn: DSN, variables: Mapping[str, str], *, lanes: int, name: str
 ) -> AsyncIterator[InProcessNode]:
     """Yield a node with its own token. Raises Unavailable, DatabaseError and SettingsError. Safe to cancel."""
-    # A process can use the server's code either for an embedded Orbit or for a separate one. The first use decides.
+    # The server's SQL differs between an embedded Orbit and a separate one, and is built when its modules are imported.
+    # So a process can only have one kind. `settle` chooses it unless that was done before, and returns the choice.
     if choice.settle("embedded") != "embedded":
         raise Unavailable("this process has imported the server of a separate Orbit, so it cannot use an embedded one")
     from orbit.server.run.in_process import Unusable, running  # its SQL depends on that choice
 
+    # From now on, error messages in this process give the advice that fits an embedded Orbit.
     advice.embedded = True
     try:
         async with running(dsn, variables, lanes=lanes, name=name) as node:

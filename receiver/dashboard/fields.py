@@ -1,6 +1,8 @@
 """Parse the fields of a dashboard request (its query string and form), and build links with such fields. No I/O.
 
-Most fields are the *conditions* that filter a list of tasks. `from` has the cursors of the list's next page.
+Most fields are the *conditions* that filter a list of tasks. Among them, `flows` is "only" or "no", for tasks that wait
+for other tasks, and `place` is where a task's state was decided, such as Orbit or the outbox. A list merges several
+sources, so the field `from` has one cursor for each, which says where the next page continues.
 """
 
 from __future__ import annotations
@@ -92,7 +94,7 @@ def format_cursors(cursors: Cursors) -> str:
 
 
 def link(page: str, *field_sets: Mapping[str, object], **extra_fields: object) -> str:
-    """Return a relative link. Empty fields are left out."""
+    """Return a relative link to the page with this name, or with "" to the overview. Empty fields are left out."""
     merged: dict[str, object] = {}
     for field_set in (*field_sets, extra_fields):
         merged.update(field_set)

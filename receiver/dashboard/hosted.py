@@ -38,9 +38,12 @@ def respond(
     """Return the page, or why there is none. This blocks. `waited_s` counts towards the request's time limit.
 
     No exception may reach the framework. Its reports show local variables, and ours have the password and the token.
+
+    A `Fragment` is HTML that the caller must put into its layout. A `Page` is a finished response, such as a redirect.
+    `read_variables` returns the environment variables with the receiver's settings.
     """
     try:
-        separate_loops()
+        separate_loops()  # under gevent, lets each greenlet run an event loop of its own
         page = loop.run(
             site.respond(request, partial(connect, read_variables, request.user), site.REQUEST_TIMEOUT_S - waited_s)
         )

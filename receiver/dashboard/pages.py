@@ -2,6 +2,9 @@
 
 `receiver.dashboard.site` routes requests to them. Each returns a `Content`, which is a template's name with its values.
 The views that change something are in `receiver.dashboard.decisions`.
+
+A *run* is one task in Orbit; each retry makes a new one. A *survey* is the set of health checks of `receiver status`.
+`Unanswered` stands in for the result of a query that has failed, and has the reason.
 """
 
 from __future__ import annotations
@@ -137,14 +140,21 @@ async def task_list(reader: TaskReader, request: PageRequest) -> Content:
         "older": link("list", conditions, {"from": format_cursors(page.next)}) if page.next else None,
         "is_first": cursors is None,
         "is_short": len(page.tasks) < PAGE_SIZE,
+        # Task names to suggest in the filter. Two kinds of Orbit's handler names are not task names: those that many
+        # tasks share, and hashes of names that Orbit does not allow.
         "names": sorted(handler for handler in handlers.difference(SHARED_HANDLERS) if not is_hashed(handler)),
     }
     return Content("list.html", values)
 
 
 async def task_detail(reader: TaskReader, request: PageRequest) -> Content:
-    """Show the task with any id or key. With `documents`, also its payload and its value."""
+    """Show the task that the field `id` names by any id or key. With `documents`, also its payload and its value.
+
+    A step of a Celery chain is never sent if an earlier step has failed. Its id then leads to that earlier step, and
+    `later_step` makes the page say so.
+    """
     text = request.fields.get("id", "")
+    # A ref, such as "run:<id>", comes from the dashboard's own links. Anything else was typed by an operator.
     text = text if is_ref(text) else parse_search(text)[0]
     if log_match := _NAME_AND_ID.fullmatch(text):
         text = text if await find_task(reader, text) else log_match[1]
@@ -167,10 +177,13 @@ async def _read_documents(reader: TaskReader, task: Task) -> Documents:
     """
     if task.facts.run is None:
         return Documents(None, None)
+    # The version of an encrypted task names its encryption key. Only a Celery task has a `call`.
     if key_id_in(task.facts.run.task.handler_version):
         return Documents(None if task.call is not None else ENCRYPTED, ENCRYPTED)
     full_task = await reader.client.get_task(task.facts.run.task.task_id)
     value = bytes(full_task.result).decode() if full_task.result else None
+    # A Celery task's result can wrap its return value in an "end", which also has the messages of the next steps. Only
+    # the value is kept. Any other result that contains a message is hidden entirely.
     if value is not None and has_end(value):
         value = without_end(value)
     elif value is not None and has_message(value):
@@ -192,7 +205,11 @@ async def workers(reader: TaskReader, _: PageRequest) -> Content:
 
 
 async def schedules(reader: TaskReader, request: PageRequest) -> Content:
-    """Show our schedules, each with its last task, and Celery's schedule if the workers run it."""
+    """Show Orbit's own schedules, each with its last task, and Celery's schedule if the workers run it (`--beat`).
+
+    `after` continues the list of Orbit's schedules. Celery's schedule is only on the first page. The `lease` says which
+    worker runs it, and is None if `--beat` is not used.
+    """
     after = request.fields.get("after") or None
     beat = BeatStore(reader.lanes, reader.settings.scope, budget_s=QUERY_TIMEOUT_S)
     lease = None if after else await beat.lease()
@@ -205,7 +222,8 @@ async def schedules(reader: TaskReader, request: PageRequest) -> Content:
     try:
         page = await reader.client.list_schedules(after=after, limit=PAGE_SIZE)
     except HTTPError as error:
-        if lease is None or error.code != ErrorCode.PERMISSION_DENIED:  # Celery's schedule needs no permission
+        # Without the permission for Orbit's schedules, still show Celery's, which comes from the database.
+        if lease is None or error.code != ErrorCode.PERMISSION_DENIED:
             raise
         return Content("schedules.html", values | {"schedules": []})
     runs = await reader.read_runs([schedule.last_task_id for schedule in page.schedules if schedule.last_task_id])

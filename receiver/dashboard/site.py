@@ -43,6 +43,7 @@ Connect: TypeAlias = Callable[[], AbstractAsyncContextManager[Connections]]
 _View: TypeAlias = Callable[[TaskReader, "PageRequest"], Awaitable[Content | Page]]
 
 _CLIENT_ERRORS: Final = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT})
+# These views run the health checks, and must also work while the tasks cannot be read. So they get no `TaskReader`.
 _SURVEY_VIEWS: Final = {"": pages.overview, "machinery": pages.machinery}
 _READING_VIEWS: Final[dict[str, _View]] = {
     "list": pages.task_list,
@@ -65,6 +66,7 @@ async def respond(request: PageRequest, connect: Connect, within_s: float = REQU
     page = await _run_view_safely(request, connect, within_s)
     if isinstance(page, Page):
         return page
+    # After a change, the operator is redirected with these fields, so that the next page can report what was done.
     done = {
         "action": request.fields.get("done"),
         **{name: parse_count(request.fields, name) for name in (*decisions.COUNT_FIELDS, "skipped")},

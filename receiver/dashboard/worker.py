@@ -49,6 +49,7 @@ async def serve_pages(
     diagnostic_pages = ReceiverPages(data, client, behind_dashboard=True)
     dashboard = Dashboard(access, data, client, share, diagnostic_pages.links)
     try:
+        # Asyncio tasks that a page starts also count against the page's `Share`.
         with following_tasks():
             async with diagnostic_pages.site(dashboard.views(), share).served(access) as bound:
                 yield bound
@@ -97,19 +98,22 @@ class Dashboard:
 
     @asynccontextmanager
     async def _connect(self, user: str) -> AsyncIterator[Connections]:
-        """Yield the connections for one request. It gets its own Orbit client, so it takes no connection from the
-        receiver.
+        """Yield the connections for one request.
+
+        The request gets its own Orbit client, so that it takes no connection from the receiver.
         """
         settings, credentials = self._data.settings, self._client.credentials  # these may have been rotated
         checks: dict[str, str | None] = {}
         try:
             async with asyncio.timeout(READ_TIMEOUT_S):
-                async with uninterrupted():  # /readyz waits for the same answer
+                # The `Share` must not pause this page here, because /readyz may be waiting for the same database check.
+                async with uninterrupted():
                     checks = await self._data.monitor.checks()
                 async with (
                     self._semaphore,
                     OrbitClient(settings.url, credentials, on_behalf_of=user or None) as client,
                 ):
+                    # What only this running worker knows: its readiness, and the age of its oldest unconfirmed COMMIT.
                     instance = {
                         CHECKS_KEY: dict(checks),
                         UNCONFIRMED_AGE_KEY: self._data.monitor.health.oldest_doubt_s,

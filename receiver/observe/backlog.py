@@ -3,6 +3,10 @@
 A delivery is Orbit's record of sending one event (a task's result) to one subscription. It is retried until a receiver
 acknowledges it, and becomes EXPIRED when it has no attempts left. `receiver status` and the web pages read the backlog,
 and `receiver.observe.problems` decides what is wrong with it.
+
+A delivery is PENDING while it waits for a receiver, and LEASED while one has it or it waits out a delay. Its *cause* is
+the text with which a receiver has reported its last failure. The cause RETRYING is no failure: the task has asked for a
+later retry itself. So such deliveries do not count as failing or as behind.
 """
 
 from __future__ import annotations
@@ -29,7 +33,7 @@ if TYPE_CHECKING:
     from receiver.quarantine.rows import Quarantine
 
 REPORTED_ATTEMPTS: Final = 3
-"""An event that is still not acknowledged in this attempt is reported. Fewer attempts can be bad luck."""
+"""An event that was sent this many times and is still not acknowledged is reported. Fewer attempts can be bad luck."""
 
 DISCARDED: Final = "discarded"
 """The cause of a delivery that an operator has discarded in the quarantine (dead-letter table), but not yet in Orbit.
@@ -99,7 +103,9 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
     given_up = Counter(delivery_cause(delivery, discarded) for delivery in expired)
     failed_groups = [group for group in failures.causes if group.cause != RETRYING] if failures else []
     failing = given_up + Counter({group.cause: group.waiting for group in failed_groups})
-    for delivery in waiting:  # Orbit only learns of a discard in the quarantine at the next attempt
+    # Orbit only learns of a discard in the quarantine at the next attempt, and until then counts the delivery under its
+    # old cause. Move it to DISCARDED here.
+    for delivery in waiting:
         if delivery.event_id in discarded:
             failing.subtract([delivery.cause] if delivery.cause and delivery.cause != RETRYING else [])
             failing[DISCARDED] += 1

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from receiver.records.beat.lease import Lease
 
 MAX_LEADERLESS_S: Final = 60.0
-"""A shorter time without a leader is just a takeover or a restart. A task in the outbox may wait equally long."""
+"""A shorter time without a leader is just a takeover or a restart. `status` allows an unsent task the same time."""
 
 
 class BeatStore:
@@ -45,7 +45,11 @@ class BeatStore:
         return await self._lanes.read(lambda tx: read_entries(tx, self._scope), budget_s=self._budget_s)
 
     async def dismiss(self) -> bool:
-        """Forget that the workers have used `--beat`, unless there is a leader. Return whether anything was changed."""
+        """Forget that the workers have used `--beat`, unless there is a leader. Return whether anything was changed.
+
+        `receiver dismiss` calls this to end the problem of a missing leader. It empties the lease's row in the table
+        `receiver_state`.
+        """
 
         async def work(transaction: Transaction) -> bool:
             await state.read(transaction, self._scope, LEASE_NAME, lock=True)  # a worker may just be taking over

@@ -42,7 +42,7 @@ class EmbeddedNodeClient:
         return await self._get(f"{PAGE_PATH}{path}?{urlencode(query)}", within_s or TIMEOUT_S)
 
     async def metrics(self) -> bytes | None:
-        """Return the metrics as text, without those that every process has."""
+        """Return the node's metrics as text, without the generic process metrics, which the receiver has too."""
         response = await self._get(METRICS_PATH, TIMEOUT_S)
         return response.body if response is not None and response.status is HTTPStatus.OK else None
 

@@ -77,8 +77,9 @@ class _EventResult(msgspec.Struct):
 def summarize_event(stored: StoredEvent) -> EventSummary:
     """Decode a stored event for display.
 
-    Celery's retry can be reported as a success whose result says that the task continues. The summary then has the
-    retry's code as its `error_code`.
+    When a Celery task asks for a retry, its worker sometimes has to report that to Orbit as a success, with a mark in
+    the result. `continuation_in` reads that mark. The summary then has a code such as CELERY_RETRY as its `error_code`,
+    so that it is not mistaken for a real success.
     """
     try:
         summary = msgspec.json.decode(stored.event, type=EventSummary)
@@ -97,6 +98,7 @@ async def add_flow_progress(
     to cancel.
     """
     blocked_flows = await flows.of_keys([entry.key for entry in entries if entry.state == RowState.BLOCKED])
+    # A flow is the state of one blocked entry. Its `join` has the key and the queue that identify the entry.
     reasons = {
         (flow.join.key, flow.join.queue_id): describe_progress(await flows.with_members(flow) if members else flow)
         for flow in blocked_flows
@@ -107,7 +109,8 @@ async def add_flow_progress(
 async def find_events_by_key(queries: Queries, client: OrbitClient, key: str) -> list[StoredEvent]:
     """Return stored events of the tasks with a key, oldest first. Raises NoKeyIndex and NotCommitted. Safe to cancel.
 
-    For a large inbox without the index, Orbit names the tasks, and only the last event of each is returned.
+    A large inbox cannot be searched without an index on the key. Orbit is then asked for the ids of the tasks with this
+    key, and only the last event of each is returned, which the task's view (the row with its latest state) points to.
     """
     try:
         return [event for event in await queries.events_with_key(key) if summarize_event(event).key == key]
@@ -131,6 +134,8 @@ async def find_failed_results(
     if not failures or not failures.causes:
         return []
     task_ids = [task_id] if task_id else [task.task_id for task in (await client.find_tasks(key or "")).tasks]
+    # Orbit's listing for replays serves here to find a task's events that are not acknowledged. Those whose delivery
+    # was tried, and has a cause of failure, are the failed results.
     unacknowledged: set[str] = set()
     for searched_id in task_ids:
         # The acknowledged events are a subset of the subscribed ones, so the symmetric difference leaves the others.

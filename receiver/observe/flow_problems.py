@@ -4,6 +4,13 @@ A flow is a task that waits in the outbox for other tasks, its *members*. It is 
 task that was submitted with `after`. Its *join* is the row that counts the members' outcomes. A flow is *held* if a
 member has not succeeded, so that it cannot start without an operator. `receiver.flows.reading` reads the flows, and
 `receiver status`, `receiver show` and the web pages print these texts.
+
+A join with `any_end` waits for its members to end in any way, and any other for them to succeed. `flow.held_by` are the
+first members that keep a flow from starting, and `flow.pending` the first that have not ended. A chord is *lost* if its
+members have ended, but the database has no record of the chord itself.
+
+In a `Problem`, `command` is printed after the `advice`, and `section` is a heading in docs/operations.md. `tasks` lets
+the dashboard leave the problem out if it lists those tasks anyway.
 """
 
 from __future__ import annotations
@@ -94,7 +101,7 @@ def _advise_on_member(member: FlowMember) -> tuple[str, str | None]:
     if member.state == "REFUSED":
         command = f"receiver outbox retry {shell_arguments(member.id)}"
         return f"`receiver outbox list` says why {member.id} was refused. To send it again:", command
-    if member.task_id is None:
+    if member.task_id is None:  # Orbit has no task for it, so there is nothing to retry
         return f"Submit a task with the key {member.id} again, or run:", None
     if member.state in {"DISCARDED", MISSING}:
         return f"To see what has become of the result of {member.id}:", f"receiver show task {member.task_id}"

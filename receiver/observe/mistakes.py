@@ -5,6 +5,10 @@ transaction (see `receiver.handler.mistakes`). A running receiver records them, 
 them, and an operator clears them with `receiver dismiss`.
 
 This module also remembers which handler a receiver was started with, to detect two mistakes in the configuration.
+
+Receivers with different names each get every result. So if two names have the same handler, it writes its rows twice
+(SAME_HANDLER). And results that were stored while the handler was not configured lack its rows (LEFT_OUT).
+`earlier_names` are the names that this receiver had before a rename, which do not count as other receivers.
 """
 
 from __future__ import annotations
@@ -73,7 +77,9 @@ async def keep_recording_mistakes(mistakes: Mistakes, lanes: LanePool, scope: Ma
             unwritten.clear()
         except (NotCommitted, CommitUnconfirmed) as error:
             if isinstance(error, NotCommitted) and not error.kind.is_transient:
-                unwritten.clear()  # the log has them, and the start has warned that the table cannot be used
+                # Trying again would not help. The mistakes are in the log, and the receiver has warned at its start
+                # that the table cannot be used.
+                unwritten.clear()
         await asyncio.sleep(WRITE_INTERVAL_S)
 
 
@@ -89,12 +95,12 @@ async def record_configured_handler(lane: Lane, settings: ConsumeSettings, earli
         return
 
     async def work(transaction: Transaction) -> None:
-        if (
-            await state.read(transaction, settings.scope, _HANDLER_KEY, lock=True) == previous_name
-        ):  # unless changed meanwhile
+        # Another process may have written the row since it was read above. Its value then stays.
+        if await state.read(transaction, settings.scope, _HANDLER_KEY, lock=True) == previous_name:
             await state.write(transaction, settings.scope, _HANDLER_KEY, name)
 
     with suppress(NotCommitted, CommitUnconfirmed):  # failing to record this must not keep a receiver from starting
+        # None means that no handler was ever recorded under this name, and "" that the last start had none.
         if previous_name is None and (other := await find_receiver_with_same_handler(lane, settings, earlier_names)):
             await record_configuration_mistake(lane, settings, MistakeKind.SAME_HANDLER, other)
         if previous_name == "":
@@ -136,7 +142,10 @@ async def record_configuration_mistake(lane: Lane, settings: ConsumeSettings, ki
 
 
 async def read_mistakes(lane: Lane | LanePool, settings: ConsumeSettings) -> list[RecordedMistake]:
-    """Return the mistakes that nobody has dismissed or accepted. Raises NotCommitted. Safe to cancel."""
+    """Return the mistakes that nobody has dismissed or accepted. Raises NotCommitted. Safe to cancel.
+
+    The settings can accept writes outside of the event's transaction as intended.
+    """
     mistakes = []
     for row in await state.read_with_prefix(lane, settings.scope, _MISTAKE_KEY_PREFIX, MAX_SHOWN):
         try:

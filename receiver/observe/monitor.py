@@ -4,6 +4,10 @@
 cached in `Recent` objects, so frequent scrapes add no load.
 
 docs/reference/metrics.md explains each check. The manual's list of metrics is generated from the help texts.
+
+An event is *in doubt* if its COMMIT got no answer. The *outbox* is the table of tasks that the *relay* submits to
+Orbit. A *flow* is a task that waits there for other tasks. `loss` watches for acknowledged events that a restore of the
+database has lost. The *beat lease* says which worker runs Celery's scheduler.
 """
 
 from __future__ import annotations
@@ -126,7 +130,11 @@ class Monitor:
         self._extra_checks[name] = problem
 
     async def checks(self) -> dict[str, str | None]:
-        """Return the problem of each check, or None. Without any, events can be stored and acknowledged now."""
+        """Return the readiness checks by name, each with its problem, or with None if it passes.
+
+        If all pass, events can be stored and acknowledged now. `as_typed` rewrites the commands in a message into the
+        form that works in this project, such as with `manage.py`.
+        """
         database = await self._database_problem.get()
         failure = self.tally.handler_failure
         outage = (
@@ -162,12 +170,12 @@ class Monitor:
         return metrics.page([*receiver_metrics, due])
 
     async def _receiver_metrics(self) -> Iterator[Metric]:
+        # The database check settles the events in doubt that are stored, so that the metrics do not report them.
         if self.health.in_doubt:
             await self._database_problem.get()
         quarantined = await self.quarantined()
-        outbox_state = (
-            None if quarantined is None else await self._outbox_state.get()
-        )  # skip it if the database has just failed
+        # None means that the database has just failed. The further queries are then skipped.
+        outbox_state = None if quarantined is None else await self._outbox_state.get()
         lease = None if outbox_state is None else await self._beat_lease.get()
         return chain(self._event_metrics(quarantined), self._outbox_metrics(outbox_state), self._beat_metrics(lease))
 
@@ -201,6 +209,7 @@ class Monitor:
         queue_id = self._store.scope["queue_id"]
         try:
             summary = await Outbox(self.lanes, queue_id, budget_s=DATABASE_TIMEOUT_S).summary()
+            # The metrics only need counts, so no flow's details are read.
             flows = await FlowReader(self.lanes, queue_id, budget_s=DATABASE_TIMEOUT_S).overview(described=0)
         except DatabaseError:
             return None

@@ -50,7 +50,12 @@ def lost_tasks_problem(tasks: TaskList) -> Problem:
 
 
 def _replay_problems(outbox: OutboxSummary) -> Iterator[Problem]:
-    """Yield the problems of tasks that result functions have submitted in a replay."""
+    """Yield the problems of tasks that result functions have submitted in a replay.
+
+    Most of these tasks were submitted before the restore too, and must not run twice. So a replay sets them aside, and
+    at its end compares them with Orbit. They are `unchecked` until then, `held` for an operator if Orbit is not known
+    to have them, and `changed` if Orbit has them with other arguments.
+    """
     if outbox.unchecked:
         yield Problem(
             source="outbox",
@@ -94,6 +99,7 @@ def outbox_problems(outbox: OutboxSummary | None, *, late_s: float) -> Iterator[
     if outbox is None:
         return
     yield from _replay_problems(outbox)
+    # `outbox.refused` includes the rows that a replay has set aside, which were reported above.
     if refused := outbox.refused - outbox.unchecked - len(outbox.held.keys):
         yield Problem(
             source="outbox",
@@ -104,6 +110,8 @@ def outbox_problems(outbox: OutboxSummary | None, *, late_s: float) -> Iterator[
             section="ReceiverOutboxRefused",
             urgent=True,
         )
+    # `reason` is why the last try to submit a row has failed. `unserved` are the queues that have waiting rows, but
+    # have never had a receiver on this database. `behind_s` is the longest time that a row is overdue.
     if outbox.reason or outbox.unserved or outbox.behind_s > late_s:
         if outbox.unserved:
             advice = f"No receiver of queue {outbox.unserved[0]} has run on this database. Check the id, or start one."

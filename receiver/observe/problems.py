@@ -5,6 +5,10 @@ each with a title, advice and usually a command. A problem that is only a conseq
 
 The *quarantine* is the dead-letter table for events that the receiver has refused. A *replay* reads events from Orbit
 again, after a restore of the database has lost them.
+
+The *handler* is the user's function that runs when an event (a task's result) is stored. A delivery's *cause* is the
+text by which Orbit groups failures. In a `Problem`, `command` is printed after the `advice`, `section` is a heading in
+docs/operations.md, and `tasks` lets the dashboard leave the problem out if it lists those tasks anyway.
 """
 
 from __future__ import annotations
@@ -50,7 +54,10 @@ _FIX_HANDLER_ADVICE: Final = (
     " restart the workers or receivers."
 )
 _SLOW_BODY_CAUSES: Final = tuple(f"{Outcome.HANDLER_FAILED}: {name}" for name in ("TimeoutError", "NoRoute"))
-"""How the cause begins if an `exactly_once` task is too slow: first while it has that option, then after its removal.
+"""How a delivery's cause begins if an `exactly_once` task is too slow.
+
+Such a task runs in the transaction that stores its result, which then ends with TimeoutError. Once the user removes the
+option, the results that still wait have no function any more, and fail with NoRoute.
 """
 _SLOW_BODY_ADVICE: Final = f" If they are for a task that is too slow for exactly_once, {USE_ONCE_ADVICE} instead."
 _REFUSED_IN_REPLAY_ADVICE: Final = (
@@ -117,11 +124,14 @@ def find_problems(
 
     failing = {} if isinstance(backlog, Unanswered) else backlog.failing
     handler_failure = checks.get("handler")
-    # A dump can drop a table under a running handler. The advice for that failure, a restart, would end the pause.
+    # A failing handler gets its own problem, unless the problem of Orbit's failed deliveries below covers it. It gets
+    # none during a restore: loading a dump drops tables, which makes the handler fail. We would advise a restart, and
+    # that would end the pause before the restore is over.
     if handler_failure and not paused and not any(_is_handler_failure(cause) for cause in failing):
         problems.append(_handler_problem(handler_failure))
-    # These quarantined events are not among Orbit's failed deliveries. Orbit has no cause for what a replay has
-    # refused, or for anything if Orbit or a receiver is of an older release.
+    # Most quarantined events are also failed deliveries in Orbit, and are reported below by their cause. `refused`
+    # counts the others. Orbit has no cause for what a replay has refused, or for anything if Orbit or a receiver is of
+    # an older release.
     refused = (quarantined or 0) - sum(count for cause, count in failing.items() if cause not in {None, DISCARDED})
     if doubt_s > MAX_UNCONFIRMED_S:
         problems.append(_unconfirmed_commit_problem(doubt_s))
@@ -141,13 +151,14 @@ def find_problems(
         problems += beat_problems(beat)
 
     if isinstance(backlog, Unanswered):
-        if checks.get("orbit") is None:
+        if checks.get("orbit") is None:  # otherwise, the missing connection is already reported
             problems.append(_unknown_backlog_problem(backlog.reason))
     else:
         causes = [] if paused else [cause for cause, _count in backlog.failing.most_common()]
         problems += [
             _failed_deliveries_problem(backlog, cause, handler_keeps_failing=bool(handler_failure)) for cause in causes
         ]
+        # The check "worker" is about running tasks, so its failure does not explain why results are not stored.
         is_unready = any(text for name, text in checks.items() if name != "worker")
         is_explained = paused or bool(database) or is_unready or backlog.stopped
         problems += _waiting_deliveries_problems(
@@ -357,6 +368,7 @@ def _waiting_deliveries_problems(
     `refused` quarantined events account for as many redeliveries. With `is_explained`, another problem already says why
     no event is stored, so the deliveries' age is not reported.
     """
+    # `again` are the events that were sent several times although no receiver has reported a failure.
     if len(backlog.again) > refused:
         yield Problem(
             source="Orbit",

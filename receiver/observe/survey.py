@@ -2,6 +2,11 @@
 
 `receiver status`, `receiver doctor` and the dashboard call `run_survey`. It needs no running receiver. A check that
 fails does not raise: it returns `Unanswered`, whose reason the survey reports beside the other checks' findings.
+
+An *event* is a task's result. The *backlog* are the events that Orbit has yet to get acknowledged. The *outbox* is the
+table of tasks to submit to Orbit, and a *flow* is a task that waits there for other tasks. A restore can lose either
+side's data: events are *missing* if Orbit has them as acknowledged but the database lacks them, and tasks are *lost* if
+the outbox has them as submitted but Orbit lacks them.
 """
 
 from __future__ import annotations
@@ -142,12 +147,12 @@ async def run_survey(
 
     # Compare the database with Orbit, if both have answered.
     loss: dict[str, Any] | Unanswered = {}
-    coverage: dict[str, Any] = {}
+    coverage: dict[str, Any] = {}  # `_check_missing_events` adds what it could not compare
     lost: RecentLostTasks | Unanswered = RecentLostTasks()
     if not isinstance(database, Unanswered) and not isinstance(backlog, Unanswered):
         loss_check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
         loss = await result_or_unanswered(_check_missing_events(loss_check, coverage, compare_s))
-        if database[SYMPTOMS_KEY]["outbox"] is not None:
+        if database[SYMPTOMS_KEY]["outbox"] is not None:  # None if nobody uses the outbox
             outbox_rows = Outbox(lanes, settings.credentials.queue_id, budget_s=QUERY_TIMEOUT_S)
             find_lost = partial(
                 find_recent_lost_tasks,
@@ -166,7 +171,9 @@ async def run_survey(
             fields |= section
     checks = fields.pop(CHECKS_KEY, {})
     if isinstance(backlog, Unanswered):
-        checks["orbit"] = None  # our own query has failed too, and is reported with its reason
+        # Our own query to Orbit has failed, and `find_problems` reports that with its reason. Clear the running
+        # receiver's check, so that its vaguer "not connected" does not take the place of that problem.
+        checks["orbit"] = None
     else:
         fields |= _backlog_fields(backlog, fields.get("quarantined") or 0)
     symptoms = fields.pop(SYMPTOMS_KEY, {})
@@ -213,6 +220,12 @@ def _add_stalls(
     internal: list[FailingInternalTask] | Unanswered,
     cancelled: list[CancelledChord] | Unanswered,
 ) -> Survey:
+    """Return the survey with the findings about flows that cannot go on.
+
+    `stalls` are flows for which no unfinished task is left. `internal` are failing tasks that we run on Celery's
+    behalf, and `cancelled` the chords whose callback such a task should have sent. A stall that is not proven is only a
+    warning.
+    """
     findings = list(stall_problems(stalls))
     problems = [*surveyed.problems, *(problem for problem in findings if problem.urgent)]
     notes = list(surveyed.fields.get("notes", ()))
@@ -296,6 +309,8 @@ async def _read_database_fields(
     if lease := symptoms["beat"]:
         beat = BeatStore(lanes, settings.scope, budget_s=QUERY_TIMEOUT_S)
         fields |= beat_status_fields(lease, [] if is_brief else await beat.entries(lease))
+    # The field stays None if the quarantine (dead-letter table) cannot be used. `check_quarantine` returns why, or
+    # None.
     fields["quarantined"] = None
     if not await lanes.read(check_quarantine, budget_s=QUERY_TIMEOUT_S):
         open_ids = await Quarantine(lanes, **settings.scope).open_delivery_ids()

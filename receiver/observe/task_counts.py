@@ -1,10 +1,11 @@
-"""Count the tasks that wait in Orbit: for a worker, or for an operator who must review them, retry them or resume a
-queue.
+"""Count the tasks that wait in Orbit, either for a worker or for an operator.
 
-The metrics, `receiver status` and the web pages show these numbers.
+The metrics, `receiver status` and the web pages show these numbers. An operator must act on a task that *needs review*,
+because it is unknown whether it has done its work, on one that has failed without a start, and on a paused queue.
 
-Orbit counts due tasks by handler, and only the app knows the queue name of each handler. So the counts by queue name
-follow the rule by which workers choose their tasks, even for a task that was sent before its route changed.
+Orbit keeps all tasks in one queue of its own, and counts the due ones by `Capability`: a task type's name and versions.
+Only the app knows the *queue name*, such as Celery's, of each capability. So the counts by queue name follow the rule
+by which workers choose their tasks, even for a task that was sent before its route changed.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ async def count_waiting(client: OrbitClient, handler: object) -> dict[str, int] 
     try:
         async with asyncio.timeout(TIMEOUT_S):
             due = await client.count_due_tasks()
+        # Every task type of the app is a key. Those without a queue name keep the value None.
         return count_by_queue_name(due, dict.fromkeys(handler.handlers) | handler.queues_by_capability())
     except (OrbitError, TimeoutError):
         return None
@@ -109,6 +111,7 @@ async def is_queue_paused(client: OrbitClient, within_s: float) -> bool:
 
 def sum_reviews(counts: TaskCauses) -> ReviewCount:
     """Add up the tasks that need review."""
+    # `open` counts a group's tasks that no manual retry has replaced.
     number = sum(group.open for group in counts.causes if group.state is TaskState.NEEDS_REVIEW)
     return ReviewCount(number, TaskState.NEEDS_REVIEW in counts.incomplete)
 
@@ -121,6 +124,7 @@ def sum_unstarted(counts: TaskCauses) -> UnstartedCount:
         if group.state is TaskState.FAILED and group.cause in NOT_STARTED_CAUSES and group.open
     ]
     causes = " ".join(f"--cause {cause}" for cause in sorted({group.cause for group in groups}))
-    # A retry that has expired too is counted, so the command must not skip it.
+    # The count includes tasks that are themselves retries and have failed in the same way. Without --again, the command
+    # would skip those.
     command = f"orbit task retry --all --again --state FAILED --exact {causes}"
     return UnstartedCount(sum(group.open for group in groups), TaskState.FAILED in counts.incomplete, command)

@@ -29,6 +29,8 @@ def failure_notice_row(event: Event, outcome: Mapping[str, object] | None = None
 
     `outcome` describes the failure of a body that has given up. Without it, the failure is an operator's discard.
     """
+    # The worker of an `exactly_once` task hands the payload back as its result, marked with the task's versions. These
+    # show whether the payload is a Celery message.
     if exactly_once.handed_back_versions(event) not in exactly_once.CELERY_BODIES:
         return None
     if find_spec("celery") is None:
@@ -40,6 +42,7 @@ def failure_notice_row(event: Event, outcome: Mapping[str, object] | None = None
     if outcome is None:
         outcome = failures.failure_outcome(failures.Discarded(f"the result of task {event.task_id} was discarded"))
     task = conversion.build_discard_announcement(exactly_once.handed_back_payload(event), event.event_id, outcome)
+    # If the outbox already has a row with this key, the INSERT only compares the payloads, and not the options.
     return with_payload_comparison(build_row(*task), task.key)
 
 

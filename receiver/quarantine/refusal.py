@@ -1,4 +1,10 @@
-"""Describe an event that the receiver has refused, for its row in the quarantine (the dead-letter table). No I/O."""
+"""Describe an event that the receiver has refused, for its row in the quarantine (the dead-letter table). No I/O.
+
+An event is a task's result. In an *event conflict*, the inbox has a different event with the same id. In a *version
+conflict*, it has a different event for the same version of the task. An event's *canonical text* is its JSON in the
+normal form from which its digest is computed. The *body* of an `exactly_once` task is its function, which runs in the
+transaction that stores the event.
+"""
 
 from __future__ import annotations
 
@@ -122,9 +128,12 @@ def _exception_message(event: Event, error: Exception) -> str | None:
     """
     if not isinstance(error, HandlerFailed) or error.error is None or error.unknown_type:
         return None
+    # The event of an `exactly_once` task has the task's payload as its result. Its versions show whether that is a
+    # Celery message.
     if handed_back_versions(event) not in CELERY_BODIES:
         return None
     if msgspec.json.decode(handed_back_payload(event), type=_CeleryMessage).encrypted is not None:
+        # The exception's text could reveal the encrypted arguments, so a placeholder is stored.
         return ENCRYPTED
     text = str(TracebackException(type(error.error), error.error, None, limit=0))  # it survives a broken `__str__`
     return text[:DETAIL_LENGTH].encode(errors="backslashreplace").decode() or None

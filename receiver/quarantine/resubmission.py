@@ -51,6 +51,7 @@ def make_handler(app: App) -> OnResult:
             version = (exactly_once.handed_back_versions(event) or "").partition(" ")[0]
             await _submit(tx, event, task, decrypt_payload(version, payload))
             return
+        # It is none of the App's own tasks, so it is a Celery task, and the payload is its message.
         from receiver.celery.messages import conversion
 
         submission = conversion.build_submission(app.celery, conversion.parse_and_decrypt_message(payload))
@@ -67,15 +68,18 @@ async def _submit(tx: Transaction, event: Event, task: Task[Any, Any, Any], payl
     """
     labels = dict(event.labels)
     if event.key:
+        # The new task has a new key, and carries the old one in a label, unless it already has too many labels.
         has_room = len(labels.keys() | {successors.RESUBMITTED_KEY_LABEL}) <= LABELS_MAX
         if has_room:
             labels.setdefault(successors.RESUBMITTED_KEY_LABEL, event.key)
         identifiers = {"key": event.key, "task_id": event.task_id, "queue_id": event.queue_id, "handler": event.handler}
+        # Write into the old key's outbox row that its stored success is not the real outcome.
         reason = successors.RESUBMITTED if has_room else successors.UNFOLLOWED
         await tx.execute(
             build_companion_statement((POINT_TO_TASK_TEXT, {**identifiers, "reason": reason, "is_final": False}))
         )
-    # The payload and the labels pass unchanged: decoding can change a value, and a label says what null means.
+    # The payload is passed on as raw JSON, because decoding and encoding it could change a value. The labels go with
+    # it, because one of them says what a null in the payload means.
     await tx.execute(task.statement(Raw(payload), labels=labels))
 
 
@@ -117,7 +121,11 @@ def is_ready(app: App, event: Event) -> bool:
 
 
 def _find_task(app: App, event: Event) -> Task[Any, Any, Any] | None:
-    """Return the app's task with the event's handler name and versions, or None."""
+    """Return the app's task with the event's handler name and versions, or None.
+
+    A result has the versions of the task that handed it back. For an encrypted task, these include the id of the
+    encryption key.
+    """
     versions = exactly_once.handed_back_versions(event) or ""
     key_id = key_id_in(versions)
     for task in app.tasks:

@@ -1,4 +1,8 @@
-"""Retry an event from the quarantine (the dead-letter table), exactly as if it had just arrived."""
+"""Retry an event from the quarantine (the dead-letter table), exactly as if it had just arrived.
+
+`receiver quarantine` and the workers do this when an operator asks for it. An event is a task's result, and the
+`InboxQueue` stores it together with the rows that the user's handler writes.
+"""
 
 from __future__ import annotations
 
@@ -43,6 +47,8 @@ async def retry_in_queue(queue: InboxQueue, quarantine: Quarantine, delivery_id:
     except (InvalidJSON, InvalidValue) as error:
         raise InvalidEvent(str(error)) from None
     applied = await queue.apply(event, deadline=lease_clock.now() + RETRY_TIMEOUT_S, is_requested=True)
+    # An entry counts as stored when the inbox has an event with its digest. If the event was invalid on arrival, this
+    # release may have stored its text in another form, so the entry gets the new digest.
     if event.sha256 != entry.event_sha256:
         await quarantine.accept(delivery_id, event.sha256)
     return applied

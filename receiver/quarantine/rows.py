@@ -3,6 +3,10 @@
 Each entry belongs to one delivery. It is *open* while it waits for an operator, *stored* once its event is in the
 inbox, or *discarded*. An operator can also request a retry, which a worker then carries out.
 `receiver.records.quarantine` has the details and the SQL.
+
+An event is a task's result, and a *delivery* is Orbit's record of sending it to this receiver. The *body* of an
+`exactly_once` task is its function, which runs in the transaction that stores the event. So if that event is discarded,
+the body never runs, and Celery must be told that the task has failed.
 """
 
 from __future__ import annotations
@@ -114,7 +118,7 @@ class Quarantine:
                 "recorded_sha256": recorded_sha256,
             }
             if (await tx.execute(quarantine.RECORD_REPEAT, {**key, **refusal_columns})).rowcount:
-                return
+                return  # the delivery already has an entry, which is now updated
             is_full = not even_if_full and (await tx.fetch(quarantine.COUNT, self._scope))[0][0] >= MAX_EVENTS
             if is_full and await tx.fetch_one(quarantine.READ, key) is None:
                 # The account may not delete rows, so take over the row of an event that is stored by now.
@@ -150,6 +154,7 @@ class Quarantine:
 
         Without the table, there are none.
         """
+        # The task's idempotency key has no column, so it is searched for in the beginning of the event's JSON.
         key_as_json = f'"key":{msgspec.json.encode(key or "").decode()}'
         rows = await self._rows.fetch_if_migrated(quarantine.SEARCH, id=any_id or "", member=key_as_json, most=20)
         return [_entry_from_row(row) for row in rows]
@@ -219,6 +224,7 @@ class Quarantine:
         """
         if not delivery_ids:
             return
+        # First discard the open events that may be for a body, because each may need a report to Celery.
         for (delivery_id,) in await self._fetch(quarantine.OPEN_WITH_MARKER, ids=list(delivery_ids), mark=_BODY_MARK):
             if (entry_and_text := await self.read(delivery_id)) is not None:  # one by one, because events can be large
                 _, text = entry_and_text
@@ -250,7 +256,7 @@ class Quarantine:
                 await tx.execute(notice_insert_statement(notice), notice)
 
         await self._lane.run(work, budget_s=CALL_S)
-        note_write()
+        note_write()  # wakes this process's relay, which submits the outbox's tasks to Orbit
 
     async def request_retry(self, delivery_ids: Collection[str]) -> None:
         """Ask the workers to try these events once more. Repeating a pending request adds no further try."""

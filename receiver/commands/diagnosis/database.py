@@ -2,6 +2,9 @@
 
 First come the checks that a receiver runs when it starts (`Probe`), but here most failures do not end the run. Then
 come warnings about what does not prevent a start. A `Lane` is a MySQL connection that runs one transaction at a time.
+
+The application writes its tasks into the *outbox* table, and the receiver's *relay* submits them to Orbit. The
+*handler* is the user's function that runs in the transaction that stores a result; the output calls it "your function".
 """
 
 from __future__ import annotations
@@ -90,8 +93,10 @@ async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subsc
     scope = {"consumer_name": DEFAULT_NAME, "queue_id": "0" * 32} if settings is None else settings.scope
     commit_untested = _COMMIT_UNTESTED_WITHOUT_SETTINGS if settings is None else _COMMIT_UNTESTED_WITHOUT_EVENT
     async with Lane(dsn, name="receiver-doctor") as lane:
+        # `Probe` checks the server and the tables, stores fake events and rolls back, and then tests a COMMIT.
         for name, run_check in Probe(lane, **scope, on_result=None).checks().items():
             try:
+                # Only the COMMIT test returns False: it needs a stored event to write to, and has found none.
                 skipped = await run_check() is False
             except DatabaseRefused as error:
                 for problem in error.problems:
@@ -99,7 +104,7 @@ async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subsc
             except DatabaseError as error:
                 remedy = await _advice_for_error(error, lane)
                 yield Check(CheckState.FAILED, name, str(error), UNSET if remedy is None else remedy)
-                if name == "server and tables":
+                if name == "server and tables":  # not even the first check could query, so the others cannot
                     return
             else:
                 yield commit_untested if skipped else Check(CheckState.OK, name)
@@ -137,12 +142,15 @@ async def _check_outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIt
     try:
         await lane.read(lambda tx: tx.fetch(select_nothing(receiver_outbox.name)), budget_s=CALL_TIMEOUT_S)
     except DatabaseError as error:
-        # With privileges on single tables, MySQL does not even tell whether the table exists.
+        # An account with privileges on single tables is denied access to any other, whether or not it exists. So this
+        # is reported as a missing privilege. After any other error, nothing is said about the outbox.
         if error.errno != TABLE_DENIED:
             return
         yield _OUTBOX_UNREADABLE
     else:
         if settings is not None:
+            # Instead of polling, the relay can wait for the server to report a commit. That needs suitable server
+            # settings, and a spare connection within `allowance`, the limit on the process's connections.
             reason = await commits.find_obstacle(lane, settings.allowance)
             yield Check(
                 CheckState.OK, "relay", f"polls, because {reason}" if reason else "waits for the server's commits"
@@ -172,7 +180,11 @@ async def _lacks_submit_permission(settings: ConsumeSettings) -> bool:
 
 
 async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Check:
-    """Check that the subscription is bound to this receiver's name, database and handler."""
+    """Check that the subscription is bound to this receiver's name, database and handler.
+
+    The *binding* is Orbit's record of which receiver a subscription belongs to. It keeps a misconfigured process from
+    taking that receiver's events.
+    """
     name = "binding"
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
@@ -181,7 +193,7 @@ async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Check:
         return Check(CheckState.FAILED, name, error.reason, error.todo)
     except expected_errors() as error:
         return Check(CheckState.FAILED, name, explain_error(error))
-    if database.unusable is not None:
+    if database.unusable is not None:  # why the database cannot store the id by which a binding identifies it
         return Check(CheckState.WARNING, name, f"{NO_BINDING_EFFECT}, because {database.unusable}", MIGRATE_ADVICE)
     return Check(CheckState.OK, name)
 
@@ -204,7 +216,7 @@ async def _advice_for_error(error: DatabaseError, lane: Lane) -> str | None:
     if error.errno in {TABLE_DENIED, COLUMN_DENIED}:
         with suppress(DatabaseError):
             return await advice_to_grant(lane, "SELECT, INSERT, UPDATE")
-    if error.kind is Kind.DEFECT:
+    if error.kind is Kind.DEFECT:  # the tables do not match our SQL
         return "correct the problems of the tables first"
     return None if error.errno in _CANNOT_CONNECT else "check ORBIT_RECEIVER_DSN, and the log of the server"
 
@@ -212,10 +224,13 @@ async def _advice_for_error(error: DatabaseError, lane: Lane) -> str | None:
 async def _find_warnings(transaction: Transaction, *, has_handler: bool, embedded: bool) -> list[tuple[str, str]]:
     """Return the database's problems that do not prevent a start, each with advice."""
     _, tables = await check_database(transaction)
+    # `harmless` describes the differences from our table definitions that break nothing.
     warnings = [(change, "nothing, if it was added on purpose; it has no effect") for change in tables.harmless]
     if missing := await check_quarantine(transaction):
         warnings.append((f"{NO_QUARANTINE.title}: {missing}", NO_QUARANTINE.todo))
-    if embedded:  # the application's own account also runs its migrations
+    # With an embedded Orbit, we use the application's own account. That also runs the migrations, so its further
+    # privileges are no reason for a warning.
+    if embedded:
         return warnings
     ((database, roles),) = await transaction.fetch(_SELECT_DATABASE_AND_ROLES)
     using_roles = "" if roles == "NONE" else f" FOR CURRENT_USER() USING {roles}".replace("%", "%%")

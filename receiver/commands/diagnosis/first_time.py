@@ -51,10 +51,11 @@ async def diagnose_first_time(variables: Mapping[str, str]) -> AsyncIterator[Che
     yield _NO_ORBIT
     for check in check_ignored_settings(None):
         yield check
+    # This variable says how long message ids are kept. Only `receiver work` deletes them, and it needs an Orbit.
     if unless_blank(variables, MESSAGES_VARIABLE):
         yield _RETENTION_WITHOUT_WORKER
     async with Lane(load_dsn(variables), name="receiver-doctor") as lane:
-        # These only warn, because `first_time` refuses no server.
+        # Unsuitable server settings are only warnings here, because `first_time` itself does not refuse to run on them.
         problems = await lane.read(partial(check_settings, requirements=Requirements()), budget_s=CALL_TIMEOUT_S)
         for problem in problems:
             yield Check(CheckState.WARNING, "server", str(problem), advice.for_problem(problem))
@@ -69,6 +70,7 @@ async def _check_messages_table(lane: Lane) -> Check:
     """Check that `receiver_messages` exists, that the account may use it, and that nobody has altered it."""
     name, table = "first_time", receiver_messages.name
     try:
+        # This INSERT has no rows, so it only tests that the table exists and that the account has the privileges.
         await lane.read(lambda tx: tx.execute(insert_nothing(receiver_messages)), budget_s=CALL_TIMEOUT_S)
         differences = await lane.read(lambda tx: breaking_differences(tx, receiver_messages), budget_s=CALL_TIMEOUT_S)
     except DatabaseError as error:

@@ -24,7 +24,7 @@ class Tasks(models.Model):  # type: ignore[misc]
     objects = _EmptyManager()
 
     class Meta:
-        """The admin understands these two code names: who may change may also view."""
+        """The admin recognises the two permissions by their code names, and lets a user who may change also view."""
 
         managed = False
         base_manager_name = "objects"

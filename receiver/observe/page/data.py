@@ -51,6 +51,7 @@ COUNTING_BUDGET_S: Final = 0.5
 """The time that one request may spend on counting events for the chart. The next request counts the remaining periods.
 """
 RECOUNT_S: Final = 30.0
+"""How often a period that can still get events is counted again."""
 FINAL_AFTER: Final = timedelta(minutes=1)
 """This long after a period has ended, its count is final, because no transaction lasts as long."""
 
@@ -63,6 +64,9 @@ class DatabaseSnapshot(NamedTuple):
     `events` are the newest stored events, or None if the inbox table is too large to search without an index. `oldest`
     is when the first one was stored. `refused` are the events that wait for an operator in the quarantine (the
     dead-letter table), or None if that table does not exist.
+
+    `day` is the data of the chart, or None if the inbox has no index by time. `symptoms` are the signs of trouble in
+    the other tables, from which the page derives its problems.
     """
 
     tables: TableStats
@@ -118,6 +122,7 @@ class PageData:
         self._counts_by_period: dict[datetime, int] = {}
         self._open_periods: set[datetime] = set()  # periods that could still get events when they were counted
         self._recount_at = 0.0
+        # `Recent` caches a function's result, and calls it again at most every `every_s` seconds.
         self._snapshot = Recent(self._read_snapshot, every_s=DATABASE_EVERY_S)
         self._backlog = Recent(self._read_backlog, every_s=ORBIT_EVERY_S)
         self.reviews = Recent(lambda: count_reviews(client, QUERY_TIMEOUT_S), every_s=ORBIT_EVERY_S)
@@ -149,7 +154,7 @@ class PageData:
         refused = await self.quarantine.list_open(MAX_REFUSED_SHOWN) if "receiver_quarantine" in tables.sizes else None
         symptoms = await read_symptoms(self.lanes, self.settings, QUERY_TIMEOUT_S)
         try:
-            if tables.searchable:
+            if tables.searchable:  # the inbox has an index by time, or is small enough to do without
                 events = await self.queries.events_before(tables.now + PERIOD, "", MAX_EVENTS_SHOWN)
                 oldest, _ = await self.queries.time_range()
                 return DatabaseSnapshot(tables, events, oldest, None, refused, symptoms)
@@ -173,7 +178,8 @@ class PageData:
             self._recount_at = clock() + RECOUNT_S
         missing = [begin for begin in period_starts if begin not in self._counts_by_period]
         halfway, deadline, batch_size = clock() + COUNTING_BUDGET_S / 2, clock() + COUNTING_BUDGET_S, 1
-        # With few events, many periods are counted at a time.
+        # The time of a query is not known in advance. So start with one period, and double the number of periods per
+        # query during the first half of the budget.
         while missing and clock() < deadline:
             batch_starts, missing = missing[:batch_size], missing[batch_size:]
             try:

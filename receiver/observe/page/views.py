@@ -6,6 +6,9 @@
 `receiver work --page` serves them behind the dashboard, which calls them "the machinery". Only the dashboard's first
 page then says whether everything works. So the receiver's overview and Orbit's move to other paths, and only show
 figures.
+
+An *event* is a task's result as Orbit delivers it. `Unanswered` stands in for the result of a query that has failed,
+and has the reason.
 """
 
 from __future__ import annotations
@@ -125,6 +128,7 @@ class ReceiverPages:
             views["/tasks"] = _redirect_to_tasks
             views |= {f"/tasks/{path}": partial(self._proxy_to_node, self._node, path) for path in ("", "find")}
             if self._behind_dashboard:
+                # Orbit's overview moves to tasks/orbit, and its old path leads to the dashboard's first page.
                 views |= {"/tasks/orbit": views["/tasks/"], "/tasks/": _redirect_to_top}
         return Site(
             "receiver.observe.page",
@@ -139,6 +143,7 @@ class ReceiverPages:
         return page or self._content("restarting.html", HTTPStatus.SERVICE_UNAVAILABLE)
 
     def _query_for_node(self, query: Mapping[str, str]) -> dict[str, str]:
+        """Return the query to forward. Only we may tell the node that it is behind a dashboard, not a visitor."""
         forwarded = {name: value for name, value in query.items() if name != BEHIND_DASHBOARD}
         return forwarded | {BEHIND_DASHBOARD: "1"} if self._behind_dashboard else forwarded
 
@@ -211,10 +216,15 @@ class ReceiverPages:
         return self._content("events.html", events=rows, more=len(events) > PAGE_SIZE, before=moment(at))
 
     async def find(self, request: Request) -> Content | Page:
-        """Show the task and the event with an id or a key. With `text`, also the result and the stored text.
+        """Search for the id or key in the parameter `id`, and show its task or event.
 
-        If only the embedded Orbit knows it, as for a task that waits or runs, go to its page, unless `only` is given.
-        Celery's id stands for the newest task of its history.
+        With the parameter `text`, also show the result and the stored text.
+
+        If only the embedded Orbit knows the task, as when it still waits or runs, redirect to Orbit's page. That page
+        links back here with the parameter `only`, which prevents the redirect.
+
+        Each retry of a Celery task is a new task in Orbit, and its *history* lists them all. A Celery id leads to the
+        embedded Orbit's page too, or otherwise stands for the newest of these tasks.
         """
         key, as_id = parse_search(request.query.get("id", ""))
         history = await self._read_celery_history(key)
@@ -236,6 +246,8 @@ class ReceiverPages:
         id_or_key = as_id or key
         async with asyncio.timeout(SEARCH_TIMEOUT_S):
             view, event = await queries.view(id_or_key), await queries.event(id_or_key)
+            # `refused` are results in the dead-letter table, and `unsent` rows of the outbox. A `flow` is a task that
+            # waits there for other tasks, which can also be found by the id of its chord or callback.
             refused = await self._data.quarantine.search(as_id, key)
             last_events = [] if view is None else await queries.events([view.last_event_id])
             unsent = await add_flow_progress(self._data.flows, await self._data.outbox.find_by_keys(key), members=True)
@@ -305,7 +317,9 @@ class ReceiverPages:
                 _event_row(event) for event in reversed(await find_events_by_key(self._data.queries, self._client, key))
             ]
         except TooLarge:
-            if optional:  # it can be an id, or the quarantine knows it
+            # The inbox is too large to search by key. That is no error if the text can also be an id, or if the
+            # quarantine or the outbox has something to show for it.
+            if optional:
                 return []
             raise
 

@@ -8,6 +8,10 @@ check for `receiver status` and the dashboard.
 Workers go on during the check. So the joins are read before and after the search for their tasks, and a flow only
 counts as stalled if its join has not changed in between. A search that reaches one of its limits proves nothing, so the
 remaining flows are reported as unchecked.
+
+The two kinds of flow are checked differently. The members of a task with `after` are known, so Orbit is asked about
+them. A chord's rows only list the members that have ended. But every task that leads to a chord has the chord's id in
+its Celery message, so the messages of all live tasks are searched for that id.
 """
 
 from __future__ import annotations
@@ -116,7 +120,8 @@ class StallCheck:
         A join is *held* if one of its members has not succeeded. A held task with `after` is left out, because it is
         reported anyway. A held chord is checked, because its errback is only called when the other members have ended.
         """
-        # With several queues in one database, a row that names none can belong to any.
+        # A row that names no queue (NO_QUEUE) is ours if ours is the only queue in this database. Otherwise, it can
+        # belong to any, and is left out.
         queues = {self._queue_id} if await self._outbox.other_queues() else {self._queue_id, NO_QUEUE}
         sent_at = {}
         for state in (JoinState.WAITING, JoinState.HELD):
@@ -133,6 +138,8 @@ class StallCheck:
         """Return the tasks with `after` that wait for a member whose result will never be delivered."""
         if not waiting:
             return []
+        # A member is pending until a receiver with one of these names has stored its result. The first pending member
+        # of each join is enough: either it is live, or the task can never start.
         names = await self._outbox.receiver_names() or [""]
         dead_member_by_join: dict[str, str] = {}
         for start in range(0, len(waiting), FOUND_MAX):
@@ -161,6 +168,8 @@ class StallCheck:
         suspects = {join.id.removeprefix(CHORD_PREFIX): join for join in sent_at}
         has_messages = has_unreadable = False
         live = LiveTaskScan(self._client, self._subscription_id, self._rows, self._limit)
+        # Tasks that were created after the oldest remaining suspect are the most likely to mention one, so they come
+        # first.
         async with aclosing(live.keys(lambda: min(sent_at[join] for join in suspects.values()))) as pages:
             async for keys in pages:
                 async for _, message in read_messages(self._rows, keys):
@@ -172,6 +181,8 @@ class StallCheck:
                     return []
         flows = []
         for flow in await self._keep_unchanged(list(suspects.values())):
+            # Not finding the id proves nothing if a message could not be decoded completely, or if the id has
+            # characters that a serializer may write differently.
             if has_unreadable or (has_messages and not is_searchable(flow.chord or "")):
                 self._unchecked_reason = _UNREADABLE
             else:
@@ -189,7 +200,9 @@ class StallCheck:
         stalled = []
         for flow in chords[:MAX_NAMED]:
             join, member = flow.join, ignored.get(flow.join.id)
-            # Celery writes the size just before it sends the last member.
+            # Celery writes the size just before it sends the last member, so the size alone does not prove that all
+            # were sent. A row for the last position does. If a member has raised Ignore, that explains the stall
+            # anyway.
             is_fully_sent = join.size is not None and (
                 member or await self._rows.fetch(lookups.HAS_POSITION, id=join.id, run=join.run, position=join.size - 1)
             )

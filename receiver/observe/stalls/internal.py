@@ -6,6 +6,8 @@ The lists of tasks leave them out until they have used up their attempts, which 
 `orbit task cancel --all` can cancel such a task unnoticed, and the chord's callback is then never sent. The search for
 these starts with the cancelled tasks in Orbit, and then finds each chord's *join*, the row that counts its members. It
 cannot start with the joins, because no index separates the few released joins of chords from the many of `after`.
+
+A join is *released* once its members have ended and the task that waited for them was let go.
 """
 
 from __future__ import annotations
@@ -85,6 +87,7 @@ async def find_cancelled_chords(
     cancelled = await list_internal_tasks(client, subscription_id, [TaskState.CANCELLED])
     runs = {run.task.key: run for run in cancelled if run.task.key}
     rows = RowReader(lanes, {}, CALL_TIMEOUT_S)
+    # The outbox row of each cancelled task says whether it was to send a chord's callback, and usually of which chord.
     chords = [row for row in await blocked.read_announcements(rows, list(runs)) if row.is_chord]
     join_ids = [chord_join_id(row.chord) for row in chords if row.chord]
     keys_without_chord_id = [row.key for row in chords if not row.chord]

@@ -56,15 +56,16 @@ class LiveTaskScan:
         """Yield the tasks' idempotency keys in pages. Raises TooManyTasks, OrbitError and NotCommitted. Safe to cancel.
 
         Tasks that were created after `likely_since()` come first, so that a caller can usually stop before it gets to
-        old ones, such as thousands of reminders with an ETA. That function is called again for each page, so the caller
-        can also skip the backlog between two chords.
+        old ones, such as thousands of reminders with an ETA. That function is called again for each page. So once the
+        caller has found a task for its oldest chord, it can move the time forward to the next chord.
         """
         began_at = await self._rows.now()
         sources = (
             self._keys_in_orbit(likely_since),
             self._keys_in_deliveries(),
             self._keys_in_outbox(began_at),
-            # Twice, because a failed attempt moves a task or a delivery back to a state that was already read.
+            # The first three sources usually let the caller stop early. The complete scan follows. Orbit's tasks and
+            # deliveries are read twice, because a failed attempt moves one back to a state that was already read.
             self._keys_in_orbit(None),
             self._keys_in_orbit(None),
             self._keys_in_deliveries(),
@@ -90,6 +91,7 @@ class LiveTaskScan:
                 since = None if earliest is None else earliest().replace(tzinfo=UTC)
                 page = await self._client.list_tasks(state, after=after, limit=_PAGE_SIZE, since=since)
                 unseen = self._take_unseen(task.key or task.task_id for task in page.tasks)
+                # Only Celery's tasks have this payload version.
                 keys = {task.key for task in page.tasks if task.key and task.payload_version == PAYLOAD_VERSION}
                 yield sorted(keys & unseen)
                 if not (after := page.next or None):
@@ -125,7 +127,9 @@ async def read_messages(rows: RowReader, keys: Sequence[str]) -> AsyncIterator[t
             missing.discard(key)
             if (message := await read_message(rows, request, _decode_message)) is not None:
                 yield key, message
-    for key in missing:  # a separate Orbit keeps its tasks when a restore removes their rows
+    # A restore can remove a task's outbox row, while a separate Orbit keeps the task. Its message is then unknown, and
+    # could mention any chord.
+    for key in missing:
         yield key, MessageText(b"", is_whole=False, sent_at=LONG_AGO)
 
 
@@ -133,8 +137,10 @@ def _decode_message(stored: Mapping[str, Any]) -> MessageText:
     """Return the searchable text of a stored message. It `is_whole` unless it could hide a chord's id."""
     try:
         text, is_whole, sent_at = decode_for_search(decrypt_message(stored))
-    except InvalidConfiguration:  # a web process need not have the keys
+    except InvalidConfiguration:  # the encryption key is missing, as it may be in a web process
+        # With "no_steps", the sender says that no chain or chord follows, so the encrypted part hides no chord's id.
         text, is_whole, sent_at = decode_for_search(stored)._replace(is_whole="no_steps" in stored)
+    # A chord's own member has the chord's id in this header. `stored_id` gives it the form that a join has.
     if group := stored["headers"].get("group"):
         text += stored_id(group).encode()
     # A carrier task transports the messages of other tasks, which can be encrypted or stored elsewhere.

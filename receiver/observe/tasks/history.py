@@ -5,6 +5,13 @@ own links use a `ref` (see `receiver.observe.tasks.reader.Task`).
 
 What the user calls one task can be several tasks in Orbit, because each retry is a new one. These are called its
 *runs*, and a task is always shown by its last run.
+
+`task.facts` has what each place knows: the `run` in Orbit, the outbox row (`unsent`), the last event in the inbox
+(`stored`), and the entry in the quarantine, the dead-letter table for results (`refusal`). Only a Celery task has a
+`call`, which is its name with its arguments.
+
+The worker of an `exactly_once` task only hands the payload back as its result. The task's function, its *body*, runs
+later, in the transaction that stores this result.
 """
 
 from __future__ import annotations
@@ -146,6 +153,8 @@ async def _find_in_outbox(reader: TaskReader, text: str) -> Task | None:
 
 async def find_earlier_step(reader: TaskReader, text: str) -> Task | None:
     """For the id of a chain's step that was never sent, return the step that has failed before it."""
+    # The failed step has also written the Celery state of the later steps, and that row has its id in Orbit.
+    # `spellings_of` allows for a UUID that was typed in capitals or without hyphens.
     ids = [stored_id(spelling) for spelling in spellings_of(text)]
     rows = await RowReader(reader.lanes, {}, QUERY_TIMEOUT_S).fetch_if_migrated(WRITER_OF_STATE, ids=ids)
     task = await _find_by_orbit_id(reader, rows[0][0]) if rows and rows[0][0] else None
@@ -161,6 +170,7 @@ async def _follow_to_last_run(reader: TaskReader, task: Task) -> Task:
         return task
     runs, _ = await _list_runs(reader, task)
     last = (runs and await _read_task(reader, runs[-1].task_id)) or task
+    # If even the last run in Orbit was replaced, the next one may still be in the outbox.
     if last.facts.run is not None and is_replaced(last.facts.run) and task.call is not None:
         return await _find_in_outbox(reader, task.id) or last
     return last
@@ -196,6 +206,8 @@ async def read_history(reader: TaskReader, task: Task) -> TaskHistory:
             call = celery_history.call
     else:
         failure = _last_failure(attempts)
+    # If the result could not be stored, show that error instead. But if a body has given up, Orbit already has its
+    # failure, from the task that reported it to Celery, and that is kept.
     if (refusal := task.facts.refusal) is not None and not (failure and refusal.has_given_up):
         exception = strip_outcome_prefix(refusal.cause).partition(" ")[0]
         failure = CeleryFailure(task_id=refusal.task_id or "", exception=exception, message=refusal.message or "")
@@ -276,7 +288,9 @@ async def _read_result_timeline(reader: TaskReader, task: Task) -> tuple[list[Ti
     run, refusal = task.facts.run, task.facts.refusal
     view = await reader.inbox.view(run.task.task_id) if run is not None and run.task.state in OVER else None
     result = (view and view.result) or ""
-    # The result of such a task is its own payload, which the worker has handed back without running it.
+    # Orbit marks such a run as `uncommitted` until its result is acknowledged. Afterwards, the stored result shows it,
+    # by the marker HANDED_BACK. An ordinary Celery task's result has that marker too, but then also an outcome
+    # (`has_end`).
     is_exactly_once = run is not None and bool(
         run.task.uncommitted or (result.startswith(f"{HANDED_BACK}{run.task.task_id}") and not has_end(result))
     )

@@ -7,6 +7,11 @@ filter needs, and merges the batches, the newest task first.
 Every source has its own order and its own cursor. So a list is only roughly in the order of time, but paging through it
 skips and repeats no task that stays as it is. A source can have many tasks that do not match the filter, so reading
 stops once all sources together have filled the page. A page also has a time limit, and may then be short.
+
+A *run* is one task in Orbit; each retry makes a new one. A *refusal* is a task's entry in the quarantine. An *urgent*
+task does not end without an operator. So a result that cannot be stored is urgent, and one that was discarded is not.
+The sources "orbit" and "results" are both searches in Orbit: one by Orbit's own state, and one for tasks that have
+ended there while their result is not stored.
 """
 
 from __future__ import annotations
@@ -66,6 +71,8 @@ _OUTBOX_STATES: Final[Mapping[DisplayState | None, tuple[RowState, ...]]] = {
 }
 """The states of the outbox rows that can hold tasks in each state. None stands for any state."""
 _UNFINISHED_RESULTS: Final[Mapping[str, Any]] = {"unstored": True, "only_cause": RETRYING}
+"""The search for tasks whose result is not stored yet, but has not failed. RETRYING is a retry that the task asked for.
+"""
 _RESULT_CONDITIONS: Final[Mapping[DisplayState, Mapping[str, Any]]] = {
     DisplayState.SCHEDULED: _UNFINISHED_RESULTS,
     DisplayState.WAITING: _UNFINISHED_RESULTS,
@@ -245,9 +252,11 @@ def _choose_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _S
 
     A task can be in several sources. So that a list of one state has it only once, it is taken from its `_home_source`.
     """
+    # A held task waits for another one that has not succeeded.
     if task_filter.cause == HELD:
         return {"held": partial(_read_held, reader)}
     sources = _outbox_sources(reader, task_filter)
+    # Tasks that wait for others, and tasks that could not be submitted, are only in the outbox.
     if task_filter.flows or task_filter.cause == NOT_SENT or task_filter.place is Location.OUTBOX:
         return sources
     sources |= _orbit_sources(reader, task_filter)
@@ -263,6 +272,7 @@ def _outbox_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _S
     for row_state in _OUTBOX_STATES.get(task_filter.state, ()):
         waits_for_others = row_state is RowState.BLOCKED
         if task_filter.flows in {None, waits_for_others}:
+            # A row names either our queue or none, and each of the two is read as a source of its own.
             for number, queue_id in enumerate(reader.outbox.queue_ids):
                 sources[f"{row_state}{number}"] = partial(_read_outbox, reader, row_state, queue_id)
     return sources
@@ -335,6 +345,7 @@ async def _read_orbit(
 
 
 def _is_listed(run: FoundTask, task: Task, home: str | None) -> bool:
+    """Whether the source `home` should list this run. A replaced run is normally left out for its successor."""
     if task.status.place is Location.ORBIT and is_replaced(run):
         # Until a worker has stored this run's result, the next run exists nowhere else, so this one stands for it.
         is_unstored = bool(run.delivery and run.delivery.state is not DeliveryState.ACKED) and not task.facts.is_stored
@@ -354,6 +365,7 @@ async def _read_next_to_send(reader: TaskReader, queue_id: str, _cursor: str, ba
 
 
 async def _outbox_batch(reader: TaskReader, rows: list[UnsentTask], batch_size: int) -> _Batch:
+    # `is_machinery` marks our internal tasks, which only report another task's outcome to Celery.
     user_rows = [row for row in rows if row.entry.queue in reader.outbox.queue_ids and not row.is_machinery]
     tasks = await reader.tasks_from_outbox(user_rows)
     entries = [

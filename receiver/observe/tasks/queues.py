@@ -3,6 +3,10 @@
 Orbit keeps all of an application's tasks in one queue of its own, and only knows each task's *kind*: its handler and
 versions. Workers tell Orbit which kinds belong to which queue name. `TaskReader` builds a `QueueDirectory` from that
 for each page or command.
+
+Two sorts of handlers are ours. ANNOUNCEMENTS are internal tasks that report an outcome to Celery. CARRIERS run calls of
+any Celery task, such as one that was sent to another queue than its usual one, and have that queue's name in their
+handler version.
 """
 
 from __future__ import annotations
@@ -47,7 +51,9 @@ class QueueDirectory:
 
     def name_of(self, kind: TaskKind) -> str:
         """Return the queue in which workers take these tasks. It need not be the one that their sender has named."""
-        plain = kind._replace(handler_version=plain_version(kind.handler_version))  # if no worker has its key
+        # An encrypted task has its key's id in its version. If no worker has that key, only the version without the id
+        # is known.
+        plain = kind._replace(handler_version=plain_version(kind.handler_version))
         return (
             self._name_by_kind.get(kind)
             or self._name_by_kind.get(plain)
@@ -57,10 +63,8 @@ class QueueDirectory:
 
     def kinds_in(self, name: str) -> list[TaskKind]:
         """Return the kinds of the user's tasks in a queue."""
-        if name not in self.names and name not in {
-            "",
-            UNKNOWN_QUEUE,
-        }:  # no worker knows this queue, but a sender may have used it
+        # No worker knows this queue, but a sender may have named it. Its tasks then use the carriers.
+        if name not in self.names and name not in {"", UNKNOWN_QUEUE}:
             return [TaskKind(carrier, version_for_queue(name), PAYLOAD_VERSION) for carrier in CARRIERS]
         return [
             kind
@@ -73,7 +77,10 @@ class QueueDirectory:
         return [worker for worker in self.workers if name in worker.queue_names and not worker.draining]
 
     def is_unserved(self, name: str) -> bool:
-        """Whether it is certain that no worker takes a queue's tasks. One without queue names may take any."""
+        """Whether it is certain that no worker takes a queue's tasks.
+
+        A worker of an older release reports no queue names, so it may take any.
+        """
         return not self.workers_of(name) and all(worker.queue_names for worker in self.workers if not worker.draining)
 
     def missing_key(self, kind: TaskKind) -> str | None:

@@ -73,6 +73,9 @@ class Task:
 
     `id` is what the application knows it by: Celery's id, or else its key. `ref` names exactly this run, so that a
     button on an old page cannot change a later one.
+
+    `call` is the name and the arguments of a Celery task, and None for any other. `facts` is what Orbit and the tables
+    know of the task, and `status` what is shown as a result of that.
     """
 
     ref: str
@@ -174,6 +177,8 @@ class TaskReader:
         ]
         entries = await self.quarantine.find_unstored([delivery.delivery_id for delivery in deliveries.values()])
         refusals = {entry.task_id: entry for entry in entries}
+        # A result can be stored although Orbit has no acknowledgement yet. The task's view, the row with its latest
+        # stored state, then has the same version as the run.
         views = await self._rows.fetch(view_sql.DIGESTS, task_ids=unacknowledged)
         stored_versions = {task_id: version for task_id, version, *_ in views}
         submissions = [_submission_from_run(run) for run in runs]
@@ -243,7 +248,8 @@ class TaskReader:
         return self._build_task(submission, TaskFacts(stored=event, now=self.now))
 
     def _build_task(self, submission: _Submission, facts: TaskFacts) -> Task:
-        # An announcement is shown as the task that it is about, such as a chord's callback, in that task's queue.
+        # An announcement is our internal task that tells Celery of an outcome. It is shown as the task that it is
+        # about, such as a chord's callback, in that task's queue. "v1" is the usual version of a task.
         announced_name = submission.call.name if submission.call and submission.kind.handler in ANNOUNCEMENTS else ""
         queue = self.queues.name_of(
             TaskKind(name_of(announced_name), "v1", PAYLOAD_VERSION) if announced_name else submission.kind
@@ -280,6 +286,11 @@ def format_arguments(call: CeleryCall | None) -> str:
 def _is_revoked(
     submission: _Submission, created_at: datetime, revocations: Sequence[tuple[Target, Revocation]]
 ) -> bool:
+    """Whether a revocation, an order to drop a task instead of running it, applies to this task.
+
+    Revoking a Celery id also covers a task that is sent with that id within the TTL. Revoking a key only covers a task
+    that was sent before.
+    """
     target, sent_at = submission.target, created_at.replace(tzinfo=None)
     ttl_s = _REVOCATION_TTL_S if target.kind == "id" else 0
     return any(revocation.covers(sent_at, ttl_s) for revoked, revocation in revocations if revoked == target)

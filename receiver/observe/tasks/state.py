@@ -14,6 +14,10 @@ results that could not be stored). A task can be in several of these at once. Th
 | is in Orbit                                               | Orbit's state                             |
 | is in the outbox                                          | waiting or scheduled, failed if refused   |
 | is only in the inbox, because Orbit has removed it        | the state of its last result              |
+
+A *run* is one task in Orbit; each retry makes a new one. Its *delivery* is Orbit's record of sending its result to the
+receiver. A run is `uncommitted` if it is `exactly_once`, and its worker has passed it on, but the result is not
+acknowledged. A result is *given up* (discarded) by an operator, or by a body that has failed for the last time.
 """
 
 from __future__ import annotations
@@ -86,6 +90,7 @@ class PossibleEffect(StrEnum):
 
 
 NOT_SENT: Final = "not sent"
+"""The cause of a task that the outbox could not submit to Orbit."""
 
 _FINAL_CANCELLATIONS: Final = {
     "REVOKED": "It was revoked.",
@@ -164,6 +169,7 @@ def _unstored_result_status(facts: TaskFacts) -> TaskStatus | None:
     )
     if is_given_up:
         return _discarded_result_status(facts, at, cause)
+    # The body has asked for a retry, which is no failure. The delivery stays leased until that retry is due.
     if delivery is not None and delivery.cause == RETRYING and delivery.state is not DeliveryState.EXPIRED:
         due_at = _parse_time(delivery.lease_until) if delivery.lease_until else facts.now
         state = DisplayState.SCHEDULED if due_at > facts.now else DisplayState.WAITING
@@ -200,7 +206,7 @@ def _discarded_result_status(facts: TaskFacts, at: datetime, cause: str) -> Task
         )
     if refusal is None:
         return TaskStatus(DisplayState.FAILED, Location.RESULT, at, "Its result was given up.", cause)
-    if refusal.has_given_up:
+    if refusal.has_given_up:  # the body has given up by itself; otherwise, an operator has discarded the result
         return TaskStatus(DisplayState.FAILED, Location.RESULT, at, "It was rolled back.", cause, (Action.RETRY,))
     detail = f"A person has given it up, after {cause}."
     return TaskStatus(DisplayState.CANCELLED, Location.RESULT, at, detail, "", (Action.RETRY,))
@@ -247,7 +253,7 @@ def _ended_status(task: TaskSummary) -> TaskStatus:
     if task.state is TaskState.FAILED:
         effect = None if cause in NOT_STARTED_CAUSES else PossibleEffect.PARTLY
         detail = explain_cause(cause)
-        if task.handler in ANNOUNCEMENTS:
+        if task.handler in ANNOUNCEMENTS:  # our internal task that reports another task's outcome to Celery
             detail = "Celery could not be told of this task's end, so its next steps are missing."
         return TaskStatus(DisplayState.FAILED, Location.ORBIT, at, detail, cause, (Action.RETRY,), effect)
     if code in _FINAL_CANCELLATIONS:
@@ -292,7 +298,8 @@ def _not_started_status(
 ) -> TaskStatus:
     state = DisplayState.SCHEDULED if due_at > facts.now else DisplayState.WAITING
     if facts.is_revoked:
-        # In Orbit, a cancellation also takes it off the lists at once.
+        # A revoked task stays listed until a worker drops it. If it is in Orbit, cancelling ends it at once, so that is
+        # still offered.
         actions = (Action.CANCEL,) if place is Location.ORBIT else ()
         return TaskStatus(state, place, due_at, "It is revoked, so a worker will drop it.", "", actions, effect)
     key = facts.run.concurrency_key if facts.run else None
@@ -321,6 +328,7 @@ def _blocked_status(flow: Flow, at: datetime) -> TaskStatus:
     A chord that has failed is not urgent, because Celery has told the application.
     """
     actions = (Action.CANCEL,) if flow.join.is_chord else (Action.START, Action.CANCEL)
+    # The join is the row that counts the awaited tasks. In these two states, one of them has not succeeded.
     if flow.join.state not in {JoinState.HELD, JoinState.FAILED}:
         return TaskStatus(
             DisplayState.WAITING,

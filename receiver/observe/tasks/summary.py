@@ -3,6 +3,10 @@
 `read_summary` groups the failed and stuck tasks by name and cause, and counts the unfinished tasks of each queue. Orbit
 counts the tasks that it has. Those in the outbox, and those whose result is not stored, are read and counted here.
 `decide_verdict` turns the summary and the receiver's problems into one sentence, such as "Everything works".
+
+A task is *urgent* if it does not end without an operator, and *held* if it waits for another task that has not
+succeeded. Its *place* is where its state was decided: in Orbit, in the outbox, or by a result that is not stored.
+*Announcements* are our internal tasks that report an outcome to Celery, and are not counted as the user's.
 """
 
 from __future__ import annotations
@@ -43,6 +47,7 @@ MAX_FAILED_READ: Final = 25
 """The limit for each kind of failed or held tasks. These cost more, and older ones appear as newer ones are fixed."""
 
 _PERMANENT_FAILURES: Final = TaskFilter(state=DisplayState.FAILED, place=Location.RESULT, is_urgent=False)
+"""Tasks whose result was given up, such as an `exactly_once` task that has failed for the last time."""
 _ATTENTION_FILTERS: Final = (
     TaskFilter(state=DisplayState.FAILED, place=Location.RESULT, is_urgent=True),
     TaskFilter(state=DisplayState.FAILED, place=Location.OUTBOX),
@@ -117,7 +122,8 @@ async def read_summary(reader: TaskReader) -> TasksOverview:
     """Read the summary. Raises what `TaskReader` raises."""
     figures = await get_task_figures(reader.client)
     failure_pages = [await read_page(reader, task_filter, MAX_FAILED_READ) for task_filter in _ATTENTION_FILTERS]
-    # These lie among any number of results that operators have discarded, so only the newest are read.
+    # Permanent failures lie among any number of results that operators have discarded. With `within_s=0`, only the
+    # newest batch is read, instead of searching on until the page is full.
     failure_pages.append(await read_page(reader, _PERMANENT_FAILURES, MAX_FAILED_READ, within_s=0))
     unfinished = await read_unfinished_outside_orbit(reader, MAX_UNFINISHED_READ)
     groups = [await _with_real_name(reader, group) for group in groups_from_causes(figures.causes)]
@@ -167,7 +173,11 @@ async def _read_failing_schedules(reader: TaskReader) -> list[str]:
 
 
 async def _with_real_name(reader: TaskReader, group: CauseGroup) -> CauseGroup:
-    """Restore a name that Orbit has hashed, because it has characters that Orbit does not allow. Only a task has it."""
+    """Return the group with the name that its tasks have in the application.
+
+    If a name has characters that Orbit does not allow, Orbit's counts only have a hashed form. The real name is in each
+    task's message, so one task of the group is read.
+    """
     if not is_hashed(group.name):
         return group
     page = await read_page(reader, TaskFilter(state=group.state, name=group.name), 1, within_s=0)
@@ -293,7 +303,8 @@ def decide_verdict(
     """Say in one sentence how things stand. Without a summary, nothing is known of the tasks. No I/O."""
     groups = summary.groups if summary else []
     urgent = [group for group in groups if group.is_urgent]
-    # A problem that is only about some tasks is left out if the urgent groups already show those tasks.
+    # A problem that is only about some tasks names their sort in `tasks`: "held", "outbox" or "result". It is left out
+    # if an urgent group of that sort already shows those tasks.
     listed_sorts = {HELD if group.cause == HELD else group.place.value for group in urgent}
     other_problems = [problem for problem in problems if problem.tasks not in listed_sorts]
     parts = []

@@ -3,6 +3,9 @@
 A task has one *run* in Orbit for each retry by Celery or an operator, and a run has an *attempt* for each time that a
 worker took it. The entries come from these, from the audit log of operators' decisions, and from the tries to store the
 result. `receiver.observe.tasks.history` reads all that, and sorts the entries by time.
+
+The function (*body*) of an `exactly_once` task runs in the transaction that stores its result. Until that has
+committed, its run is `uncommitted`, and Orbit's "succeeded" is not shown.
 """
 
 from __future__ import annotations
@@ -85,6 +88,7 @@ def _is_operator_decision(entry: AuditEntry) -> bool:
     A worker also cancels its own run, to report Celery's retry or a revocation. That does not count.
     """
     if entry.action == "task.cancel":
+        # "by" is the name of the user on whose behalf the call was made, as from the dashboard.
         return _ends_run(entry) or "by" in json.loads(bytes(entry.details))
     return entry.action in _DECISION_TEXTS
 
@@ -96,7 +100,9 @@ def _ends_run(entry: AuditEntry) -> bool:
 
 def _outcome_entry(run: TaskSummary) -> TimelineEntry:
     status = status_of(run.state, run.error_code or run.cause, run.uncommitted)
-    if run.cause == "CELERY_REQUEUED":  # after the task's own Reject, the cause is that exception
+    # A run is requeued when it pauses for a stopping worker, or when the task raises Celery's Reject. In the second
+    # case, the cause is that exception, so this cause always means the first.
+    if run.cause == "CELERY_REQUEUED":
         return TimelineEntry(_parse_time(run.updated_at), _PAUSED_FOR_SHUTDOWN, "", run.worker or "")
     shows_cause = status in {"FAILED", "NEEDS_REVIEW", "RETRIED"} and run.cause != "CELERY_RETRY"
     return TimelineEntry(
@@ -116,10 +122,8 @@ def _attempt_entries(attempts: Sequence[AttemptRecord], *, ends_run: bool) -> It
             description = _INTERRUPTION_TEXTS.get(attempt.error_code or "") or _INTERRUPTION_TEXTS.get(
                 attempt.outcome or ""
             )
-            if (attempt.outcome, attempt.error_code) == (
-                "FAILED",
-                "WORKER_STOPPED",
-            ):  # if it was interrupted, it is UNKNOWN
+            # FAILED means that the task paused by itself. Had it been interrupted, the outcome would be UNKNOWN.
+            if (attempt.outcome, attempt.error_code) == ("FAILED", "WORKER_STOPPED"):
                 description = _PAUSED_FOR_SHUTDOWN
             yield TimelineEntry(
                 _parse_time(attempt.ended_at),
