@@ -44,11 +44,12 @@ def _combined_class(original: type[DBAPIError]) -> type:
         reduced = original.__reduce__(error)
         assert isinstance(reduced, tuple)
         _, arguments, *state = reduced
-        return _unpickle, (original, arguments), *state
+        return _restore, (original, arguments), *state
 
     members = {"__module__": original.__module__, "__reduce__": reduce}
     return type(original.__name__, (original, StatementFailed), members)
 
 
-def _unpickle(original: type[DBAPIError], arguments: tuple[Any, ...]) -> Any:
+def _restore(original: type[DBAPIError], arguments: tuple[Any, ...]) -> Any:
+    """Rebuild a pickled error. Pickles refer to this function by its module and name, so neither may change."""
     return _make_statement_failed(original(*arguments))
