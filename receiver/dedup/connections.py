@@ -70,9 +70,7 @@ def wrap_connection(candidate: Any) -> Connection:
 
 
 def run_sync_of(candidate: Any) -> Callable[[Callable[[Any], bool]], Awaitable[bool]] | None:
-    """Return the `run_sync` of an async session or connection, which calls blocking code with it. Otherwise, return
-    None.
-    """
+    """Return the `run_sync` of an async session or connection, which calls blocking code with it, or else None."""
     if _is_instance(candidate, "sqlalchemy.ext.asyncio", "async_scoped_session"):
         candidate = candidate()
     is_async = any(

@@ -1,8 +1,9 @@
 """Detects whether a task's function runs without any worker: in an eager test, or because somebody has called it.
 
 `first_time` records each step of a task in a *receipt*, so that a second attempt skips it. Without the argument
-`source`, it can only do that in a task under `receiver work`. Anywhere else, it asks this module. Nothing repeats a
-direct call, so that may go on without a receipt. Any other call is an error, because it would be unprotected.
+`source`, it can only do that in a task under `receiver work`. A result function needs no receipt, because its
+transaction commits only once anyway. Anywhere else, `first_time` asks this module. Nothing repeats a direct call, so
+that may go on without a receipt. Any other call is an error, because it would be unprotected.
 """
 
 from __future__ import annotations

@@ -55,7 +55,7 @@ def first_time(
     if source is _NOT_GIVEN:
         from receiver.dedup.steps import Step  # imported late, because it loads the code that runs tasks
 
-        # A step without a key is told from other steps by the function and the line that have called `first_time`.
+        # For a step without a key, `Step` notes the calling function, and refuses a call from a second line.
         caller = sys._getframe(1)  # noqa: SLF001 - documented
         record = Step(() if key is _NOT_GIVEN else (key,), digest_of(content), caller).record
     elif key is _NOT_GIVEN:

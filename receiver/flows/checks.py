@@ -6,8 +6,8 @@ unblock that row. The keys are the idempotency keys of other tasks. Its *join* c
 members that were missed.
 
 A member is normally counted by the transaction that stores its result. But that cannot see a join that is created later
-or at the same moment, and a receiver of release 0.6.0 counts nothing. And a member whose outbox row was refused never
-runs, so it has no result at all. So the outbox and the *views* (the table `receiver_task_views`, with each task's last
+or at the same moment, and a receiver of release 0.6.0 counts nothing. And a member whose outbox row was refused is not
+sent, so no result reports it. So the outbox and the *views* (the table `receiver_task_views`, with each task's last
 stored state) are also read: when the join is created, and again whenever its age has doubled. No lock could cover all
 these cases, so none is taken on the members' rows.
 
@@ -219,7 +219,8 @@ def _member_state(in_outbox: str | None, reason: str | None, in_view: str | None
 
     MISSING means that there is no task to wait for. The three reasons are about a result that was refused: an operator
     has discarded it, or has resubmitted its work as a new task. That task is UNFOLLOWED if it cannot be traced back to
-    the member. A row `is_set_aside` if it is refused or discarded, and so is not sent.
+    the member. A row `is_set_aside` if it is refused or discarded, unless it only waits for a replay to compare it with
+    Orbit.
     """
     if in_outbox is None or reason == successors.UNFOLLOWED:
         return MISSING

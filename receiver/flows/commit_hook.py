@@ -178,7 +178,7 @@ class _PendingWrites:
         values: dict[str, Any] = {"keys": sorted(events), "queue_id": queue_id}
         rows = await self._tx.fetch(lookups.JOINS_WAITING_FOR, values) if events else []
         for join_id, key, row_state, reason in rows:
-            # A row that is "set aside" was refused or discarded, and so was never submitted.
+            # A row that is "set aside" was refused or discarded, and is not submitted unless an operator decides so.
             if Progress(row_state, reason, None, None, None, None).is_set_aside:
                 continue  # so the result is that of another task with the same key
             updates[join_id][key] = joins.MemberUpdate(events[key].state)

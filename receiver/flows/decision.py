@@ -11,8 +11,8 @@ field `any_end`), failed members do not prevent that. The module `joins` applies
 | one has not succeeded, and others still run | held     | waiting         | held                              |
 | one is missing from the outbox              | held     | held            |                                   |
 
-*Held* means that the task cannot start until an operator acts. A join that is held or has failed goes on counting, so a
-successful retry of the member releases it.
+*Held* means that waiting alone will not start the task. A join that is held or has failed goes on counting. So it is
+still released if an operator's retry of the member succeeds, or if a missing member is submitted later and succeeds.
 """
 
 from __future__ import annotations

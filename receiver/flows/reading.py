@@ -7,9 +7,9 @@ itself was never written.
 
 Nothing here writes. Every statement has a bound that does not depend on the number of joins.
 
-The join of a task with `after` does not exist from the start. Workers *check* blocked rows periodically, and the first
-check creates it. A lost chord has a join in the state UNKNOWN, and no blocked row. A row or join with the queue
-`NO_QUEUE` names none, and belongs to the database's only queue.
+The join of a task with `after` does not exist from the start. The receiver *checks* blocked rows periodically, and the
+first check creates it. A lost chord has a join in the state UNKNOWN, and no blocked row. A row or join with the queue
+`NO_QUEUE` names none, and belongs to the only queue that has a receiver in the database.
 """
 
 from __future__ import annotations

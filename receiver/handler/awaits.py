@@ -70,7 +70,7 @@ def install_unawaited_hook() -> None:
             warn(coroutine)
         elif not call.dbapi.ended:
             call.dbapi.fail(NotAllowed(f"{coroutine.__qualname__}() was called without await"))
-        elif call.succeeded:  # it is too late to fail the event
+        elif call.succeeded:
             # The handler has already succeeded, so it is too late to fail the event. Record the lost write as a
             # `Mistake`, which is logged and shown to the operator.
             code = coroutine.cr_code

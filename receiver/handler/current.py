@@ -22,8 +22,8 @@ BEFORE_CALL_HOOKS: Final[set[Callable[[CallScope, Sequence[CallScope]], Awaitabl
 """Awaited before the user's function. `receiver.django` adds a hook that makes Django's ORM use the event's
 transaction.
 
-A hook gets the new call, and the earlier calls of the same transaction. One transaction can store many events, so those
-calls have returned, but are not committed yet.
+A hook gets the new call, and those earlier calls of the same transaction that have callbacks for its outcome. One
+transaction can store many events, so those calls have ended, but are not committed yet.
 """
 
 BEFORE_SUBMIT_CHECKS: Final[set[Callable[[], object]]] = set()

@@ -70,7 +70,7 @@ async def _run_callback(
         async with asyncio.timeout(IN_DOUBT_TIMEOUT_S if outcome.committed is None else CALLBACK_TIMEOUT_S):
             if not in_thread:
                 await asyncio.create_task(greenlet_spawn(callback), name="receiver-handler", context=context)
-            elif call.thread.is_busy:  # the handler has run out of time, and still uses the same objects
+            elif call.thread.is_busy:
                 # The handler has timed out, but still runs in its thread, and uses the same session as the callback. So
                 # queue the callback behind it, and do not wait.
                 call.thread.add(partial(context.run, callback))

@@ -40,7 +40,9 @@ class Origin:
 
 
 ORIGIN: Final[ContextVar[Origin | None]] = ContextVar("receiver_origin", default=None)
-"""The origin of the running call. It is also set in its `on_commit` callbacks, because a replay runs those again too.
+"""The origin of the running call.
+
+Unlike `CURRENT_CALL`, it is also set in the call's `on_commit` callbacks, because a replay runs those again too.
 """
 
 REPLAYED_TASK: Final[ContextVar[str | None]] = ContextVar("receiver_replayed_task", default=None)

@@ -2,13 +2,14 @@
 
 The handler is the application's code that runs in the transaction that stores a result event. `call` has the state of
 one such call: the async `transaction`, the blocking `sync_transaction` for a thread, and `dbapi`, the connection under
-both, whose `failure` is the error of a statement that has failed.
+both, whose `failure` is the first error that keeps the event from being stored, even if the handler has caught it.
 
 The choice of the place can be wrong for a wrapper, such as a decorator or a lambda, which only shows when it fails.
 `run` then records the function in `call.misplaced`. The caller, `Handler`, undoes the call's writes, adds the function
 to `call.moved`, and repeats the call, in which the function runs in the other place. The cases are:
 
-- To a thread: it looks async because it wraps an async function, but fails before it returns, as `asyncio.run` does.
+- To a thread: it looks async because it wraps an async function, but fails before it returns, as `asyncio.run` does
+  on the event loop.
 - To the loop: it has passed the blocking session to a coroutine, which fails: `lambda tx, e: book(tx.session, e)`.
 - To the loop: it has called something that needs a running event loop: `lambda tx, e: gather(...)`.
 

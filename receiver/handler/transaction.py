@@ -415,15 +415,14 @@ class OnlyAsync(AttributeError):
 def _only_async(name: str) -> property:
     """Return a property that raises OnlyAsync, by which `running` recognizes a function that needs the event loop.
 
-    A plain wrapper around an async handler runs in a thread, and so gets the blocking session. If the wrapped code then
-    asks for a member such as `run_sync`, that shows that it expects the async one.
+    A wrapper that does not look async, such as a lambda, runs in a thread, and so gets the blocking session. If the
+    async code behind it then asks for a member such as `run_sync`, that shows that it expects the async one.
     """
 
     def refuse(self: _RefusesToEnd) -> NoReturn:
         error = OnlyAsync(f"only the session or connection of an async handler has {name}")
-        if (
-            self.dbapi.is_used_by_thread and self.dbapi.on_loop
-        ):  # an async function was given this object, and may catch this
+        if self.dbapi.is_used_by_thread and self.dbapi.on_loop:
+            # An async function was given this blocking object. It may catch the error, so record it too.
             self.dbapi.fail(error)
         raise error
 

@@ -13,7 +13,7 @@ failure of the database. Its `stage` is OPENING before the transaction's stateme
 is one of these:
 
 - RETRY: another transaction was in the way, as in a deadlock.
-- RECONNECT: the connection is lost.
+- RECONNECT: the connection is lost, or its server takes no more writes.
 - DATA: the database will always refuse these values.
 - BACK_OFF, DEFECT, CONFIGURATION: the server lacks a resource, or the tables or settings are wrong.
 """

@@ -2,7 +2,7 @@
 
 The module `queue`, which stores the events, reports each failure and success here. In an outage, the consumer pauses,
 and a probe finds out when the database works again. The pause matters, because Orbit delivers an event only a limited
-number of times, so each delivery that cannot be stored costs the event one of its attempts.
+number of times, and a delivery that fails in the database can cost the event one of these attempts.
 
 An event is in doubt while it is unknown whether its COMMIT, which got no answer, has succeeded.
 

@@ -128,8 +128,7 @@ FIX_HANDLER_ADVICE: Final = "repair your task or handler; if you change its code
 
 
 class NoRoute(LookupError):
-    """The `Router`, a handler that picks a function by the task's type, neither has one for this type nor ignores
-    it."""
+    """The `Router`, which picks a function by the task's type, has none for this type, and does not ignore it."""
 
     def __str__(self) -> str:
         return "the router has no function for this type of task: add one with on(), or ignore() the type"

@@ -61,8 +61,8 @@ if TYPE_CHECKING:
     from receiver.inbox.store import Store, Verdict
 
 LIMITS: Final = GroupLimits(commands=LARGEST_GROUP)
-"""The limits for forming groups. While a transaction runs, another one only begins once `enough` events or
-`enough_bytes` are waiting, or after `patience_s`. `size_bytes` limits one group."""
+"""The limits for forming groups. While a transaction runs, another one only begins once a full group, `enough` events
+or `enough_bytes` are waiting, or after `patience_s`. `size_bytes` limits one group."""
 SERIAL_AFTER_DEADLOCK_S: Final = 5.0
 
 FinalDecision = Acknowledge | Release | Pause

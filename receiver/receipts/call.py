@@ -273,8 +273,8 @@ class OnceCall:
             ) from self._transaction.caught_error
         self._run.check_before_commit()
         self._has_sent_commit = True
-        # The COMMIT is never repeated. It only goes through `retry_during_outage` because that pauses the task's time
-        # limits. Otherwise, a limit could interrupt the COMMIT, which would look like a lost connection.
+        # The COMMIT is never repeated. It only goes through `retry_during_outage` because that pauses a Celery task's
+        # time limits while a COMMIT is slow. The exception of a limit would look like a lost connection here.
         with self._stoppable_waits():
             outages.retry_during_outage(self._transaction.commit, can_repeat=lambda _: False)
         return receipts.Receipt(attempt_id=self._run.context.attempt_id, session_id=0, value=stored.text)

@@ -81,7 +81,7 @@ def _compare(original: Any, loaded: Any, place: Place) -> Iterator[Change]:
     if type(original) is not type(loaded):
         # A subclass that comes back as its base class is a conversion, and the comparison goes on with the contents.
         # That does not hold for a NamedTuple that the annotation names, which must come back as itself.
-        needs_own_class = isinstance(original, tuple) and place.declares(original)  # a NamedTuple
+        needs_own_class = isinstance(original, tuple) and place.declares(original)
         if needs_own_class or type(base := as_base(original)) is not type(loaded):
             yield _class_change(original, loaded, place, is_conversion=_is_declared_conversion(original, loaded, place))
             return

@@ -24,7 +24,7 @@ _OUTER_REQUEST: Final[ContextVar[object]] = ContextVar("receiver_eager_once", de
 
 
 def is_outermost_call() -> bool:
-    """Whether the caller is in an eager task, and in no other `once` of that task. Only such a call gets a receipt."""
+    """Whether the caller is in an eager task, and in no other `once` of it. A worker gives such a call a receipt."""
     request = _eager_request()
     return request is not None and request is not _OUTER_REQUEST.get()
 

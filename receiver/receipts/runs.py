@@ -162,7 +162,10 @@ class Run:
             raise Stopped  # the task has failed in another thread, and keeps that outcome
 
     def reason_to_stop(self) -> type[BaseException] | None:
-        """Return the class of the exception that must end the attempt, if any. Only an exception can stop a thread."""
+        """Return the class of the exception that must end the attempt, if any.
+
+        Nothing can interrupt a thread from outside, so a task that runs in one only stops through this check.
+        """
         if self.attempt.stop not in {None, GaveWay}:
             return self.attempt.stop
         if self.context.cancelled.reason is StopReason.CANCEL_REQUESTED:
