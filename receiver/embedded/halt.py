@@ -1,4 +1,4 @@
-"""End a worker with an embedded Orbit at once when its database is restored from a backup.
+"""End a process with an embedded Orbit at once when its database is restored from a backup.
 
 An embedded Orbit is the task server with its tables in the application's database. Those tables are restored together
 with all others, so there are no results to replay. But the tasks, results and outbox rows that the process has in

@@ -85,8 +85,8 @@ def argument_digests(task_key: str, arguments: bytes) -> str:
 
     `task_key` is the task's idempotency key. When that is submitted twice, the two calls must be compared, but their
     ciphertexts always differ. They have the same arguments if they share a digest. That comparison needs no encryption
-    key, and still works after a key was added or removed. Tasks with different idempotency keys never share a digest.
-    Raises InvalidConfiguration.
+    key, and still works after a change of keys, if both calls had one key in common. Tasks with different idempotency
+    keys never share a digest. Raises InvalidConfiguration.
     """
     text = b"arguments\n" + task_key.encode(errors="surrogatepass") + b"\n" + arguments
     return " ".join(key.digest(text).hex()[:DIGEST_LENGTH] for key in _require_keys()[:_MAX_DIGESTS])

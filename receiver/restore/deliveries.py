@@ -1,8 +1,8 @@
 """Helpers that read a subscription's deliveries and events from Orbit, page by page.
 
 A *delivery* is Orbit's record of sending one event to one subscription. It is PENDING while it waits to be sent, LEASED
-while a consumer has it, and EXPIRED when its attempts are used up. It ends as acknowledged, or as DISCARDED by an
-operator. Its `epoch` counts how often it was sent.
+while a consumer has it, and EXPIRED when its attempts are used up. It ends as ACKED (acknowledged) or DISCARDED.
+Its `epoch` counts how often it was sent.
 
 The commands that check, repair or prune the receiver's tables use these helpers to compare them with Orbit.
 """

@@ -117,8 +117,9 @@ class Fence:
     def guard(self, transaction: Transaction) -> None:
         """With `halt`, make the transaction begin by reading the fence, and halt if it is missing, paused or lower.
 
-        The relay, which submits the outbox's rows to Orbit, needs this too. It would otherwise mark a row as sent,
-        although the restore removes the row's task.
+        The reason does not matter here, so a failover that has lowered the fence halts too. The relay, which submits
+        the outbox's rows to Orbit, needs this guard as well. It would otherwise mark a row as sent, although the
+        restore removes the row's task.
         """
         if (halt := self._halt) is None or (fence_state := self._state) is None:
             return

@@ -105,14 +105,13 @@ class PermanentLosses:
             entry.event_id: parse_time(entry.occurred_at, "occurred_at")
             for entry in (removed.entries if removed else ())
         }
-        # Below, an event is excused if it is older than the last prune, which could have deleted it on purpose. An
+        # Below, an event is exempt if it is older than the last prune, which could have deleted it on purpose. An
         # event that was already recorded as missing gets None for its time, so that a later prune cannot hide its loss.
         occurred_at_of |= dict.fromkeys(record.missing)
         if not occurred_at_of:
             return record, [], []
         names = await read_names(self._lanes, self._scope, await self._client.get_subscription(self._subscription_id))
-        # An event is exempt if it is stored, was discarded, or was pruned, under the receiver's current or earlier
-        # names.
+        # It is also exempt if it is stored or was discarded. The receiver's earlier names count too.
         exemptions = await read_exemptions(self._lanes, self._scope, names.others, occurred_at_of)
         absent = [
             event_id

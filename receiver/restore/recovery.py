@@ -5,9 +5,9 @@ from a backup. The receiver can then *replay* it: fetch it from Orbit again, and
 restore is over, because a dump replaces one table after the other.
 
 The *fence* reveals a restore. It is a row with a time that receivers keep raising, in the table that a dump replaces
-first. If the time has gone back, a backup is being loaded. A receiver with a handler (the application's function for
-results) then pauses until an operator says that the restore is over, because the handler's rows could be doubled or
-lost. One without a handler goes on.
+first. If the time has gone back, and no failover or restart of MySQL explains that, a backup is being loaded. A
+receiver with a handler (the application's function for results) then pauses until an operator says that the restore is
+over, because the handler's rows could be doubled or lost. One without a handler goes on.
 """
 
 from __future__ import annotations

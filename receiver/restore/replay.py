@@ -308,7 +308,10 @@ class Replay:
         return missing
 
     async def _fetch_texts(self, entries: list[ReplayEntry]) -> list[str | None]:
-        """Return the texts of as many of the first entries as fit into one answer. A deleted event has None."""
+        """Return the texts of as many of the first entries as fit into one answer.
+
+        An event that Orbit has deleted or discarded meanwhile has None.
+        """
         ids = [entry.event_id for entry in entries[: self._read_size]]
         answer = await patiently(partial(self._client.read_events, self._subscription_id, ids), RETRY_FOR_S)
         # Orbit reads the size of every event that it is asked for, even of those that do not fit into its answer. So

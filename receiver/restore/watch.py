@@ -138,9 +138,9 @@ class LossWatch:
             # This can pause the receiver and end the round, and must come before the loss is recorded. A backup may
             # still be loading, and would fail if it found that row of `receiver_state` already there.
             await self._on_loss()
-        # An event is lost for good if Orbit has deleted it too. Finding those costs a request, and only a restore can
-        # cause them. So ask only in the first round (`self.missing` is None), while or just after events are missing or
-        # lost, and if the check's stored progress has moved back.
+        # An event is lost for good if Orbit has deleted it too. Finding those costs a request, and they only exist if
+        # the database has gone back, by a restore or a failover. So ask only in the first round (`self.missing` is
+        # None), while or just after events are missing or lost, and if the check's stored progress has moved back.
         if missing or self.missing != 0 or self.lost_for_good or self._check.went_back:
             lost_for_good = len(await self._check.permanent_losses.record(missing))
             if lost_for_good and not self.lost_for_good:

@@ -69,8 +69,8 @@ class Probe:
     async def is_outage_over(self, in_doubt: Event | None, probes: int) -> bool:
         """Return whether an outage is over, and log the reason if it is not. Safe to cancel.
 
-        `in_doubt` is an event that the outage has interrupted. It is stored as the test of a COMMIT if no inbox row is
-        available for `prove_commit`. `probes` is the number of tests so far, and is only logged.
+        `in_doubt` is the last event whose COMMIT was not confirmed. It is stored as the test of a COMMIT if no inbox
+        row is available for `prove_commit`. `probes` is the number of tests so far, and is only logged.
         """
         # Check again that this is the right database, because another one's dump may have been loaded meanwhile.
         self.lane.admit_again()

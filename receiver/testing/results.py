@@ -2,7 +2,7 @@
 
 A *handler* here is the application's function `(tx, event)`, which a receiver calls in the transaction that stores a
 task's result. `make_event` builds such a result, `apply` stores it and calls the handler, and `submitted` lists the
-tasks that were written into the outbox table meanwhile.
+tasks in the outbox table, such as those that the handler has submitted.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Find the Celery chords that are abandoned: no task can report to them any more, even if an operator retries it.
 
 A chord is a group of tasks, its *members*, with a callback that runs when all of them have finished. The module `joins`
-deletes abandoned chords, and `receiver status` uses the same search to find stalled ones.
+deletes abandoned chords, and `receiver status` decodes messages with the same functions to find stalled ones.
 
 A chord's own rows only list the members that have already finished, so they cannot answer the question. But every task
 that can lead to a member's outcome has the id of the chord's group in its message: the member itself, an earlier task

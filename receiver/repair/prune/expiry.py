@@ -37,9 +37,10 @@ if TYPE_CHECKING:
 
 PAGE_SIZE: Final = 200
 CHORD_RECHECK_S: Final = 3600
-"""An expired value is deleted at most this long after its chord has closed."""
+"""An expired value is due again, and can be deleted, at most this long after its chord has closed."""
 PROGRESS_RECHECK_S: Final = 3600
-"""A progress report will soon be replaced. But each postponement writes its pieces to the binary log again."""
+"""This is short, because a progress report will be replaced. It is not shorter, because each postponement writes the
+pieces to the binary log again."""
 
 
 async def remove_expired(lane: Lane | LanePool, commit: Commit) -> None:

@@ -64,10 +64,10 @@ async def read_horizon(client: OrbitClient) -> Horizon:
 def settled_until(status: RemovalStatus) -> datetime:
     """Return the time up to which Orbit has deleted events and will deliver none, unless it is restored from a backup.
 
-    Retention records this time, and a receiver then refuses any older event as a probable duplicate. So it is the
-    earlier of two times. `removed_until` is when the newest task that Orbit has deleted ended. `open_since` is the time
-    of the oldest delivery that is neither acknowledged nor discarded, such as a result that waits for a fix of the
-    handler. That delivery must still be accepted, however many later tasks are deleted.
+    Retention records this time, and a receiver with a handler then refuses any older event as a probable duplicate. So
+    it is the earlier of two times. `removed_until` is when the newest task that Orbit has deleted ended. `open_since`
+    is the time of the oldest delivery that is neither acknowledged nor discarded, such as a result that waits for a fix
+    of the handler. That delivery must still be accepted, however many later tasks are deleted.
 
     The margin also keeps the time before the events whose transactions Orbit has yet to commit.
     """

@@ -7,8 +7,8 @@ Celery chord. The waiting task has a blocked row in the outbox until it is relea
   to it any more. The module `chords` decides that.
 - Any other join is deleted when its waiting task is older than its retention, and can neither run nor be retried.
 
-`receiver prune` and the automatic retention call this. To avoid deadlocks with the application, rows are locked without
-waiting, and each is deleted by its whole primary key.
+`receiver prune` and the automatic retention call this. Rows are locked without waiting, and each is deleted by its
+whole primary key.
 """
 
 from __future__ import annotations
@@ -81,7 +81,8 @@ class JoinCleanup(Cleanup):
                 for join in page
                 if join.is_open_chord
             }
-            # `[""]` avoids an empty IN list in the SQL, if no receiver has stored a result yet.
+            # There are no names if no result is stored. With an empty list instead of `[""]`, the search would read no
+            # rows, and so take every chord for abandoned.
             abandoned = await find_abandoned_chords(self._rows, await self._outbox.receiver_names() or [""], chords)
             await self._remove([chords[chord] for chord in abandoned])
 

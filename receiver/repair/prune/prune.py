@@ -94,7 +94,7 @@ class Pruner:
     async def cutoff(self, older_than: timedelta, horizon: datetime | None) -> datetime:
         """Return the cutoff: the database's time minus `older_than`, or `horizon` if that is earlier. Both are UTC.
 
-        `horizon` is the time of the oldest event that Orbit can still deliver, so later events must stay.
+        `horizon` is the time from which events must stay because of Orbit's deliveries; see the module `horizon`.
         """
         cutoff = await self._rows.now() - older_than
         return cutoff if horizon is None else min(cutoff, horizon.replace(tzinfo=None))
@@ -154,7 +154,7 @@ class Pruner:
         if not dry_run:
             if newest is not None and self._has_state:
                 # `newest` is the time of the newest event that is deleted now. It is committed first, on the other
-                # connection, so that the check for lost events never takes these for lost, and replays them.
+                # connection, so that the deleted events are never taken for lost ones and replayed.
                 note = partial(state.advance_pruned_until, scope=self._scope, until=newest)
                 await self._state_lane.run(note, budget_s=_TIMES.statement_s)
             await delete_rows(tx, self._scope, removal, has_quarantine=self._has_quarantine)

@@ -2,8 +2,8 @@
 
 `RetentionJob` runs it after it has had Orbit delete its own old tasks. A task can have events in the inbox, a view with
 its latest state, a row in the outbox, and entries in the quarantine (the dead-letter table). A task is *due* when it is
-older than its retention, which is longer for failed tasks. A due task must still wait while Orbit has its events, or
-while another task depends on it.
+older than its retention, which can be longer for failed tasks. A due task must still wait while Orbit has its events,
+or while another task depends on it.
 
 The *cutoffs* are the times before which a task is due: `cutoffs.failed` for tasks that have failed or need a review,
 and `cutoffs.finished` for all others. A *retry* here is an operator's new task for an earlier one, its *original*. A
@@ -92,8 +92,8 @@ class Sweep(Cleanup):
     async def remove_from_inbox(self, name: str, *, thorough: bool) -> None:
         """Delete the events, views and outbox rows of old tasks that are stored under this name of the receiver.
 
-        The inbox is read in two periods. Before `cutoffs.failed`, every task is due, so few events remain there, and
-        each pass reads them all.
+        The inbox is read in two periods. Before `cutoffs.failed`, even failed tasks are due, so few events remain
+        there, and each pass reads them all.
 
         Between the two cutoffs, the events of all failed tasks remain, which are too many to read each time. So the
         pass starts at a stored position: the first event that an earlier pass found due, but had to leave. This
@@ -151,8 +151,8 @@ class Sweep(Cleanup):
         waiting = [
             event for event in due if event.event_id in in_orbit or task_of_event[event.event_id] in remaining_tasks
         ]
-        # Tasks that wait for a review are not returned. Orbit keeps them while it deletes later tasks, so they must
-        # neither hold the position back nor end the pass. Once they are past `cutoffs.failed`, each pass reads them.
+        # Tasks that wait for a review are not returned. Orbit keeps them while it deletes later tasks, so they must not
+        # end the pass. They are only due when they are older than `cutoffs.failed`, so each pass reads them anyway.
         in_review = {view.task_id for view in views if view.state == "NEEDS_REVIEW"}
         return [event for event in waiting if task_of_event[event.event_id] not in in_review]
 

@@ -129,7 +129,7 @@ async def lock_removable(
         rows = await tx.fetch(view_sql.LOCK_OLD, {**scope, "before": before, "task_ids": sorted(keys_of_task)})
         for task_id, last_event_id, applied_events, is_old in rows:
             views[task_id] = OldView(last_event_id, applied_events, bool(is_old))
-    # Events only go if their view is old, and a view only goes together with the last of its events.
+    # An applied event only goes if its view is old, and a view only goes together with its last event.
     removal = plan_removal(events, views)
     newest = max((occurred_at_of[event_id] for event_id in removal.events), default=None)
     keys_of_views = [key for task_id in removal.views for key in keys_of_task[task_id] if key]
