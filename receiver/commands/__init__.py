@@ -1,7 +1,14 @@
 """The implementations of the `receiver` commands. Each reads its settings, calls the lower layers, and prints.
 
 Their options and help texts are in `receiver.cli`, which imports a module of this package by name when its command
-runs. Most modules are named after their command. These are shared:
+runs. These modules are named after their commands:
+
+init, migrate, demo, consume, work                      set a receiver up and run it
+doctor, status, tasks, show, tail, verify               only read
+bind, dismiss, prune, rebuild_view, replay, reprocess   repair or remove what is stored
+outbox, quarantine                                      the subcommands of these two groups
+
+The others support them:
 
 run             reads the settings, runs a coroutine, and turns errors into messages and exit codes
 errors          which errors are expected, and safe to print
