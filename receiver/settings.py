@@ -87,7 +87,7 @@ _log: Final = get_logger(__name__)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """What every command needs to reach the database and Orbit. The repr contains no password and no token."""
+    """The settings that lead to the database and to Orbit. The repr contains no password and no token."""
 
     dsn: DSN
     consumer_name: str

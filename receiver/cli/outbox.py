@@ -7,8 +7,8 @@ KEY is a task's idempotency key. These commands are for an operator, when a task
 - A *replay* calls the application's handler again after a restore from a backup. A task that the handler submits then
   is also refused if Orbit does not have it, because the same work may have been sent under another key before.
 - A `blocked` task waits for other tasks: those whose keys are in its option `after`, or the header of its Celery chord.
-  If one of them fails or is discarded, the task is *held* until an operator acts. With the option `after_any_end`, it
-  starts however they have ended ("any end will do").
+  If a task in `after` fails or is discarded, the waiting task is *held* until an operator acts. With the option
+  `after_any_end`, it starts however they have ended ("any end will do").
 
 The docstrings below are the help texts. The functions have no bodies, because `LazyCommand` imports and calls the
 function that `work` names instead.

@@ -18,8 +18,8 @@ The help texts use these terms:
 - The *quarantine* is the dead-letter table, with the events that the receiver has *refused* to store.
 - The *outbox* is the table of tasks that the application has committed, from where they are submitted to Orbit.
 - A *flow* is a Celery chord, or a task that waits for others by its option `after`. Such a task is *held* if one of
-  those has failed or is missing. A chord is *lost* if members of it have finished, but it was never written itself. It
-  is *stalled* if no task that can still run would report to it.
+  those has not succeeded or is missing. A chord is *lost* if members of it have finished, but it was never written
+  itself. A flow of either kind is *stalled* if no task that can still run would report to it.
 - A task *needs a review* if it is unknown what it has done, as after a crash of its worker.
 - A task with `exactly_once` runs in the receiver's transaction. If it fails for good, its event is refused.
 - `tasks:read` is a permission of the credential for Orbit.

@@ -5,9 +5,9 @@ that its argument `work` names, and calls that instead, so that `--help` need no
 argument has nothing to do with the command `receiver work`.
 
 Orbit is the task queue. It is either a separate service, or *embedded*: its tables are in the application's database,
-and it runs inside the receiver's process. `consume` only stores the results that Orbit delivers through a subscription.
-`work` does that too, and also runs the tasks. `demo` submits a task and cancels it, which gives a result without any
-worker.
+and its server is a child process of the command. `consume` only stores the results that Orbit delivers through a
+subscription. `work` does that too, and also runs the tasks. `demo` submits a task and cancels it, which gives a result
+without any worker.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ Orbit remembers this binding, and a receiver whose settings do not match it refu
 command to confirm a deliberate change: a new name, another database, or the removal of the handler.
 
 A binding has the receiver's `name`, and whether it uses a `handler`. It identifies the database in two ways:
-`database_id` is a random id that is stored in the database, and `location` is a digest of its server and name. Events
-are stored under the receiver's name, so a new name or database can make duplicates look new.
+`database_id` is a random id that the database stores for each receiver name, and `location` is a digest of its server
+and name. Another database does not have the events that were stored so far, so their duplicates look new to it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """`receiver dismiss`: clear the reports of past problems that no command can repair.
 
-`receiver status` keeps reporting such a problem, because the user's rows may be wrong. An operator runs this command
-after dealing with it.
+`receiver status` keeps reporting such a problem until an operator has dealt with it and runs this command.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Tell expected errors from bugs, when one ends a command or a running receiver.
 
-The message of an expected error was written by this project, so it is safe to print. Of any other exception only the
-class is shown, because its text could contain secrets or the user's data.
+The message of an expected error was written by this project, so it has no rows or secrets, and is safe to print. Of any
+other exception only the class is shown, because its text could contain them.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def expected_errors() -> tuple[type[Exception], ...]:
 
 
 def describe_fatal_error(error: BaseException) -> str:
-    """Return why a receiver has ended. The text of an unexpected error is left out, because it can contain secrets."""
+    """Return why a receiver has ended: the message of an expected error, or the class of any other."""
     return explain_error(error) if isinstance(error, expected_errors()) else f"unexpected {type(error).__name__}"
 
 

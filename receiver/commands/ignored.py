@@ -1,7 +1,8 @@
 """Warn of settings that probably do not do what their author meant.
 
 These are settings and task options that have no effect, such as misspelt ones, and a RECEIVER_RETENTION that can be
-read in two ways. A receiver logs the warnings at its start, and `receiver doctor` prints them.
+read in two ways. Every receiver logs the first kind at its start, and `receiver work` also the second. `receiver
+doctor` prints both.
 """
 
 from __future__ import annotations

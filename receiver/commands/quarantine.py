@@ -221,8 +221,8 @@ async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int)
 async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | None, *, strict: bool) -> None:
     """Discard the chosen events, first in the quarantine and then in Orbit.
 
-    A discarded event is never stored. If only Orbit's part fails, that is a warning, or with `strict` an exit code of
-    1.
+    A discarded event is not stored, unless an operator runs `retry --include-discarded`. If only Orbit's part fails,
+    that is a warning, or with `strict` an exit code of 1.
     """
     _require_ids_or_option(delivery_ids, cause is not None, "--cause")
     async with Lane(settings.dsn, name="receiver-quarantine") as lane:

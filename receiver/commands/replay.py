@@ -187,8 +187,8 @@ async def _warn_of_dangers(
 ) -> None:
     """Warn if the replay may duplicate the user's rows or leave them out, and record that for `receiver status`."""
     if settings.handler is None:
-        # Store that the receiver has run without a handler. If it later starts with one, that is reported, because the
-        # handler has missed these results.
+        # If the receiver has had a handler before, store that it now runs without one. Its next start with a handler is
+        # then reported, because that has missed these results.
         await mistakes.record_configured_handler(lane, settings, ())
         return
     last_handler = await mistakes.read_configured_handler(lane, settings)

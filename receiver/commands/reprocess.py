@@ -4,7 +4,7 @@ A run has a name, under which its position is stored, so repeating the command c
 `receiver.repair.reprocess` does the work. This module loads the function, shows progress and reports the numbers:
 
 - `processed`: the events that the function has got.
-- `stale`: those that were skipped, because a newer event of their task has superseded them.
+- `stale`: those that were skipped, because a newer event of their task, or of a manual retry, has superseded them.
 - `pruned`: those that were skipped, because `receiver prune` has removed their results.
 """
 

@@ -1,8 +1,8 @@
 """Translate a Django project's settings into the environment variables that the receiver reads.
 
-Each setting that starts with RECEIVER_ or ORBIT_ becomes the variable of the same name, unless that is already set. The
-project's entry in DATABASES becomes the DSN in ORBIT_RECEIVER_DSN. The helpers at the end give `receiver.testing` the
-database of a running Django test.
+A setting that starts with RECEIVER_ or ORBIT_ becomes the variable of the same name, unless that is already set or is
+in `_UNEXPORTED_SETTINGS`. The project's entry in DATABASES becomes the DSN in ORBIT_RECEIVER_DSN. The helpers at the
+end give `receiver.testing` the database of a running Django test.
 
 Django is only imported if the process already uses it, so this module also works in projects without Django.
 

@@ -1,7 +1,7 @@
 """Write a task of Celery or `django.tasks` into the outbox table, from synchronous code in a Django project.
 
-If Django has an open transaction, the task becomes part of it. Otherwise, it is committed at once. All functions have
-these parameters:
+If Django has an open transaction, the task becomes part of it. Otherwise, it is committed at once. These parameters
+recur:
 
 - `row` has the values of the task's INSERT. It is None if there is no task, and only `before` is to be written.
 - `before` has statements that must run first in the same transaction, such as those that store a large message.

@@ -1,1 +1,1 @@
-"""The Django migrations for the tables of an embedded Orbit. Each name ends with the newest revision of those."""
+"""Django's migrations for an embedded Orbit. Each is named after the revision that was the newest when it was added."""
