@@ -20,8 +20,8 @@ database          reads the database's URL from Celery's settings
 failures          converts a task's exception into its stored forms
 messages/         converts a message into a task of Orbit, and back
 
-Each imports only what is listed below it. `backend` and `failures` must keep their paths, because a pickled
-`AsyncResult` and a stored exception name them.
+Each imports only what is listed below it. `backend`, `failures` and `sending.refused` must keep their paths, because a
+pickled `AsyncResult` and stored exceptions name them.
 """
 
 from typing import TYPE_CHECKING

@@ -21,7 +21,8 @@ from receiver.celery.control.declared import Declared
 from receiver.celery.messages import first_sent
 from receiver.celery.messages.conversion import Message, step_id_of
 from receiver.celery.sending import outages, own_queues, pools, writing
-from receiver.celery.sending.unsupported import Features, NotOffered
+from receiver.celery.sending.refused import NotOffered
+from receiver.celery.sending.unsupported import Features
 
 if TYPE_CHECKING:
     from receiver.celery.control.client import Replies

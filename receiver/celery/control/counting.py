@@ -23,7 +23,7 @@ from receiver.app.queues import version_for_queue
 from receiver.celery.apps import celery_apps
 from receiver.celery.messages.conversion import LARGE_HANDLER, OTHER_QUEUE_HANDLER, PAYLOAD_VERSION
 from receiver.celery.sending.own_connection import get_pool
-from receiver.celery.sending.unsupported import NotOffered
+from receiver.celery.sending.refused import NotOffered
 from receiver.celery.sending.writing import configured_queue
 from receiver.outbox.request import QUEUE_VARIABLE
 from receiver.records.outbox.counts import NOT_RELAYED, WITHOUT_RESULT

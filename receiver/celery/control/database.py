@@ -21,7 +21,7 @@ from orbit.runtime.advice import as_typed
 from orbit.runtime.settings import Environment, unless_blank
 from receiver.celery.control.replies import serialize_message
 from receiver.celery.database import database_variables
-from receiver.celery.sending.unsupported import NotOffered
+from receiver.celery.sending.refused import NotOffered
 from receiver.celery.sending.writing import configured_queue
 from receiver.config.logins import load_dsn
 from receiver.config.names import DSN_VARIABLE

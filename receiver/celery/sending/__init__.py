@@ -15,4 +15,5 @@ uncommitted     warns of a task that is lost because its session was closed with
 misspelt        finds the options that were meant for us, but are misspelt
 own_queues      the advice for an application that uses a kombu queue of its own
 unsupported     the errors for what only a broker or Celery's own worker can do
+refused         the exception class of those errors
 """

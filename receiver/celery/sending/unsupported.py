@@ -15,6 +15,7 @@ from kombu.transport.base import Implements
 
 from orbit.runtime.advice import as_typed
 from orbit.sdk.errors import InvalidRequest
+from receiver.celery.sending.refused import NotOffered
 from receiver.django.installed import is_django_app_configured
 
 _POOL: Final = "start more workers, or restart `receiver work` with another --concurrency"
@@ -46,13 +47,6 @@ _ADVICE_BY_COMMAND: Final = {
     "revoked": _REVOKED,
     "dump_revoked": _REVOKED,
 }
-
-
-class NotOffered(NotImplementedError, OSError):
-    """Only a broker can do this; the message says what to use instead.
-
-    It is an OSError, because that is what applications catch for a broker that is unavailable.
-    """
 
 
 def check_command_supported(method: str) -> None:
