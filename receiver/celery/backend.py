@@ -149,8 +149,8 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         row = self._build_state(task_id, result, state, traceback, request)
         if (collector := collecting.collector_if_task_ended()) is None:
             running_collector = collecting.current_collector()
-            # With the age of this run, the write is skipped if an outcome was stored since the run began. The run was
-            # then given up, and must not replace that outcome with its progress.
+            # With the age of this run, the write is skipped if an outcome other than RETRY was stored since the run
+            # began. The run was then given up, and must not replace that outcome with its progress.
             age_s = running_collector.age_s if running_collector else None
             own_connection.commit(None, results.write_state(row.id, row.state, row.content, row.expires_s, age_s))
         elif row.id not in collector.states or collector.states[row.id].state != states.SUCCESS:

@@ -111,7 +111,6 @@ class CeleryExtension(Extension["App"]):
         from orbit.sdk.runner.service import registry_of
         from receiver.celery.worker.lifecycle import Worker
 
-        # As under Celery, a program that a task has started and left running is not killed with the pool's child
-        # process.
+        # As under Celery, a program that a finished task has left running is not killed with the child process.
         registry_of(app).keeps_programs = True
         return Worker(app, options)

@@ -20,8 +20,8 @@ from kombu.utils import json
 from orbit.runtime.exceptions import class_name, line_among, members, portable, traceback_of
 
 REQUEUE_PAUSE_S: Final = 1.0
-"""The delay before a task that has raised `Reject(requeue=True)` runs again. Other modules apply it. Without it, a task
-that is always rejected would fill the database.
+"""The delay before a task that has raised `Reject(requeue=True)` runs again. Without it, a task that is always rejected
+would fill the database. An `exactly_once` task is always delayed, and any other only after its first few requeues.
 """
 
 _MAX_TEXT_LENGTH: Final = 4000
@@ -37,7 +37,7 @@ _run_methods: Final[set[CodeType]] = set()
 class Discarded(Exception):
     """An operator has discarded the result for which an `exactly_once` body would have run.
 
-    The body is the task's function, which then never runs. This is the exception that the task's failure hooks get.
+    The body is the task's function, which has not committed. The task's failure hooks get this exception.
     """
 
 

@@ -41,8 +41,8 @@ _NO_REDIS_CLIENT: Final = (
 )
 _CANNOT_PURGE: Final = "the outbox cannot purge a queue: use `orbit task cancel --all --state waiting`"
 
-# Celery imports this module before it sends through it. Patch kombu's pools now, so that they grow for our transport: a
-# sender that waited for a free producer while it holds a lock in MySQL could deadlock.
+# Patch kombu's pools, so that they grow for our transport. A sender that waits for a free producer while it holds a
+# lock in MySQL could deadlock.
 pools.grow_on_demand()
 
 

@@ -217,8 +217,8 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
             if is_transient(error) or is_transient(self._send_error):
                 self.turn.end(f"the database has not confirmed a run: {class_name(error)}")
             self._send_error = self._send_error or error
-            # Record the run without its task. If the first transaction has committed after all, `_transaction_of` finds
-            # a higher number of runs than it expects, and ends the turn, so the run is not recorded twice.
+            # Record the run without its task. If the first transaction has committed after all, `_require_run_count`
+            # finds a higher count than it expects, and ends the turn, so the run is not recorded twice.
             with self._checking_lease(self._transaction_of(run)) as writer:
                 self._record_run(writer, run)
         failure, self._send_error = self._send_error, None

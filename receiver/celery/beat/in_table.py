@@ -57,7 +57,7 @@ class BeatTableScheduler(CommittingScheduler):
         """Return the entry's row as it is after this run, for the base class to write.
 
         If the stored run count is not the expected one, as when another scheduler has run the entry, this worker's
-        `turn` as the leader ends instead.
+        turn as the leader ends instead.
         """
         row = _make_row(run.entry_after)
         self._require_run_count(run, entries.lock_run_count(writer, self.turn.scope, row.entry_id))

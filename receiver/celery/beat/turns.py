@@ -118,8 +118,6 @@ class _LeaderElection:
             # renewal would have to log in again.
             with self._allowance.keeping_one_more():
                 failure = await self._run_scheduler()
-            # Without a failure, the turn has ended because its lease or an entry's time of last run was changed from
-            # outside.
             if failure is None:
                 _log.warning("scheduler gave up its turn", reason="somebody else has changed the lease or a last run")
             else:

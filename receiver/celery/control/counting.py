@@ -123,8 +123,7 @@ def _ask_worker(queue_name: str) -> int | None:
 def _count_without_worker(queue_name: str) -> int:
     """Count from the database alone: the submitted rows that have no stored result, plus the unsubmitted ones."""
     queue_id = _queue_id()
-    # Results are stored under a receiver's name, so list all names. `[""]` avoids an empty IN list, which is invalid
-    # SQL.
+    # Results are stored under a receiver's name, so list all names. `[""]` avoids an invalid, empty IN list.
     names = [consumer_name for consumer_name, _ in _fetch(SCOPES.text)] or [""]
     in_orbit = _count_rows(WITHOUT_RESULT, queue_name, queue_id, names=names)
     return in_orbit + _count_rows(NOT_RELAYED, queue_name, queue_id, age_us=0)

@@ -171,8 +171,7 @@ class _BodyRun(TracedRun):
         began = time.monotonic()
         # `self.retry()` sends a new message and then raises Retry. `defer_successors` holds that message back, and
         # drops it when the exception leaves this block. The retry is made by delivering the same result again instead.
-        # `_propagating_first_sent` lets next steps inherit the time at which this work was first sent, which
-        # revocations need.
+        # `_propagating_first_sent` lets next steps inherit when this work was first sent, which revocations need.
         with self._propagating_first_sent(), defer_successors(self._request_dict), unflushed.watching() as sessions:
             try:
                 self._trace(body, eager=True)

@@ -6,6 +6,8 @@ it back. Celery's rules then decide between three cases:
 - `self.retry()`, and `Reject` with `requeue`, become `Retrying`: the same result is delivered again later.
 - An exception that the task declares as final, or that has used up its retries, becomes `GivingUp`: the task fails.
 - Any other exception counts as a bug, and stays as it is. The result waits until a fix is deployed.
+
+`Ignore` also stays as it is, but is no error: the module `body` catches it, and the transaction commits.
 """
 
 from __future__ import annotations

@@ -92,8 +92,8 @@ class StepTracker:
     def key_of(self, step_id: str, queue: str) -> DerivedKey | None:
         """Return the key for a message that the running task publishes with the Celery id `step_id`.
 
-        Return None unless it is a step, a retry or a replacement, as for a task that the function sends with
-        `.delay()`.
+        Only a step, a retry or a replacement gets one. Return None for any other message, such as one that the task's
+        function sends with `.delay()`.
         """
         if step_id == self.request["id"]:
             # A message with the task's own id is its retry or replacement. All retries share the lineage and the Celery

@@ -142,8 +142,7 @@ def finish_chord(celery: Any, message: Message, collector: OutcomeCollector, key
     chord_fields = message["end"]
     callback = signature(values.decode(chord_fields["callback"], celery.conf), app=celery)
     request = {"id": None, "task": ANNOUNCE_HANDLER, "chord": callback}
-    # Tasks that errbacks send are then collected too, as those of an ended task's hooks are. They commit with the
-    # result.
+    # Tasks that errbacks send are then collected like those of an ended task's hooks, and commit with the result.
     collector.has_ended = True
     with (
         steps.track_steps(request, (), lineage=steps.lineage_of(message, key), task_id=collector.task_id),
@@ -229,7 +228,7 @@ def _send_callback(backend: Any, callback: Any, chord: str, members: list[str], 
 def _read_outcomes(
     backend: Any, chord: str, ids: list[str], *, succeeded: bool
 ) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield the id and Celery's meta dict of each of these members that has succeeded, or else of each that has not.
+    """Yield the id and Celery's meta dict of each of these members whose outcome agrees with `succeeded`.
 
     The chord's own copy of a member's outcome is read first. A worker of 0.7.0 neither writes that copy nor corrects it
     after a retry, so the ordinary state of the member's id is the fallback.

@@ -106,7 +106,7 @@ def _move_into_carriers(
     )
     # A new chord must be written before the steps that are its members are sent. A member that finished first would
     # report to an unknown chord, which would look like a lost one. So new chords stay in the task's own outcome if they
-    # fit. Otherwise, they go into the first parts, and the carriers run one after the other to keep that order.
+    # fit. Otherwise, they move ahead of the steps, and the carriers run one after the other to keep that order.
     has_room_for_chords = encoded_size(staying) + encoded_size(outcome.chords) + _CARRIER_BYTES <= max_bytes
     staying.chords = outcome.chords if has_room_for_chords else []
     moving = [
@@ -150,7 +150,7 @@ def _build_outcome(
         if sent.chord is None:
             outcome.steps.append(step_from_row(row))
         else:
-            # This message is a chord's callback. Its outbox row is blocked until the `sent.size` members have finished.
+            # This internal task sends a chord's callback. Its row is blocked until the `sent.size` members have ended.
             outcome.chords.append(NewChord(sent.chord, step_from_row(chords.as_blocked_row(row)), sent.size))
     return PackedOutcome(outcome, prior_writes)
 

@@ -134,8 +134,7 @@ def _is_callback_due(chord: str, key: str) -> bool:
     """
     rows = own_connection.fetch(SELECT_STATE_AND_KEY, {"join_id": chord_join_id(chord)})
     state, stored_key = rows[0] if rows else (JoinState.UNKNOWN, None)
-    # If the join names another task, the chord was sent again with the same id, and its members are those of the new
-    # one.
+    # If the join names another task, the chord was sent again with the same id, and has the new one's members.
     is_sent_again = stored_key not in {key, None}
     # RELEASED means that all members have succeeded. CLOSED means that nobody needs the members any more.
     if is_sent_again or state not in {JoinState.RELEASED, JoinState.CLOSED}:

@@ -65,7 +65,7 @@ def eager_call(task_or_canvas: Any, args: Any, kwargs: Any, options: Mapping[str
 
 
 def _warn_before_commit(name: str) -> None:
-    """Warn if a task runs eagerly while its sender has an open transaction, in which a worker would not run it.
+    """Warn if a task runs eagerly while its sender has an open transaction. A worker would only run it afterwards.
 
     The task cannot be put off until the commit, because `.delay()` returns its outcome. A sender has such a transaction
     in two cases: inside `with joining(session):`, which is the `block`, and inside `once(session=...)`, which defers

@@ -35,11 +35,10 @@ if TYPE_CHECKING:
 
 
 def write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> Any:
-    """Execute the statements in `before`, and then insert the task's `row` into the outbox. Raises what the session
-    raises.
+    """Execute the statements in `before`, and then insert the task's `row` into the outbox.
 
     `before` has the writes that must commit with the task, such as the parts of a large message. If `row` is None,
-    there are only those. Return the result of the INSERT, or None.
+    there are only those. Return the result of the INSERT, or None. Raises what the session raises.
     """
     try:
         # `build_insert` changes its row, so it gets a copy. The original is written again if a savepoint undoes this.

@@ -1,12 +1,12 @@
 """Support `async def` Celery tasks and hooks, by wrapping them so that their coroutines are run to completion.
 
 Celery itself would take a task's coroutine for its return value, and would drop that of a hook. A worker calls
-`prepare_task` for each task when it starts, and so does an eager call. An eager call is one that runs in the caller's
-process, as with `apply()`. The module `loops` has the event loop.
+`prepare_task` for each task when it starts, and so does an eager call, which runs in the caller's process, as with
+`apply()`. The module `loops` has the event loop.
 
 Only Celery's own call of a task is awaited. Any other caller, such as `await my_task()` in another task, gets the
 coroutine. The wrapper goes directly around the task's function, so that the wrappers of `autoretry_for` and `pydantic`
-see its real outcome. A base class with a custom `__call__` gets the coroutine, and must await it.
+see its real outcome. A base class with a custom `__call__` gets the coroutine, and must await or run it.
 """
 
 from __future__ import annotations
@@ -193,7 +193,7 @@ def _wrap_function(task: Any, function: Callable[..., object]) -> Callable[..., 
 
 
 def _wrap_custom_call(original: Callable[..., Any]) -> Callable[..., object]:
-    """Wrap the `__call__` of a task's base class. Celery's call raises TypeError if that does not await the task."""
+    """Wrap the `__call__` of a task's base class. Celery's call raises TypeError if that does not run the task."""
 
     @wraps(original)
     def call(task: Any, /, *args: object, **kwargs: object) -> object:

@@ -62,7 +62,7 @@ def _call_errbacks(
         for errback, is_sent in zip(errbacks, needs_own_task, strict=True)
     ]
     original(patched_request, error, traceback)
-    # Send them only now. Celery just logs the exception of an inline errback, so a failed send would go unnoticed.
+    # Send them only now. Celery 5.7 just logs the exception of an inline errback, so a failed send would be lost.
     for errback in called_inline:
         _send_as_task(errback, request, error, traceback)
 
@@ -124,8 +124,8 @@ def _send_as_task(errback: Any, request: Any, error: Exception, traceback: str |
         with suppress(EncodeError, InvalidRequest):
             send_with(all_fields, _serializable_attributes(vars(error)), serializer=serializer)
             return
-    # No serializer could encode it, or it was too large: an exactly_once message has a lower size limit than that of
-    # the failed task. The errback must run all the same, so it gets only the fields that identify the request.
+    # No serializer could encode it, or it was too large: an exactly_once message has a lower size limit than an
+    # ordinary one. The errback must run all the same, so it gets only the fields that identify the request.
     send_with({name: fields.get(name) for name in ("id", "task", "root_id", "parent_id", "retries")}, {})
 
 

@@ -149,7 +149,10 @@ class TracedRun:
         signals.task_failure.send(sender=self._task, exception=error, traceback=info.traceback, **signal_arguments)
 
     def _stored_state(self) -> str:
-        """Read the task's state from the backend. Celery's cache may have a success that never committed."""
+        """Read the task's state from the backend, and not from Celery's cache.
+
+        That cache may have a success which a hook has read, but which never committed.
+        """
         return str(self._task.backend.get_task_meta(self._request.id, cache=False)["status"])
 
     @property
@@ -178,8 +181,8 @@ def parse_time_limit(limit: float | str | None) -> float | None:
 def continuation_fields(stop: WorkerFailure | WorkerCancelled) -> dict[str, object]:
     """Return the fields of a result that reports one of `NON_FINAL_CODES` to Orbit as a success.
 
-    `continued_as` keeps the code for the task's history. REQUEUED has two causes, which only `stop.details` tells
-    apart: with details, the task has raised `Reject(requeue=True)`, and without, it has paused for a worker's shutdown.
-    A success has no details, so the first case is reported as a retry, or it would look like such a pause.
+    `continued_as` keeps the code for the task's history. REQUEUED without `stop.details` means that the task has paused
+    for a worker's shutdown. With details, it has raised `Reject(requeue=True)`, or has lacked its concurrency key. A
+    success has no details, so those cases are reported as a retry, or they would look like such a pause.
     """
     return {"continued": True, "continued_as": RETRIED if stop.code == REQUEUED and stop.details else stop.code}

@@ -118,7 +118,10 @@ class Blueprint(_TolerantBlueprint):
 
 
 class Consumer:
-    """A minimal replacement for Celery's consumer: the parent of its steps, and `state.consumer` in remote control."""
+    """Replaces Celery's consumer as the parent of its steps, and as `state.consumer` in remote control commands.
+
+    Unlike Celery's, it has no pool.
+    """
 
     def __init__(self, worker: Any) -> None:
         self.app = worker.app
@@ -131,8 +134,7 @@ class Consumer:
         self.blueprint = _TolerantBlueprint(
             [step for step in self.app.steps["consumer"] if can_run(step, _AVAILABLE_TO_CONSUMER)]
         )
-        # Celery's connection step would log at the level INFO that it has connected to a broker, although there is
-        # none.
+        # Celery's connection step would log that it has connected to a broker, although there is none.
         logging.getLogger(Connection.__module__).setLevel(logging.WARNING)
 
     def connect(self) -> Any:

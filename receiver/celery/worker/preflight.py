@@ -36,9 +36,8 @@ def warn_if_untested() -> None:
 async def check_peers(celery: Any) -> None:
     """Ask the other workers for their release and result backend. Only a worker with our result backend calls this.
 
-    Raise StartRefused if one has release 0.6.0. When a task ends without a worker's result, as by an operator's
-    decision, our workers tell Celery's result backend so. That release would acknowledge Orbit's event without doing
-    this, and Celery would never learn that the task has ended.
+    Raise StartRefused if one has release 0.6.0. Such a worker would acknowledge the event of a task that has ended
+    without a worker's result, as by an operator's decision, and would not tell our result backend.
 
     Workers with another backend only cause a warning. Each rolling deploy that changes the backend has them, and could
     never end if the new workers refused to start. After a cancellation, the query runs on in its thread.

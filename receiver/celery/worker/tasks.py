@@ -90,8 +90,7 @@ class TaskRegistrar:
         trace.setup_worker_optimizations(self._celery, TracedRun.hostname)
         for name in (OTHER_QUEUE_HANDLER, LARGE_HANDLER):
             app.on(name)(self._dispatch_by_task_label)
-        # This internal task tells the result backend which tasks were revoked. The queue None means that all workers
-        # run it.
+        # This internal task tells the result backend which tasks were revoked. Workers of all queues (None) run it.
         revocation_handler = register(
             self._handlers.announce_revocation, ANNOUNCE_HANDLER, revoking.NOTICE_VERSION, PAYLOAD_VERSION
         )
@@ -112,8 +111,7 @@ class TaskRegistrar:
             for queue in sorted(celery.amqp.queues.keys() - self._queue_names):
                 self._add_queue(queue)
                 self._queue_names.add(queue)
-            # The decorators `on_success` and `on_failure` append to this list, which all Celery apps of the process
-            # share.
+            # The decorators `on_success` and `on_failure` append to this list, which all Celery apps share.
             for task, is_for_success, function in RESULT_FUNCTIONS[self._attached_function_count :]:
                 if task.name in self._task_names:
                     self._attach_result_function(celery.tasks[task.name], is_for_success, function)
@@ -130,8 +128,7 @@ class TaskRegistrar:
             self._add_handler(function, name, version_for_queue(queue), queue)
         self._add_announcement_handlers(self._handlers.announce, version_for_queue(queue), queue)
         if self._has_backend:
-            # Announcements that need our result backend have their own version, so that no worker without it takes
-            # them.
+            # Announcements that need our result backend have their own version, which other workers do not take.
             self._add_announcement_handlers(self._handlers.announce, backend_version_of(queue), queue)
 
     def _add_announcement_handlers(self, announce: bodies.Handler, version: str, queue: str | None) -> None:
