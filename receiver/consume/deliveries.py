@@ -125,7 +125,7 @@ class DeliveryHandler:
                         end(decided, None)
                         continue
                     if (own_decision := _own_retry_decision(decision)) is not None:
-                        (delivery,) = decided  # such an exception comes from one call, for one event
+                        (delivery,) = decided  # a call is for one event, and no other event shares its exception
                         release = await self._own_retries.prepare_release(delivery, own_decision)
                         if release.cause == DISCARDED:
                             given_up.append(delivery.delivery_id)

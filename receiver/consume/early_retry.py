@@ -2,7 +2,8 @@
 
 `receiver.consume.run` runs an `EarlyRetry` beside the consumer. It has four mechanisms:
 
-1. A restart may bring new code, so at the start, all failed deliveries are made due. This uses no attempt.
+1. A restart may bring new code, so at the start, all failed deliveries are made due, except those with the cause
+   RETRYING. This uses no attempt.
 
 2. Probing. Periodically, one failed event of each cause is read from Orbit and tried without a delivery, which uses no
    attempt either. If it is stored, the other deliveries with that cause are made due.
@@ -138,7 +139,7 @@ class EarlyRetry:
         seen: set[str] = set()
         while True:
             await asyncio.sleep(every_s)
-            with suppress(OrbitError, DatabaseError):  # the probing loop reports permanent errors
+            with suppress(OrbitError, DatabaseError):  # the probing loop reports Orbit's permanent errors
                 open_ids: set[str] = set()
                 if not self._queue.health.outage:
                     open_ids = await if_migrated(self._quarantine.open_delivery_ids()) or set()
@@ -268,7 +269,8 @@ class EarlyRetry:
 
     async def _run_requested_retry(self, entry: QuarantineEntry, event: Event | UnparsedEvent) -> None:
         try:
-            # Events from before the last pruning are normally refused, but an operator has asked for this one.
+            # An event as old as those that pruning has removed is normally refused, but an operator has asked for this
+            # one.
             with self._admission.requested(entry.event_id):
                 applied = await retry_in_queue(self._queue, self._quarantine, entry.delivery_id)
         except EventRefused as error:

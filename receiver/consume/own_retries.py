@@ -70,7 +70,7 @@ class OwnRetries:
         try:
             refused = RefusedEvent.from_error(delivery.delivery_id, event, Outcome.HANDLER_FAILED, failure)
             await self._quarantine.keep(refused, even_if_full=True)
-            # This discards the entry, and queues a task that tells Celery of the failure, which `end` describes.
+            # This discards the entry, and queues a task that tells Celery of the failure in `decision.end`.
             await self._quarantine.give_up(delivery.delivery_id, event, decision.end)
         except DatabaseError as problem:
             # Nothing may be discarded without that record, so the delivery comes again like any that has failed.

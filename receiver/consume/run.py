@@ -129,8 +129,9 @@ async def consume(
     """Consume until the first signal of `shutdown`, then drain for at most 10 s. A second signal ends it at once.
 
     With `http`, serve metrics and health checks at that address. With `page`, serve the web pages. The context
-    `while_ready` lasts from when all checks have passed until the end of the drain. `settings` must have passed through
-    `resolve_subscription`. With `applies_retention`, delete old rows as the settings say, and Celery's expired results.
+    `while_ready` lasts from when all checks have passed until the end of the drain. `settings` must have the
+    subscription's id; see `resolve_subscription`. With `applies_retention`, delete old rows as the settings say, and
+    Celery's expired results.
 
     Raises CannotListen, SubscriptionRefused, BindingRefused, DatabaseRefused, SettingsError, OrbitError or
     DatabaseError before it takes any deliveries, and OrbitError if Orbit permanently refuses this consumer. During
@@ -245,7 +246,8 @@ async def consume(
                 outages = _pause_in_outages(queue.health, consumer, store, probe, partial(fence.advance, lanes))
                 # Mistakes are misuses by the handler, such as a write outside of the event's transaction.
                 mistakes = keep_recording_mistakes(settings.mistakes, lanes, settings.scope)
-                # The fence is a time in a row, which is raised after events were stored. A restore sets it back.
+                # The fence is a timestamp in the database. It moves forward as events are stored, so a lower one shows
+                # a restore.
                 fence_updates = fence.follow_storing(lanes)
                 background_loops = [
                     outages,

@@ -6,9 +6,10 @@ row in the outbox table that Orbit does not have yet. See `receiver.observe.task
 Everything here is safe to repeat and to cancel. A run is retried and resolved with an idempotency key that depends on
 its id alone, so a double click, or two operators at once, only act once.
 
-A *run* is one task in Orbit; each retry makes a new one. To *resolve* a task is to decide its outcome by hand, if its
-worker has died. To *start* one is to let it run without the tasks that it waits for. `task.facts` has what each place
-knows of a task: its `run`, its outbox row (`unsent`), and its entry in the dead-letter table (`refusal`).
+A *run* is one task in Orbit; a retry by Celery or an operator makes a new one. To *resolve* a task is to decide its
+outcome by hand, if it needs a review because nobody knows whether it has done its work. To *start* one is to let it run
+without the tasks that it waits for. `task.facts` has what each place knows of a task: its `run`, its outbox row
+(`unsent`), and its entry in the dead-letter table (`refusal`).
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 `receiver.dashboard.site` routes requests to them. Each returns a `Content`, which is a template's name with its values.
 The views that change something are in `receiver.dashboard.decisions`.
 
-A *run* is one task in Orbit; each retry makes a new one. A *survey* is the set of health checks of `receiver status`.
-`Unanswered` stands in for the result of a query that has failed, and has the reason.
+A *run* is one task in Orbit; a retry by Celery or an operator makes a new one. A *survey* is the set of health checks
+of `receiver status`. `Unanswered` stands in for the result of a query that has failed, and has the reason.
 """
 
 from __future__ import annotations

@@ -36,8 +36,7 @@ REPORTED_ATTEMPTS: Final = 3
 """An event that was sent this many times and is still not acknowledged is reported. Fewer attempts can be bad luck."""
 
 DISCARDED: Final = "discarded"
-"""The cause of a delivery that an operator has discarded in the quarantine (dead-letter table), but not yet in Orbit.
-"""
+"""The cause of a delivery that is discarded in the quarantine (the dead-letter table), but not yet in Orbit."""
 
 QUARANTINE_TIMEOUT_S: Final = 1.0
 _WAITING_STATES: Final = (DeliveryState.PENDING, DeliveryState.LEASED)
@@ -94,7 +93,7 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
     failures = await none_if_unsupported(client.list_failures(subscription_id))
     discarded: set[str] = set()
     with suppress(DatabaseError, TimeoutError):  # an unavailable database must not hide what Orbit says
-        # `epoch` counts how often a delivery was leased. One that never was cannot be in the quarantine.
+        # `epoch` counts how often a delivery was leased. Only those that were sent at least once are looked up.
         async with asyncio.timeout(QUARANTINE_TIMEOUT_S):
             discarded = await quarantine.discarded_among(
                 [delivery.event_id for delivery in (*waiting, *expired) if delivery.epoch]

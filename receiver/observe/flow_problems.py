@@ -2,8 +2,8 @@
 
 A flow is a task that waits in the outbox for other tasks, its *members*. It is either a Celery chord's callback or a
 task that was submitted with `after`. Its *join* is the row that counts the members' outcomes. A flow is *held* if a
-member has not succeeded, so that it cannot start without an operator. `receiver.flows.reading` reads the flows, and
-`receiver status`, `receiver show` and the web pages print these texts.
+member keeps it from starting until an operator acts, for example by having failed. `receiver.flows.reading` reads the
+flows, and `receiver status`, `receiver show` and the web pages print these texts.
 
 A join with `any_end` waits for its members to end in any way, and any other for them to succeed. `flow.held_by` are the
 first members that keep a flow from starting, and `flow.pending` the first that have not ended. A chord is *lost* if its
@@ -115,7 +115,6 @@ def _advise_on_member(member: FlowMember) -> tuple[str, str | None]:
 
 
 def _lost_chords_problem(chords: Sequence[Flow]) -> Problem:
-    """Describe the chords whose members have ended, although the database has no record of the chord itself."""
     descriptions = [
         f"{chord.chord} (with {', '.join(member.id for member in chord.held_by)})" for chord in chords[:MAX_NAMED]
     ]

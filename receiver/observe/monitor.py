@@ -54,7 +54,7 @@ DATABASE_CHECK_INTERVAL_S: Final = 1.0
 """The database is checked at most this often, however many requests there are."""
 
 MAX_IN_DOUBT_PER_QUERY: Final = 64
-"""One query looks up at most this many events in doubt, which are those whose COMMIT got no answer."""
+"""One query looks up at most this many events in doubt."""
 
 COUNT_INTERVAL_S: Final = 10.0
 """The events in the quarantine and the tasks in the outbox are counted at most this often."""

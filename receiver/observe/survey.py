@@ -309,8 +309,7 @@ async def _read_database_fields(
     if lease := symptoms["beat"]:
         beat = BeatStore(lanes, settings.scope, budget_s=QUERY_TIMEOUT_S)
         fields |= beat_status_fields(lease, [] if is_brief else await beat.entries(lease))
-    # The field stays None if the quarantine (dead-letter table) cannot be used. `check_quarantine` returns why, or
-    # None.
+    # The field stays None if `check_quarantine` finds that the quarantine (dead-letter table) cannot be used.
     fields["quarantined"] = None
     if not await lanes.read(check_quarantine, budget_s=QUERY_TIMEOUT_S):
         open_ids = await Quarantine(lanes, **settings.scope).open_delivery_ids()

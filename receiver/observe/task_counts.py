@@ -3,9 +3,9 @@
 The metrics, `receiver status` and the web pages show these numbers. An operator must act on a task that *needs review*,
 because it is unknown whether it has done its work, on one that has failed without a start, and on a paused queue.
 
-Orbit keeps all tasks in one queue of its own, and counts the due ones by `Capability`: a task type's name and versions.
-Only the app knows the *queue name*, such as Celery's, of each capability. So the counts by queue name follow the rule
-by which workers choose their tasks, even for a task that was sent before its route changed.
+Orbit keeps all of an app's tasks in one queue of its own, and counts the due ones by `Capability`: a task type's name
+and versions. Only the app knows the *queue name*, such as Celery's, of each capability. So the counts by queue name
+follow the rule by which workers choose their tasks, even for a task that was sent before its route changed.
 """
 
 from __future__ import annotations

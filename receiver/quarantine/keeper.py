@@ -102,7 +102,7 @@ class QuarantineWriter:
                 self._count_failure(refused, str(error))
             except DatabaseError as error:
                 self._count_failure(refused, str(error))
-            except Exception as error:  # noqa: BLE001 - a defect here must not end the keeper, and no caller waits for it
+            except Exception as error:  # noqa: BLE001 - a defect here must not end the writer, and no caller waits for it
                 self._count_failure(refused, f"unexpected {type(error).__name__}")
             finally:
                 self._queue.task_done()

@@ -42,7 +42,7 @@ def failure_notice_row(event: Event, outcome: Mapping[str, object] | None = None
     if outcome is None:
         outcome = failures.failure_outcome(failures.Discarded(f"the result of task {event.task_id} was discarded"))
     task = conversion.build_discard_announcement(exactly_once.handed_back_payload(event), event.event_id, outcome)
-    # If the outbox already has a row with this key, the INSERT only compares the payloads, and not the options.
+    # The key is derived from the event's id, so a second discard adds no second notice, even with another `outcome`.
     return with_payload_comparison(build_row(*task), task.key)
 
 

@@ -42,11 +42,11 @@ if TYPE_CHECKING:
 CALL_S: Final = 5.0
 
 _BODY_MARK: Final = f'"{exactly_once.MARKER_KEY}":'
-"""A text that occurs in the result event of each `exactly_once` task, whose body runs when that event is stored."""
+"""A text that occurs in the result event of each `exactly_once` task. Other events can have it too."""
 
 
 class QuarantineFull(Exception):
-    """The table has reached its limit, and all its entries are open, so no row can be reused."""
+    """The limit is reached, and no row can be reused: each is open, or is the record of a discard."""
 
     def __str__(self) -> str:
         return f"the quarantine already has {MAX_EVENTS} events that wait for a person"

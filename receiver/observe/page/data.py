@@ -62,8 +62,8 @@ class DatabaseSnapshot(NamedTuple):
     """What the overview shows from the database.
 
     `events` are the newest stored events, or None if the inbox table is too large to search without an index. `oldest`
-    is when the first one was stored. `refused` are the events that wait for an operator in the quarantine (the
-    dead-letter table), or None if that table does not exist.
+    is when the oldest event of that table was stored. `refused` are the events that wait for an operator in the
+    quarantine (the dead-letter table), or None if that table does not exist.
 
     `day` is the data of the chart, or None if the inbox has no index by time. `symptoms` are the signs of trouble in
     the other tables, from which the page derives its problems.

@@ -66,7 +66,8 @@ class StalledFlow(NamedTuple):
     result will not come.
 
     Outside of a transaction, a chord's members are sent one by one, and no row says whether the sender is still alive.
-    So `may_be_sending` is true for a chord unless its rows prove that the last member was sent.
+    So `may_be_sending` is true for a chord unless its size is recorded, and either its last member has ended or a
+    member has raised Ignore.
     """
 
     flow: Flow
@@ -201,8 +202,7 @@ class StallCheck:
         for flow in chords[:MAX_NAMED]:
             join, member = flow.join, ignored.get(flow.join.id)
             # Celery writes the size just before it sends the last member, so the size alone does not prove that all
-            # were sent. A row for the last position does. If a member has raised Ignore, that explains the stall
-            # anyway.
+            # were sent. A row for the last position does. A member that has raised Ignore explains the stall anyway.
             is_fully_sent = join.size is not None and (
                 member or await self._rows.fetch(lookups.HAS_POSITION, id=join.id, run=join.run, position=join.size - 1)
             )

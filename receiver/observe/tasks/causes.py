@@ -38,7 +38,7 @@ _CRASH_CODE: Final = re.compile(r"EXIT_\d+|SIG[A-Z0-9]+|HANDLER_CRASHED")
 
 
 def explain_cause(cause: str) -> str:
-    """Return a sentence that explains the cause, or an empty string if it is the task's own exception."""
+    """Return a sentence that explains the cause, or an empty string if the cause speaks for itself."""
     if cause.startswith(f"{KeyMissing.__name__}("):  # only our own exception of this name has a key's id after it
         return _NO_KEY
     code = cause.partition(" at ")[0]

@@ -1,10 +1,10 @@
-"""Find one task by any of its identifiers, and read its history, for the dashboard's task page and `receiver show`.
+"""Find one task by any of its identifiers, and read its history, for the dashboard's task page and `receiver tasks`.
 
 An operator may have Celery's id, an idempotency key, or Orbit's id of a task, an event or a delivery. The dashboard's
 own links use a `ref` (see `receiver.observe.tasks.reader.Task`).
 
-What the user calls one task can be several tasks in Orbit, because each retry is a new one. These are called its
-*runs*, and a task is always shown by its last run.
+What the user calls one task can be several tasks in Orbit, because a retry by Celery or an operator is a new one. These
+are called its *runs*, and a task is always shown by its last run.
 
 `task.facts` has what each place knows: the `run` in Orbit, the outbox row (`unsent`), the last event in the inbox
 (`stored`), and the entry in the quarantine, the dead-letter table for results (`refusal`). Only a Celery task has a
@@ -162,7 +162,7 @@ async def find_earlier_step(reader: TaskReader, text: str) -> Task | None:
 
 
 async def _follow_to_last_run(reader: TaskReader, task: Task) -> Task:
-    """Return the task by its last run, if `task` is a run that was replaced, or one of our internal tasks."""
+    """Return the task by its last run, if `task` was replaced, or is an internal task that has not failed."""
     run = task.facts.run
     if run is None or task.status.place is not Location.ORBIT:
         return task
@@ -255,7 +255,8 @@ async def _count_receipts(reader: TaskReader, task: Task) -> int:
     if not (key := _key_of(task.facts)):
         return 0
     rows = RowReader(reader.lanes, reader.settings.scope, QUERY_TIMEOUT_S)
-    # A retry or a replacement has a derived key, but shares the receipts of its original task (its lineage).
+    # A Celery task that is retried or sent again has a derived key, but shares the receipts of its first task (its
+    # lineage).
     lineages = await histories.find_lineages(rows, [key]) if is_derived(key) else {}
     counted = await rows.fetch_if_migrated(
         histories.COUNT, task_key=lineages.get(key, key), most=MAX_RECEIPTS_COUNTED + 1
@@ -288,9 +289,8 @@ async def _read_result_timeline(reader: TaskReader, task: Task) -> tuple[list[Ti
     run, refusal = task.facts.run, task.facts.refusal
     view = await reader.inbox.view(run.task.task_id) if run is not None and run.task.state in OVER else None
     result = (view and view.result) or ""
-    # Orbit marks such a run as `uncommitted` until its result is acknowledged. Afterwards, the stored result shows it,
-    # by the marker HANDED_BACK. An ordinary Celery task's result has that marker too, but then also an outcome
-    # (`has_end`).
+    # Orbit marks such a run as `uncommitted` until its result is acknowledged. Afterwards, the marker HANDED_BACK in
+    # the stored result shows it. An ordinary Celery task's result can have that marker too, but then it `has_end`.
     is_exactly_once = run is not None and bool(
         run.task.uncommitted or (result.startswith(f"{HANDED_BACK}{run.task.task_id}") and not has_end(result))
     )

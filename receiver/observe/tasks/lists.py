@@ -8,10 +8,10 @@ Every source has its own order and its own cursor. So a list is only roughly in 
 skips and repeats no task that stays as it is. A source can have many tasks that do not match the filter, so reading
 stops once all sources together have filled the page. A page also has a time limit, and may then be short.
 
-A *run* is one task in Orbit; each retry makes a new one. A *refusal* is a task's entry in the quarantine. An *urgent*
-task does not end without an operator. So a result that cannot be stored is urgent, and one that was discarded is not.
-The sources "orbit" and "results" are both searches in Orbit: one by Orbit's own state, and one for tasks that have
-ended there while their result is not stored.
+A *run* is one task in Orbit; a retry by Celery or an operator makes a new one. A *refusal* is a task's entry in the
+quarantine. An *urgent* task does not end without an operator. So a result that cannot be stored is urgent, and one that
+was discarded is not. The sources "orbit" and "results" are both searches in Orbit: one by Orbit's own state, and one
+for tasks that have ended there while their result is not stored.
 """
 
 from __future__ import annotations
@@ -130,7 +130,7 @@ class _Entry(NamedTuple):
 
 
 class _Batch(NamedTuple):
-    """Some tasks of one source, the newest first. `next` is None if the source is exhausted."""
+    """Some tasks of one source, in that source's order. `next` is None if the source is exhausted."""
 
     entries: list[_Entry]
     next: str | None

@@ -1,8 +1,9 @@
 """Build `Task` objects, the rows that the dashboard and `receiver tasks` show, from Orbit and the receiver's tables.
 
-A caller starts with runs (tasks in Orbit; each retry is a new one), with rows of the outbox (tasks that Orbit does not
-have yet), or with entries of the quarantine (the dead-letter table for results). `TaskReader` fetches what the other
-places know about them, with a few queries for the whole list. `receiver.observe.tasks.state` then decides each state.
+A caller starts with runs (tasks in Orbit; a retry by Celery or an operator is a new one), with rows of the outbox
+(tasks that Orbit does not have yet), or with entries of the quarantine (the dead-letter table for results).
+`TaskReader` fetches what the other places know about them, with a few queries for the whole list.
+`receiver.observe.tasks.state` then decides each state.
 """
 
 from __future__ import annotations

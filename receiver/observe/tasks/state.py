@@ -15,9 +15,10 @@ results that could not be stored). A task can be in several of these at once. Th
 | is in the outbox                                          | waiting or scheduled, failed if refused   |
 | is only in the inbox, because Orbit has removed it        | the state of its last result              |
 
-A *run* is one task in Orbit; each retry makes a new one. Its *delivery* is Orbit's record of sending its result to the
-receiver. A run is `uncommitted` if it is `exactly_once`, and its worker has passed it on, but the result is not
-acknowledged. A result is *given up* (discarded) by an operator, or by a body that has failed for the last time.
+A *run* is one task in Orbit; a retry by Celery or an operator makes a new one. Its *delivery* is Orbit's record of
+sending its result to the receiver. A run is `uncommitted` if it is `exactly_once`, and its worker has passed it on, but
+the result is not acknowledged. A result is *given up* (discarded) by an operator, or by a body that has failed for the
+last time.
 """
 
 from __future__ import annotations

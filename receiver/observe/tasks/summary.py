@@ -185,7 +185,7 @@ async def _with_real_name(reader: TaskReader, group: CauseGroup) -> CauseGroup:
 
 
 def find_unserved_internal_queues(queues: QueueDirectory, figures: TaskFigures) -> list[str]:
-    """Return the queues in which our internal tasks for Celery (announcements) wait without a worker. No I/O.
+    """Return the queues in which announcements wait without a worker. No I/O.
 
     The counts of the queues leave those tasks out.
     """
