@@ -177,8 +177,7 @@ def make_worker_handler(handler: RegisteredHandler) -> RegisteredHandler:
     if handler.takes_context:
         raise InvalidConfiguration(
             f"task {handler.capability.handler}: with exactly_once, the function takes its payload,"
-            " and `tx` if it needs"
-            " the transaction; it has no context"
+            " and `tx` if it needs the transaction; it has no context"
         )
 
     async def call(payload: msgspec.Raw, context: TaskContext) -> object:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 AppT = TypeVar("AppT")
-"""Always `App`. It is a type parameter because `App` imports this module, which therefore cannot import `App`."""
+"""Always `App`. It is a type parameter to avoid an import cycle, because the module of `App` imports this one."""
 
 
 class StartRefused(Exception):

@@ -49,8 +49,8 @@ class AppGate:
         self._app = app
         self.has_blocked: Callable[[], bool] | None = None
         """Returns whether any task in the outbox waits for other tasks (the option `after`), and so may need a result
-        at once. It is None unless the receiver of this process passes its results to this App. No result is delayed
-        then, because we cannot know what another result handler does with it.
+        at once. It is None unless the receiver of this process passes its results to this App. While it is None, no
+        result is delayed, because we cannot know what another result handler does with it.
         """
         self.revoked: RevocationReader | None = None
         """Reads revocations from the application's database. None in a worker that has no such database."""

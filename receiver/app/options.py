@@ -44,7 +44,7 @@ _TIMING_OPTIONS: Final = (*_TRIGGER_OPTIONS, "zone", "catch_up", "catch_up_limit
 _SCHEDULE_OPTIONS: Final = (*_TIMING_OPTIONS, "payload")
 _START_OPTIONS: Final = frozenset({"delay_s", "not_before"})
 _WORKER_OPTIONS: Final = ("queue_name", "retry_on", "exactly_once", "encrypted")
-"""These say how the worker runs a task. They are not sent with a submission or a schedule."""
+"""A submission cannot set these, and they are not sent to Orbit as options of a task or a schedule."""
 _NOT_ALLOWED_AS_DEFAULTS: Final = frozenset(
     {*_SCHEDULE_OPTIONS, "not_before", "queue_id", "exactly_once", *after.OPTIONS}
 )
@@ -147,8 +147,7 @@ def _check_timing(name: str, options: TaskOptions) -> None:
         timing = timing_of(**{key: value for key, value in options.items() if key in _TIMING_OPTIONS})  # type: ignore[arg-type]
         if (cron := options.get("cron")) is not None:
             check_cron(cron.value if isinstance(cron, Enum) else plain(cron))
-        # Encode a request for this schedule, with a made-up queue id, and parse it as Orbit does. Only its errors
-        # matter.
+        # Encode a request for this schedule, with a made-up queue id, and parse it as Orbit does, only for its errors.
         convert(written(DeclareSchedule(task=task_of("0" * 32, name, None), **timing)), DeclareSchedule)
         if timing["zone"] and cron is None:
             raise InvalidRequest("zone: is only for cron")

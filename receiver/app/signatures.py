@@ -52,8 +52,8 @@ def make_handler(function: Callable[..., Any], name: str, version: str, payload_
 
     What may be a mistake, but can also work, causes a RuntimeWarning.
     """
-    # `register` is the check of Orbit's SDK. `handler.function is not function` below means that the task's function
-    # has no parameters, so that `_accepting_payload` has wrapped it.
+    # `register` checks the function as Orbit's SDK does. If it has no parameters, `_accepting_payload` wraps it, and
+    # then `handler.function is not function`.
     handler = register(_accepting_payload(function), name, version, payload_version)
     if handler.takes_context:
         second_parameter = list(inspect.signature(function).parameters.values())[1]
@@ -62,13 +62,11 @@ def make_handler(function: Callable[..., Any], name: str, version: str, payload_
         ):
             warn(
                 f"task {name}: {second_parameter.name} gets the task's context, because a task has only one payload;"
-                " put"
-                f" {second_parameter.name} into the payload, or annotate it as TaskContext"
+                f" put {second_parameter.name} into the payload, or annotate it as TaskContext"
             )
     with suppress(InvalidConfiguration, TypeError):  # the annotation is only needed once something reads the result
         return_type = result_type(function)
-        # `register` has already warned of a return type that has no JSON (`unwritable`), unless it only saw the
-        # wrapper.
+        # Unless it only saw the wrapper, `register` has already warned of a return type that has no JSON.
         if handler.function is not function or not unwritable(return_type):
             _check_result_type(f"task {name}", return_type)
     # `register` drops the parameter's default if its type allows None, because a caller of OrbitClient must always give

@@ -181,7 +181,7 @@ class Task(Generic[T, R, F]):
         Raises InvalidRequest, also if the worker would refuse the payload.
         """
         payload, key, options = self._prepare_submission(payload, key, options)
-        # If the key exists already, only the payloads are compared, because a deploy may have changed the options.
+        # If the key exists already, only the name and the payload are compared, because a deploy may change options.
         row = with_payload_comparison(build_row(self.name, payload, key, options), key)
         from receiver.outbox.statement import build_insert  # a process that submits with Django needs no SQLAlchemy
 

@@ -89,6 +89,5 @@ def check_keys_exist(keys: Sequence[str], rows: Iterable[Sequence[Any]]) -> None
         more = f" and {len(unknown) - _MAX_KEYS_IN_ERROR} more" if len(unknown) > _MAX_KEYS_IN_ERROR else ""
         raise InvalidRequest(
             f"after: the outbox has no task with the key {', '.join(unknown[:_MAX_KEYS_IN_ERROR])}{more};"
-            " submit it first, to the"
-            " same queue"
+            " submit it first, to the same queue"
         )

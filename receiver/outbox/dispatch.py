@@ -111,8 +111,7 @@ class DispatchPolicy:
             return Action.SKIP
         if role is Role.NO_LEADER:
             return Action.CLAIM
-        # If this relay has already resigned for these rows and is the leader again, no other wanted them, so it sends
-        # them.
+        # If this relay has resigned for these rows before and leads again, no other wanted them. So it sends them.
         if status.can_hand_over and not is_handed_over:
             self._handed_over_keys = polled.keys
             return Action.RESIGN_AND_SKIP

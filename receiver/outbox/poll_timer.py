@@ -2,8 +2,7 @@
 
 There are two triggers:
 
-- The *commit watch* (`receiver.outbox.commits`) notifies the relay of each COMMIT on the server, if MySQL supports
-  that.
+- The *commit watch* (`receiver.outbox.commits`) notifies the relay of each COMMIT on the server, if MySQL allows it.
 - Otherwise a timer ends the pause. Each pause is a quarter of the time since a row was last found, or was written in
   this process, so polling slows down while the outbox is idle.
 
@@ -14,9 +13,9 @@ Each worker process has a relay, and they elect a *leader*, which sends most row
 only polls for rows that the leader has left, and for those that its own process has written.
 
 While the worker of this process has a backlog, a new task would only wait in Orbit, so it is cheaper to send more rows
-at a time. Each pause then begins with an extra wait, which grows with the time that the backlog has lasted (`Load`
-computes it). No COMMIT ends that wait, because an Orbit in the same database commits all the time. This does not starve
-an idle worker in another process, which has a relay of its own.
+at a time. Each pause then has a minimum length, which grows with the time that the backlog has lasted (`Load` computes
+it). No COMMIT ends a pause sooner, because an Orbit in the same database commits all the time. This does not starve an
+idle worker in another process, which has a relay of its own.
 """
 
 from __future__ import annotations
@@ -35,11 +34,11 @@ if TYPE_CHECKING:
 
 MIN_PAUSE_S: Final = 0.003
 MAX_PAUSE_S: Final = 0.8
-"""The limits of a pause that the timer ends."""
+"""The limits of a pause that is computed from the idle time."""
 DEBOUNCE_S: Final = 0.03
 """After a poll, the watch waits this long before it waits for a COMMIT, so that a busy server cannot make it spin."""
 BACKLOG_PAUSE_S: Final = 0.25
-"""The longest extra pause while the worker of this process has a backlog."""
+"""The upper limit of the minimum pause while the worker of this process has a backlog."""
 STANDBY_PAUSE_S: Final = 2 * GROUP_S
 """The pause on standby. The leader marks its rows as submitted in batches, every GROUP_S, and this leaves it the time.
 """

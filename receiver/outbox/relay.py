@@ -7,8 +7,9 @@ Usually, one relay of a queue is the leader (`leadership`). It sends what its po
 a COMMIT (`unclaimed`). Whenever several relays may work on the same rows, or the outcomes cannot be recorded, the rows
 are claimed first. `dispatch` makes that decision.
 
-A *lane* is one of the receiver's MySQL connections. A *blocked* row waits for other tasks, and is not sent until a
-check releases it. A row's *outcome* is its next state after a try: submitted, refused, or waiting for another try.
+A *lane* is one of the receiver's MySQL connections. A row's *outcome* is its next state after a try: submitted,
+refused, or waiting for another try. A *blocked* row waits for other tasks, and is normally released by the transaction
+that stores their last result. The relay also starts periodic *checks* of the blocked rows; see `receiver.flows.checks`.
 
 A row names its queue in Orbit, or has NO_QUEUE. Such a row belongs to the only queue whose receivers use this database.
 If there are several, it is *ambiguous*, and is refused. Otherwise, `record_queue` stores in the row to which queue it
@@ -59,7 +60,7 @@ MAX_ERROR_PAUSE_S: Final = 5.0
 FINISH_TIMEOUT_S: Final = 1.0
 """How long a shutdown waits for the batches that are being sent."""
 BLOCKED_CHECK_INTERVAL_S: Final = 1.0
-"""While rows are blocked, the checks also run this often without being due, to notice a cancellation."""
+"""While rows are blocked, the checks also run without being due, to notice a cancellation, but at most this often."""
 
 _log: Final = get_logger(__name__)
 
@@ -236,8 +237,7 @@ class Relay:
     def _get_status(self, polled: PollResult) -> RelayStatus:
         """Gather the facts from which `DispatchPolicy` chooses what to do with the polled rows."""
         rows = [row for queue_rows in polled.queues.values() for row in queue_rows]
-        # If only other processes' workers can run these tasks, one of their relays should become the leader and send
-        # them.
+        # If only the workers of other processes can run these tasks, one of their relays should lead and send them.
         are_all_for_others = polled.is_complete and self._sender.are_for_other_workers(rows, self._worker)
         return RelayStatus(
             can_hand_over=are_all_for_others and self.leadership.can_resign_now,

@@ -135,8 +135,8 @@ def build_row(
         "trace": None if trace is None else trace.text,
     }
     if "timeout_s" not in options and (earlier := earlier_form(request)):
-        # Releases up to 0.4.0 had another default timeout, so the same call gave another digest. With this second
-        # digest, the INSERT recognises a row of such a release as the same task, and not as a conflict.
+        # In releases up to 0.4.0, the default timeout was an hour even if an attempt needed more, so the same call gave
+        # another digest. With this second digest, the INSERT recognises a row of such a release as the same task.
         row["earlier_sha256"] = submission.digest(earlier, document["payload"])
     return as_blocked_row(row, after) if (after := parse_after(key, after_option, any_end)) else row
 
@@ -149,7 +149,7 @@ def with_payload_comparison(row: dict[str, Any], key: str) -> dict[str, Any]:
     `receiver.records.outbox.inserts` chooses its SQL by the parameters that are added here, in three cases:
 
     - A `DerivedKey` was computed from the result event whose handler submits the task. The handler may be called again
-      with another outcome, such as a new timestamp in the payload, so any payload counts as the same.
+      and submit another payload, such as one with a new timestamp, so any payload counts as the same.
     - An encrypted payload differs each time, so the digests of its arguments in a label are compared.
     - Any other payload is compared by the digest of its JSON.
     """

@@ -2,8 +2,8 @@
 
 The outbox is the table of tasks that the application has committed, and the relay is the loop that passes them on.
 
-If the worker of this process has free slots, the tasks are *offered* to it: it submits them through its own connection
-to Orbit, so that it can start them at once. All others are submitted in one HTTP request.
+If the worker of this process has a free slot for each task of a batch, the tasks are *offered* to it: it submits them
+through its own connection to Orbit, so that it can start them at once. All others are submitted in one HTTP request.
 """
 
 from __future__ import annotations

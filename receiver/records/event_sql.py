@@ -1,12 +1,12 @@
 """The SQL for reading and pruning `receiver_inbox`, the table with a row for each stored result event.
 
-The transaction that inserts events has its own SQL, in `receiver.inbox`. Afterwards, a row can change once:
+The transaction that inserts events has its own SQL, in `receiver.inbox`. Afterwards, an event's text can change once:
 
     no row ──INSERT──▶ whole ──REMOVE_RESULT──▶ without its result, as `receiver.records.body` describes
 
 REMOVE deletes a row in either state. The column `applied` says whether the event has advanced its task's *view*, the
 row in `receiver_task_views` with the task's latest state. `$scope` selects the rows of one receiver name and queue.
-Tables that older releases have created have no index but the primary key.
+A table that an older release has created may have no index but the primary key.
 
 `accepted_at` is when the row was stored. A *page* is one batch of a long scan: at most `$most` rows that follow the
 event id `$after`, and in a scan by time, the time `$at`.
@@ -54,12 +54,10 @@ _SELECT_IDS_AND_NEWEST: Final = "SELECT GROUP_CONCAT(event_id), MAX(CONCAT(accep
 SEEN_AMONG: Final = sql(f"{_SELECT_IDS_AND_NEWEST} {_BY_ID} WHERE $scope AND event_id IN ($event_ids)")
 SEEN_BETWEEN: Final = sql(
     f"{_SELECT_IDS_AND_NEWEST} (SELECT event_id, accepted_at FROM {_BY_ID} WHERE $scope AND event_id BETWEEN $first"
-    " AND $last"
-    " ORDER BY event_id LIMIT $most) AS found"
+    " AND $last ORDER BY event_id LIMIT $most) AS found"
 )
 """SEEN_AMONG and SEEN_BETWEEN serve the check for lost events. Each returns one row: the stored ids, separated by
-commas, and the time and id of the newest of these events. One long value costs the driver far less than a row for each
-id.
+commas, and the time and id of the newest of these events. One value costs the driver far less than a row for each id.
 """
 
 PAGE: Final = sql(f"SELECT {_COLUMNS} FROM {_BY_ID} WHERE {_NEXT_PAGE} LOCK IN SHARE MODE")

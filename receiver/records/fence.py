@@ -6,9 +6,9 @@ receiver that notices a restore pauses until an operator says that the restore i
 
     no row ──RESUME──▶ running ──PAUSE──▶ paused ──RESUME──▶ running
 
-RAISE moves the time of a running row forward. A receiver runs PAUSE when it notices a restore. RESUME is the operator's
-word that the restore is over, given by starting a receiver or running a replay. `receiver.restore.fence` runs all
-three. `$scope` selects the row of one receiver name and queue.
+The operator says that by starting a receiver or running a replay, both of which run RESUME. RAISE moves the time of a
+running row forward. `receiver.restore.fence` runs all three statements. `$scope` selects the row of one receiver name
+and queue.
 
 A transaction that stores events reads the row without a lock. The one that runs RESUME locks this row first, and then
 its row in the table `receiver_state`.

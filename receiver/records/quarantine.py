@@ -175,8 +175,7 @@ DISCARD: Final = sql(
     f" discarded_at = IF(discarded_at < {_REQUESTED_AT}, discarded_at, UTC_TIMESTAMP(6))"
     " WHERE $scope AND delivery_id IN ($ids)"
 )
-"""Discard these deliveries, and end their requests. A discarded row without a request keeps its time.
-"""
+"""Discard these deliveries, and end their requests. A discarded row without a request keeps its time."""
 REQUEST_RETRY: Final = sql(
     "UPDATE receiver_quarantine SET times_seen = IF(discarded_at IS NULL, 0, times_seen),"
     f" discarded_at = IF(discarded_at IS NULL, NULL, {_REQUESTED_AT}) WHERE $scope AND delivery_id IN ($ids)"
@@ -196,7 +195,8 @@ END_REQUEST: Final = sql(f"UPDATE receiver_quarantine SET {_CLEAR_REQUEST}, {_RE
 OPEN_WITH_MARKER: Final = sql(f"SELECT delivery_id {_FROM_OPEN} AND delivery_id IN ($ids) AND LOCATE($mark, event)")
 """Find those of these deliveries that are open, and whose event contains the text `$mark`.
 
-That text marks an `exactly_once` task, whose function runs while its event is stored. So a discard fails the task.
+The result of each `exactly_once` task has that text, but so can others. The function of such a task runs while its
+event is stored, so a discard means that it has not run, and may have to be reported to Celery as a failure.
 """
 UNSTORED: Final = sql(
     f"SELECT /*+ INDEX(q PRIMARY) */ {_COLUMNS} {_FROM_SCOPE} AND delivery_id IN ($ids) AND NOT {_IS_STORED}"
@@ -247,8 +247,8 @@ OUTLINES: Final = sql(
 )
 """Read events for display. A large one comes without its result.
 
-But if it contains `$mark`, it is of an `exactly_once` task, and its result holds the task's own message. Then only the
-arguments and the outcome are left out of that.
+But if it contains `$mark`, its result is in a format of ours: the message of an `exactly_once` task, or the outcome of
+a Celery task. Then only the message's arguments, the outcome and the return value are left out of the result.
 """
 TAKE_OVER: Final = sql(
     "UPDATE IGNORE receiver_quarantine AS q SET consumer_name = $name WHERE consumer_name IN ($others)"

@@ -51,8 +51,7 @@ STORE_VALUE: Final = (
 READ: Final = f"SELECT attempt_id, session_id, value FROM receiver_receipts WHERE {_WHERE_STEP}"
 READ_LOCKING: Final = (
     f"SELECT step, attempt_id, value FROM receiver_receipts WHERE {_WHERE_HISTORY} AND step IN (%(step)s,"
-    " %(note_step)s)"
-    " FOR SHARE"
+    " %(note_step)s) FOR SHARE"
 )
 """Read a receipt and its note with a lock, for a transaction whose snapshot can be older than they are."""
 SHORT_VALUES: Final = (

@@ -39,7 +39,8 @@ _PRUNED_UNTIL: Final = "pruned_until"
 TASKS_PRUNED_UNTIL: Final = "tasks_pruned_until"
 """The name of a second copy of that time, for a reader that must be sure that events were really deleted.
 
-The first copy does not prove that, because `receiver bind` of release 0.2.0 also wrote it, without deleting anything.
+The first copy does not prove that, because `receiver bind` of release 0.2.0 also wrote it, although older events
+could still arrive.
 """
 _REMOVED_UNTIL: Final = "removed_until"
 _WHOLE_DATABASE: Final = {"consumer_name": SHARED_OWNER, "queue_id": ""}

@@ -1,4 +1,4 @@
-"""The SQL with which `receiver.testing` lists and clears the outbox in an application's own tests.
+"""The SQL that lists and clears the outbox in an application's own tests (`receiver.testing`, `django.under_test`).
 
 The statements are plain strings, so that Django's tests need not load SQLAlchemy for them.
 """

@@ -59,8 +59,7 @@ _TABLE_AND_SET: Final = (
 )
 CREATE: Final = sql(
     f"INSERT INTO {_TABLE_AND_SET}, result = $result, consumer_name = $consumer_name, queue_id = $queue_id,"
-    " task_id = $task_id,"
-    " applied_events = 1, created_at = UTC_TIMESTAMP(6)"
+    " task_id = $task_id, applied_events = 1, created_at = UTC_TIMESTAMP(6)"
 )
 REPLACE: Final = sql(f"UPDATE {_TABLE_AND_SET}, result = $result {_WHERE_TASK}")
 REPLACE_BUT_RESULT: Final = sql(f"UPDATE {_TABLE_AND_SET} {_WHERE_TASK}")

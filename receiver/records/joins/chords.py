@@ -56,10 +56,10 @@ SELECT_MEMBERS: Final = (
 
 
 def as_blocked_row(row: dict[str, Any]) -> dict[str, Any]:
-    """Return the outbox row of a chord's task as blocked. Its members report themselves, so it is never polled.
+    """Return the outbox row of a chord's task as blocked. Its members report themselves, so it needs no check.
 
-    The INSERT subtracts `head_start_s` from the present time to get `due_at`, the time of the next poll. So a negative
-    value puts that decades ahead.
+    The INSERT subtracts `head_start_s` from the present time to get `due_at`, which for a blocked row is the time of
+    its next check. So a negative value puts that decades ahead.
     """
     return row | {"state": RowState.BLOCKED.value, "reason": row.get("reason"), "head_start_s": -NEVER_S}
 

@@ -4,9 +4,9 @@ The *relay*, a loop in every receiver, submits the rows to Orbit. The state of a
 are written as waiting, become submitted, and are pruned. A blocked row waits for other tasks, which its *join* counts.
 A *refused* row is set aside until an operator or a replay decides about it, and a *discarded* row was given up.
 
-A *replay* delivers results again, as after a restore from a backup. The application's code then submits their follow-up
-tasks again, which is called to *derive* them. Those may have run already, so their rows are written as refused, and are
-then compared with Orbit.
+A *replay* delivers results again, as after a restore from a backup. The application's code then submits, or *derives*,
+their follow-up tasks again. Those may have run already, so their rows are written as refused, and are then compared
+with Orbit.
 
 These are all transitions. The statements in capitals are in `transitions`, and the callers are here or in `receiver`.
 

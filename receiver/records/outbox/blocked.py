@@ -2,8 +2,9 @@
 
 There are two kinds: a task with the option `after`, and the callback of a Celery chord. What such a row waits for is
 counted in its *join*, a row of `receiver_joins`. A new row with `after` has no join yet, and carries the awaited keys
-after its request. A periodic *check* (`receiver.flows.checks`) makes the join, and releases the row once the join is
-complete. The dashboard, `receiver status` and pruning also read these rows.
+after its request. A periodic *check* (`receiver.flows.checks`) makes the join, and counts the tasks that were missed.
+Whichever transaction completes the join releases the row, which is normally the one that stores the last result. The
+dashboard, `receiver status` and pruning also read these rows.
 
 A row is identified by its idempotency key (`operation_key`) and its `queue_id`, which is empty if the row names no
 queue. In the parameters, `$queue_id` is a value of that column, `$own` is the receiver's queue, and `$most` limits the
@@ -109,7 +110,7 @@ UNCHECKED: Final = sql(
     f" AND j.state IN ('{JoinState.WAITING}', '{JoinState.HELD}')"
 )
 """Show whether the checks keep up: count the rows with `after` that have no join yet, and find by how many seconds the
-latest check is overdue. A row with a join is overdue since its `due_at`. A row without one is overdue since it was
+most overdue check is late. A row with a join is late since its `due_at`. A row without one is late since it was
 written, because a check moves `due_at` forward even if it then fails to make the join.
 """
 NAMES: Final = sql(
@@ -124,9 +125,7 @@ BY_CALLBACK: Final = sql(
     " STRAIGHT_JOIN receiver_outbox FORCE INDEX (PRIMARY) USING (operation_key, queue_id)"
     f" WHERE CAST({_PAYLOAD_FIELD.format('headers.id')} AS BINARY) IN ($ids) ORDER BY newest.due_at DESC LIMIT 1"
 )
-"""Find a chord by its callback's Celery id. Chords have the highest `due_at`, so this order reads the newest ones
-first.
-"""
+"""Find a chord by its callback's Celery id. Chords have the highest `due_at`, so the newest are read first."""
 READ_AFTER_KEYS: Final = sql(
     f"SELECT {AFTER_KEYS} FROM receiver_outbox FORCE INDEX (PRIMARY)"
     " WHERE operation_key = $key AND queue_id = $queue_id"

@@ -54,7 +54,7 @@ WAITING_KEYS: Final = sql(
     "SELECT CAST(operation_key AS BINARY) FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE state = '{RowState.WAITING}' AND queue_id IN ($queue_id, '') AND created_at < $before LIMIT $most"
 )
-"""Find the keys of old rows that are still not marked as submitted. Orbit may have such a task already, if its sender
+"""Find the keys of old rows that are still not marked as submitted. Orbit may have such a task already, if a relay
 died before it could mark the row. Retention must keep the key in Orbit, or the next submission would run it again."""
 WITHOUT_SUCCESS: Final = sql(
     f"SELECT o.operation_key, o.request_bytes, o.state <> '{RowState.DISCARDED}'"

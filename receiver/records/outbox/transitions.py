@@ -4,7 +4,8 @@ The two exceptions are the INSERT of senders (`inserts`) and the clean-up of tes
 package's docstring has the table of state transitions, and names who makes each. `states` explains the columns.
 
 The *relay* is the loop that submits waiting rows to Orbit. A *blocked* row waits for other tasks, which its *join*
-counts, and a periodic *check* releases it. A *refused* row is set aside for an operator.
+counts. It is normally *released* by the transaction that stores their last result. A row with `after` also has a
+periodic *check*, which makes its join and counts what was missed. A *refused* row is set aside for an operator.
 
 A *replay* delivers results again, as after a restore from a backup, and so writes their follow-up tasks again. These
 may have run already. So their `reason` ends with the text `$unchecked`, and they are refused until they are compared

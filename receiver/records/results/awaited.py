@@ -1,7 +1,7 @@
 """The SQL for a hint row in `receiver_results`, which says that a caller of `AsyncResult.get()` waits for a task.
 
-Workers store results in batches if nobody needs them at once. A worker that finds this row does not delay that task's
-result. `receiver.celery.results.waiting` writes it. This module does no I/O, and does not import Celery.
+A worker lets Orbit deliver a result later, in a batch, if nobody needs it at once. It does not do so if it finds this
+row, which `receiver.celery.results.waiting` writes. This module does no I/O, and does not import Celery.
 
 The row has no content. It needs no cleanup of its own: the table also holds pieces of large values, and pruning takes
 the row for a piece that nothing refers to, and deletes it. That also works in workers of release 0.7.0.

@@ -4,8 +4,8 @@ A *revocation* is a row which says that the application has cancelled a task. It
 idempotency key or by Celery's id or stamp. A worker calls `find_revocations` or `find_revocations_and_awaited` before
 it runs a task. The sender's INSERT is in `rows`. A `queue_id` of '' means that the sender has named no queue.
 
-A key can be used again, so a revocation only applies to a task that was written before it. `find_written_at` returns
-that time of a task.
+A key or an id can be used again, so whether a revocation applies depends on when the task was written; see
+`Revocation.covers`. `find_written_at` returns that time.
 
 A task that was submitted with `after` is *blocked*: it stays in the outbox until other tasks have ended, which a row of
 `receiver_joins`, its *join*, tracks. Its *release* then gives its outbox row a new time.
@@ -63,7 +63,7 @@ cancellation that is not committed yet, so that column does not say when the app
 
 
 async def find_revocations(reader: RowReader, targets: Collection[Target]) -> list[tuple[Target, Revocation]] | None:
-    """Return the revocations of these targets, and maybe others, or None if the table is empty or missing.
+    """Return the revocations of these targets, and maybe others, or None if the table is empty, missing or denied.
 
     Safe to cancel.
     """
