@@ -6,8 +6,8 @@ result was refused), or in Orbit. `show task` searches all of these.
 
 Output is a mapping of field names to JSON values (`Members`), and `word` turns a text into such a value.
 
-A *key* is a task's idempotency key. Each retry is a new task in Orbit, so one key or one Celery id can stand for
-several tasks. Orbit's list of the tasks with one Celery id is that id's *history*.
+A *key* is a task's idempotency key. A retry by Celery or by an operator is a new task in Orbit, so one key or one
+Celery id can stand for several tasks. Orbit's list of the tasks with one Celery id is that id's *history*.
 """
 
 from __future__ import annotations

@@ -3,7 +3,9 @@
 monitor, tally        /metrics, /livez and /readyz of a running receiver, and the counters behind them
 survey                runs the checks of `receiver status`, `receiver doctor` and the dashboard
 unanswered            stands in for the result of a query that has failed
-problems              turns their findings into advice, with `outbox_problems` and `flow_problems`
+problems              turns their findings into advice
+outbox_problems       that advice for the outbox
+flow_problems         that advice for chords, and for tasks that wait for others
 backlog, task_counts  count the deliveries and the tasks that wait in Orbit
 beat                  which worker runs Celery's scheduler
 mistakes              stores the handler's mistakes until an operator dismisses them

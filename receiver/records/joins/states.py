@@ -19,7 +19,7 @@ FAILED: Final = "FAILED"
 """These four are states of a member. PENDING has not finished yet, and MISSING means that the outbox has no task with
 its key. In any other state, the member has finished. Further states come from `TaskResult`, as in HOLDING_STATES."""
 HOLDING_STATES: Final = [FAILED, "CANCELLED", "NEEDS_REVIEW", "REFUSED", "DISCARDED", MISSING]
-"""The states of a member that keep a task from starting until an operator acts."""
+"""The states of a member that keep a task from starting until that member succeeds after all."""
 
 
 class JoinState(StrEnum):
@@ -30,7 +30,7 @@ class JoinState(StrEnum):
     the join does not know its size or its blocked task."""
     WAITING = "waiting"
     HELD = "held"
-    """A member has failed or is missing, so the task needs an operator."""
+    """A member has failed or is missing, so the task waits until it succeeds after all, or an operator decides."""
     FAILED = "failed"
     """All members of a chord have finished, but not all have succeeded."""
     READY = "ready"
