@@ -296,7 +296,7 @@ class StatementFailed(DatabaseError):
 
 
 class DuplicateKey(DatabaseError):
-    """A statement with duplicate_ok=True found an existing key (1062). The transaction will also be rolled back."""
+    """A statement with report_duplicate=True found an existing key (1062). The transaction will also be rolled back."""
 
     def __init__(self) -> None:
         super().__init__(DUPLICATE_KEY, Kind.DATA)

@@ -114,21 +114,21 @@ class Transaction:
         statement: Source,
         parameters: Mapping[str, Parameter] = _NO_PARAMETERS,
         *,
-        duplicate_ok: bool = False,
+        report_duplicate: bool = False,
     ) -> Done:
         """Run a statement that changes data.
 
-        Raises DuplicateKey (only with duplicate_ok), StatementFailed, and TypeError for wrong parameters. A
+        Raises DuplicateKey (only with report_duplicate), StatementFailed, and TypeError for wrong parameters. A
         cancellation closes the connection, and the server rolls back.
         """
-        result = await self._send(statement, parameters, duplicate_ok=duplicate_ok)
+        result = await self._send(statement, parameters, report_duplicate=report_duplicate)
         return Done(result.affected_rows)
 
     async def fetch(
         self, statement: Source, parameters: Mapping[str, Parameter] = _NO_PARAMETERS
     ) -> list[tuple[Any, ...]]:
         """Run a query and return all its rows. Raises the same exceptions as `execute`."""
-        result = await self._send(statement, parameters, duplicate_ok=False)
+        result = await self._send(statement, parameters, report_duplicate=False)
         return list(result.rows or ())
 
     async def fetch_whole(
@@ -159,16 +159,16 @@ class Transaction:
         self.rolled_back = self._ended = True
         return rows
 
-    async def together(self, *asked: BoundStatement, duplicate_ok: bool = False) -> list[Answer]:
+    async def together(self, *asked: BoundStatement, report_duplicate: bool = False) -> list[Answer]:
         """Run several statements in order: as one text in one round trip where possible, else one after the other.
 
         Use this for statements that do not need each other's answers. If one fails, the next ones do not run. Raises
-        the exceptions of `execute`. `duplicate_ok` only applies to the first statement. The time limit is that of one
+        the exceptions of `execute`. `report_duplicate` only applies to the first statement. The time limit is that of one
         statement. A cancellation closes the connection.
         """
         self._refuse_if_over()
         await self._set_back()
-        results = await self._exchange(*(self._sql(*one) for one in asked), duplicate_ok=duplicate_ok)
+        results = await self._exchange(*(self._sql(*one) for one in asked), report_duplicate=report_duplicate)
         return [Answer(list(result.rows or ()), result.affected_rows) for result in results]
 
     async def application(self) -> Application:
@@ -219,7 +219,7 @@ class Transaction:
             unreadable = StatementFailed(None, Kind.DATA, "a row could not be read")
             self._doom(unreadable if isinstance(error, Exception) else StatementFailed(None, Kind.RETRY, CANCELLED))
         elif classify_application(errno, oceanbase=self.is_oceanbase).is_transient:
-            self._doomed_by(error, duplicate_ok=False)
+            self._doomed_by(error, report_duplicate=False)
         else:
             # An error packet does not say whether the transaction is still open. The next OK packet does.
             await self._exchange(b"DO 0")
@@ -280,12 +280,12 @@ class Transaction:
             self._connection.drop()
             self._doom(StatementFailed(None, Kind.DEFECT, "the work ended before its statement did"))
 
-    async def _send(self, statement: Source, parameters: Mapping[str, Parameter], *, duplicate_ok: bool) -> Result:
+    async def _send(self, statement: Source, parameters: Mapping[str, Parameter], *, report_duplicate: bool) -> Result:
         self._refuse_if_over()
         await self._set_back()
-        return (await self._exchange(self._sql(statement, parameters), duplicate_ok=duplicate_ok))[0]
+        return (await self._exchange(self._sql(statement, parameters), report_duplicate=report_duplicate))[0]
 
-    async def _exchange(self, *texts: bytes, duplicate_ok: bool = False) -> list[Result]:
+    async def _exchange(self, *texts: bytes, report_duplicate: bool = False) -> list[Result]:
         self._refuse_if_over()
         precondition, self._precondition = self._precondition, None
         ahead = () if precondition is None else (self._sql(*precondition.query),)
@@ -313,8 +313,8 @@ class Transaction:
             error = caught
         finally:
             self._sending = False
-        duplicate_ok = duplicate_ok and len(results) == len(ahead)
-        failure = None if error is None else self._doomed_by(error, duplicate_ok=duplicate_ok)
+        report_duplicate = report_duplicate and len(results) == len(ahead)
+        failure = None if error is None else self._doomed_by(error, report_duplicate=report_duplicate)
         if precondition is not None and isinstance(failure, Exception | None):
             self._hear(precondition, results)
         if failure is not None:
@@ -359,11 +359,11 @@ class Transaction:
             raise self._doom(StatementFailed(None, Kind.DATA, reason))
         return sql
 
-    def _doomed_by(self, error: BaseException, *, duplicate_ok: bool) -> BaseException:
+    def _doomed_by(self, error: BaseException, *, report_duplicate: bool) -> BaseException:
         errno = errno_of(error)
         if not keeps_connection(errno, oceanbase=self.is_oceanbase):
             self._connection.drop()
-        if duplicate_ok and errno == 1062:
+        if report_duplicate and errno == 1062:
             return self._doom(DuplicateKey())
         reason = "no answer in time" if isinstance(error, TimeoutError) else _unnumbered(error, errno)
         failure = self._doom(

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from orbit.protocol.json.strict import Value
     from orbit.protocol.worker.assignment import AssignedTask
     from orbit.sdk.runner.call import AnyCall
-    from orbit.sdk.runner.outcome import Word
+    from orbit.sdk.runner.outcome import HandlerOutcome
     from receiver.app.back_pressure import BackPressure
     from receiver.app.definition import App
     from receiver.outbox.revoked import RevocationReader
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 
 class AppGate:
-    """Implements the runner's protocol `Gate`. A `Word` is an attempt's outcome, and None lets the task go on.
+    """Implements the runner's protocol `Gate`. A `HandlerOutcome` is an attempt's outcome, and None lets the task go on.
 
     `receiver work` sets `has_blocked`, `revoked` and `back_pressure` once its receiver has started.
     """
@@ -62,20 +62,20 @@ class AppGate:
         # With `reach_s=0`, a revocation does not apply to a task that is sent later with the same key.
         return RevocationLookup(key, (make_target("key", key),), reach_s=0) if key else None
 
-    async def check(self, task: AssignedTask) -> Word | None:
+    async def check(self, task: AssignedTask) -> HandlerOutcome | None:
         """Return the outcome "cancelled" for a revoked task, so that it does not run, or else None. Safe to cancel."""
         # `Withdrew` is the outcome of a cancelled attempt. With `asks`, the runner also asks Orbit to cancel the task.
         return Withdrew(REVOKED, None, asks=True) if await self._revocation_of(task) else None
 
-    async def admit(self, task: AssignedTask) -> Word | None:
+    async def admit(self, task: AssignedTask) -> HandlerOutcome | None:
         """Let every task start. Celery's gate applies rate limits here, just before the task's function."""
 
     def began(self, task: AssignedTask, call: AnyCall) -> None:
         """Do nothing. This hook notes that a task has begun, but an App's `cancel` does not stop a running task."""
 
-    def ended(self, call: AnyCall) -> Word | None:
-        """Return the outcome of the task's function (`call.word`) unchanged."""
-        return call.word
+    def ended(self, call: AnyCall) -> HandlerOutcome | None:
+        """Return the outcome of the task's function (`call.outcome`) unchanged."""
+        return call.outcome
 
     def try_report(self, task: AssignedTask, result: str | None) -> bool:
         """Whether a success can be reported to Orbit now. Back pressure only delays one whose body has yet to run."""

@@ -237,7 +237,7 @@ class Store:
         earlier_names = () if calls is None else self._earlier_names()
         reads_views = compare or bool(earlier_names)
         if reads_views:  # otherwise, the INSERT is sent together with the views' statement, which saves a round trip
-            await transaction.execute(insert_events, duplicate_ok=True)
+            await transaction.execute(insert_events, report_duplicate=True)
 
         # Find the events that are not newer than their views, and the tasks that have already succeeded.
         not_newer: dict[str, Verdict] = {}
@@ -266,7 +266,7 @@ class Store:
             writes.append((ADVANCE_MANY if calls is None else ADVANCE_UNLESS_SUCCEEDED).of(views))
         if views := [record.view for record in newer if record.task_id in succeeded_tasks]:
             writes.append(ADVANCE_MANY.of(views))
-        await transaction.together(*((write, {}) for write in writes), duplicate_ok=not reads_views)
+        await transaction.together(*((write, {}) for write in writes), report_duplicate=not reads_views)
 
         events = [record.event for record in newer if record.event_id not in handled_earlier]
         if calls is not None:

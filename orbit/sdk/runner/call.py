@@ -14,7 +14,7 @@ from orbit.runtime import lease_clock
 from orbit.sdk.runner.current import RunningAttempt
 from orbit.sdk.runner.handlers import RegisteredHandler, StopReason, TaskContext
 from orbit.sdk.runner.invocation import Invocation
-from orbit.sdk.runner.outcome import NOT_CALLED, Code, Crashed, Word
+from orbit.sdk.runner.outcome import NOT_CALLED, Code, Crashed, HandlerOutcome
 from orbit.sdk.runner.threads import Threads
 from orbit.sdk.usercode.functions import close
 from orbit.tracing import Span
@@ -30,7 +30,7 @@ class AnyCall(Protocol):
     """A running handler, in this process or in a child. Only for the event loop's thread."""
 
     @property
-    def word(self) -> Word | None:
+    def outcome(self) -> HandlerOutcome | None:
         """The outcome, or None while the handler is running."""
 
     @property
@@ -92,8 +92,8 @@ class Call:
                 run.end(NOT_CALLED)
 
     @property
-    def word(self) -> Word | None:
-        return self._run.word
+    def outcome(self) -> HandlerOutcome | None:
+        return self._run.outcome
 
     @property
     def ended_at(self) -> float | None:
@@ -106,7 +106,7 @@ class Call:
     @property
     def done(self) -> bool:
         """Whether the handler has ended."""
-        return self._run.word is not None
+        return self._run.outcome is not None
 
     def stop(self, reason: StopReason) -> None:
         """Tell the handler to stop through its context. Also cancel it if it is async."""
@@ -131,7 +131,7 @@ class Call:
         if self._run.rest is not None:  # cancelled before the first step of what the function had returned
             close(self._run.rest)
             self._run.end(Crashed(Code.HANDLER_CANCELLED))
-        elif self.word is None:
+        elif self.outcome is None:
             # Cancelled before its first step, or ended by a signal's exception between two of our own lines.
             self._run.end(NOT_CALLED if task.cancelled() else INTERRUPTED)
         if not task.cancelled():
@@ -139,7 +139,7 @@ class Call:
         self._ended()
 
     def _leave_thread(self, loop: asyncio.AbstractEventLoop) -> None:
-        if self.word is None and self._run.rest is None:
+        if self.outcome is None and self._run.rest is None:
             # Another thread can raise an exception in this one at any line, as some libraries for timeouts do.
             self._run.end(INTERRUPTED)
         try:

@@ -25,7 +25,7 @@ from orbit.sdk.runner.handlers import (
     WorkerCancelled,
     WorkerFailure,
 )
-from orbit.sdk.runner.outcome import REASONS, Code, Crashed, Uncalled, Word, error_of, raised, returned
+from orbit.sdk.runner.outcome import REASONS, Code, Crashed, Uncalled, HandlerOutcome, error_of, raised, returned
 from orbit.sdk.usercode.django import OrmThread, fresh_connections
 from orbit.sdk.usercode.exceptions import class_name, details, is_a, line_of, logs_details, members
 from orbit.sdk.usercode.forks import leave_child
@@ -81,7 +81,7 @@ class Invocation:
         self._limits = limits
         self._clock = clock
         self._process = os.getpid()
-        self.word: Word | None = None
+        self.outcome: HandlerOutcome | None = None
         """The outcome, or None while the handler is running."""
         self.ended_at: float | None = None
         self.rest: Awaitable[Any] | None = None
@@ -153,19 +153,19 @@ class Invocation:
             self.end(Uncalled(Code.INVALID_PAYLOAD))
         return None
 
-    def _returned(self, value: object) -> Word:
-        word = returned(value, self._limits)
-        if isinstance(word, Crashed):
-            self._log_refusal(word)
-        return word
+    def _returned(self, value: object) -> HandlerOutcome:
+        outcome = returned(value, self._limits)
+        if isinstance(outcome, Crashed):
+            self._log_refusal(outcome)
+        return outcome
 
-    def raised(self, error: BaseException) -> Word:
+    def raised(self, error: BaseException) -> HandlerOutcome:
         """Log an exception of the handler, and return what it means."""
         leave_child(self._process, error)
         if self._on_error is not None:
             self._on_error(error)
-        word = raised(error, self._limits)
-        if isinstance(word, Crashed) and word.exception is not None:
+        outcome = raised(error, self._limits)
+        if isinstance(outcome, Crashed) and outcome.exception is not None:
             (first, *others) = members(error)
             trace = details(error).get("traceback")
             emit(
@@ -174,7 +174,7 @@ class Invocation:
                 "handler %s: attempt %s raised %s at %s%s",
                 self._handler,
                 self._context.attempt_id,
-                word.exception,
+                outcome.exception,
                 line_of(error),
                 NO_CODE if is_a(first, WorkerFailure, WorkerCancelled) and not others else "",
                 error=error,
@@ -182,15 +182,17 @@ class Invocation:
                 # Indented, so that no line of a message looks like a record of the log.
                 exc_text=None if trace is None else f"    {trace}".replace("\n", "\n    "),
             )
-        elif isinstance(word, Crashed) and word.code is not Code.HANDLER_CANCELLED:
-            self._log_refusal(word)  # of the details of a failure
-        return word
+        elif isinstance(outcome, Crashed) and outcome.code is not Code.HANDLER_CANCELLED:
+            self._log_refusal(outcome)  # of the details of a failure
+        return outcome
 
-    def _log_refusal(self, word: Crashed) -> None:
-        where = f": {word.part}" if word.part else ""
-        _log.warning("handler %s: attempt %s: %s%s", self._handler, self._context.attempt_id, REASONS[word.code], where)
+    def _log_refusal(self, outcome: Crashed) -> None:
+        where = f": {outcome.part}" if outcome.part else ""
+        _log.warning(
+            "handler %s: attempt %s: %s%s", self._handler, self._context.attempt_id, REASONS[outcome.code], where
+        )
 
-    def end(self, word: Word) -> None:
+    def end(self, outcome: HandlerOutcome) -> None:
         """Store the outcome."""
         leave_child(self._process)
         self.ended_at = self._clock()
@@ -199,5 +201,5 @@ class Invocation:
             self._attempt.state.clear()
         self._orm_thread.close()
         if self._span is not None:
-            self._span.end(error_of(word))
-        self.word = word
+            self._span.end(error_of(outcome))
+        self.outcome = outcome

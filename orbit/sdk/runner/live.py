@@ -16,7 +16,7 @@ from orbit.protocol.worker.assignment import AssignedTask
 from orbit.protocol.worker.attempt import Attempt
 from orbit.sdk.runner.call import AnyCall
 from orbit.sdk.runner.handlers import RegisteredHandler, StopReason
-from orbit.sdk.runner.outcome import Report, Word
+from orbit.sdk.runner.outcome import Report, HandlerOutcome
 from orbit.sdk.runner.rules import NEXT_STAGES, Stage
 from orbit.sdk.session.changes import Changes
 from orbit.sdk.worker.lease import WorkerLease, WorkerResult
@@ -54,7 +54,7 @@ class Live:
         self.call: AnyCall | None = None
         self.time_limit = math.inf
         """The end of the attempt's time, once the handler was called."""
-        self.checking: asyncio.Task[Word | None] | None = None
+        self.checking: asyncio.Task[HandlerOutcome | None] | None = None
         """The task that asks the gate while the start is under way. It belongs to the pipeline."""
         self.renewing: asyncio.Task[None] | None = None
         """The task that renews the lease. It belongs to the pipeline."""
@@ -70,7 +70,7 @@ class Live:
     @property
     def running(self) -> bool:
         """Whether its handler is running."""
-        return self.call is not None and self.call.word is None
+        return self.call is not None and self.call.outcome is None
 
     @property
     def told(self) -> StopReason | None:

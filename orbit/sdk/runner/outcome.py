@@ -145,7 +145,7 @@ class Uncalled:
     at: str | None = None
 
 
-Word: TypeAlias = Returned | Failed | Withdrew | Crashed | Uncalled
+HandlerOutcome: TypeAlias = Returned | Failed | Withdrew | Crashed | Uncalled
 """What a handler that has ended says, or why it never began."""
 
 NOT_CALLED: Final = Uncalled(Code.HANDLER_NOT_CALLED)
@@ -166,18 +166,18 @@ class Report:
     retry_after_ms: int | None = None
 
 
-def error_of(word: Word) -> str | None:
+def error_of(outcome: HandlerOutcome) -> str | None:
     """Return the class or the code of the handler's error, or None if it returned a result."""
-    match word:
+    match outcome:
         case Returned():
             return None
         case Crashed(exception=str() as exception):
             return exception
         case _:
-            return str(word.code)
+            return str(outcome.code)
 
 
-def returned(value: object, limits: Limits) -> Word:
+def returned(value: object, limits: Limits) -> HandlerOutcome:
     """Convert the return value of a handler. This never raises, whatever the value's own code does."""
     try:
         return Returned(text_of(value, limits))
@@ -189,7 +189,7 @@ def _refused(error: Unfit | TooLarge) -> Crashed:
     return Crashed(Code.INVALID_RESULT, part=error.part) if isinstance(error, Unfit) else Crashed(Code.RESULT_TOO_LARGE)
 
 
-def raised(error: BaseException, limits: Limits) -> Word:
+def raised(error: BaseException, limits: Limits) -> HandlerOutcome:
     """Convert an exception of a handler. This never raises, whatever the exception's own code does.
 
     A group means the same as its members, if all are of one kind: an `asyncio.TaskGroup` raises one for every failure.
@@ -199,8 +199,8 @@ def raised(error: BaseException, limits: Limits) -> Word:
     def all_are(*kinds: type[BaseException]) -> bool:
         return all(is_a(one, *kinds) for one in inside)
 
-    if (all_are(WorkerFailure) or all_are(WorkerCancelled)) and (word := _own_word(inside, limits)):
-        return word
+    if (all_are(WorkerFailure) or all_are(WorkerCancelled)) and (outcome := _declared_outcome(inside, limits)):
+        return outcome
     if all_are(asyncio.CancelledError):
         return Crashed(Code.HANDLER_CANCELLED)
     if all_are(GaveWay):
@@ -213,7 +213,7 @@ def raised(error: BaseException, limits: Limits) -> Word:
     return Crashed(Code.HANDLER_EXITED if exited else Code.HANDLER_RAISED, class_name(error), line=portable_line(error))
 
 
-def _own_word(errors: Sequence[Any], limits: Limits) -> Word | None:
+def _declared_outcome(errors: Sequence[Any], limits: Limits) -> HandlerOutcome | None:
     """Convert exceptions that are all a WorkerFailure, or all a WorkerCancelled. Return None if a code is not valid.
 
     The first one counts. Another attempt is only safe if every failure says so.
@@ -241,16 +241,16 @@ def _longest_wait_ms(failures: Sequence[Any]) -> int | None:
     return max(waits, default=None)
 
 
-def judge(word: Word | None, stop: StopReason | None, *, asked: bool) -> Report:
-    """Return the report. `word` is None if the handler has not ended. `stop` is the last reason to stop."""
-    if word is None:
+def judge(outcome: HandlerOutcome | None, stop: StopReason | None, *, asked: bool) -> Report:
+    """Return the report. `outcome` is None if the handler has not ended. `stop` is the last reason to stop."""
+    if outcome is None:
         assert stop is not None, "a handler only has no outcome if it was told to stop"
         return unknown(_STOPPED[stop])
-    if isinstance(word, Uncalled):
-        return uncalled(word, asked=asked)
+    if isinstance(outcome, Uncalled):
+        return uncalled(outcome, asked=asked)
     if stop in TOO_LATE:
-        return _late(word, stop)
-    match word:
+        return _late(outcome, stop)
+    match outcome:
         case Returned(result):
             report = Report(outcome=Outcome.SUCCEEDED, result=result)
         case Failed(code, retryable, details, wait_ms):
@@ -270,7 +270,7 @@ def judge(word: Word | None, stop: StopReason | None, *, asked: bool) -> Report:
     return report
 
 
-def uncalled(word: Uncalled = NOT_CALLED, *, asked: bool) -> Report:
+def uncalled(outcome: Uncalled = NOT_CALLED, *, asked: bool) -> Report:
     """Return the report about a started attempt whose handler was not called: it has no effect.
 
     Another attempt may help, unless it is the payload that cannot be read.
@@ -280,9 +280,9 @@ def uncalled(word: Uncalled = NOT_CALLED, *, asked: bool) -> Report:
         return Report(outcome=Outcome.CANCELLED, error_code=code, result=_evidence(code))
     return Report(
         outcome=Outcome.FAILED,
-        error_code=word.code,
-        retryable=word.code is Code.HANDLER_NOT_CALLED,
-        result=_evidence(word.code, at=word.at),
+        error_code=outcome.code,
+        retryable=outcome.code is Code.HANDLER_NOT_CALLED,
+        result=_evidence(outcome.code, at=outcome.at),
     )
 
 
@@ -291,11 +291,11 @@ def unknown(code: Code, **evidence: str | None) -> Report:
     return Report(outcome=Outcome.UNKNOWN, error_code=code, result=_evidence(code, **evidence))
 
 
-def _late(word: Returned | Failed | Withdrew | Crashed, stop: StopReason | None) -> Report:
+def _late(outcome: Returned | Failed | Withdrew | Crashed, stop: StopReason | None) -> Report:
     assert stop is not None
     code = _STOPPED[stop]
-    said: dict[str, Any] = {"late": _SAYS[type(word)].value}
-    match word:
+    said: dict[str, Any] = {"late": _SAYS[type(outcome)].value}
+    match outcome:
         case Returned(content) | Failed(_, _, content) | Withdrew(_, content):
             if content is not None:
                 said["late_result"] = msgspec.Raw(content.encode())

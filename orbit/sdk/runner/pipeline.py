@@ -27,7 +27,7 @@ from orbit.sdk.runner.handlers import Cancelled, RegisteredHandler, StopReason
 from orbit.sdk.runner.invocation import context_of
 from orbit.sdk.runner.link import GaveUp, Link, PermanentRefusal
 from orbit.sdk.runner.live import Execution
-from orbit.sdk.runner.outcome import NOT_CALLED, TOO_LATE, Withdrew, Word, judge, uncalled
+from orbit.sdk.runner.outcome import NOT_CALLED, TOO_LATE, Withdrew, HandlerOutcome, judge, uncalled
 from orbit.sdk.runner.processes.children import Children
 from orbit.sdk.runner.processes.messages import Job
 from orbit.sdk.runner.renewals import keep_renewing
@@ -198,7 +198,7 @@ class Pipeline:
         def must_stop() -> bool:
             return live.asked or live.over or live.stopped is not None or lease_clock.now() >= live.deadline
 
-        async def ask(gate: Gate) -> Word | None:
+        async def ask(gate: Gate) -> HandlerOutcome | None:
             refusal = await (live.checking or gate.check(execution.task))
             return refusal or await gate.admit(execution.task)
 
@@ -209,8 +209,8 @@ class Pipeline:
                 await live.changes.until(lambda: asking.done() or must_stop(), live.deadline)
         finally:
             asking.cancel()
-        word = NOT_CALLED if must_stop() else asking.result()
-        return execution if word is None else await self._conclude(execution, word)
+        outcome = NOT_CALLED if must_stop() else asking.result()
+        return execution if outcome is None else await self._conclude(execution, outcome)
 
     async def _call(self, execution: Execution) -> Execution:
         """Call the handler. Wait until it ends, until its deadline, or until it must stop."""
@@ -255,7 +255,7 @@ class Pipeline:
             )
         elif live.stopped is StopReason.DEADLINE and not call.killable:  # a child's call logs this, with the line
             _log.warning("handler %s: attempt %s ran out of time", execution.handler, live.attempt.attempt_id)
-        return await self._conclude(execution, call.word if self._gate is None else self._gate.ended(call))
+        return await self._conclude(execution, call.outcome if self._gate is None else self._gate.ended(call))
 
     async def _hold_report(self, execution: Execution) -> None:
         """Let the gate delay a success. The wait must cost no attempt, so it takes at most half of the time left."""
@@ -275,14 +275,14 @@ class Pipeline:
         finally:
             waiting.cancel()
 
-    async def _conclude(self, execution: Execution, word: Word | None) -> Execution:
-        """Decide the report. `word` is None if the handler has not ended."""
+    async def _conclude(self, execution: Execution, outcome: HandlerOutcome | None) -> Execution:
+        """Decide the report. `outcome` is None if the handler has not ended."""
         live = execution.live
         live.judge()
         told, asked = live.told, live.asked
-        if isinstance(word, Withdrew) and word.asks and not asked and told not in TOO_LATE:
+        if isinstance(outcome, Withdrew) and outcome.asks and not asked and told not in TOO_LATE:
             asked = await self._ask_to_cancel(execution)
-        return execution.to(Stage.REPORTING, report=judge(word, told, asked=asked), unheard=word is None)
+        return execution.to(Stage.REPORTING, report=judge(outcome, told, asked=asked), unheard=outcome is None)
 
     async def _ask_to_cancel(self, execution: Execution) -> bool:
         """Store the request without which Orbit refuses CANCELLED. Return whether it has it. Tries for one lease."""

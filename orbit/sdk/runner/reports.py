@@ -98,7 +98,7 @@ class Reporter:
         if live.call is None or not execution.unheard:
             return execution
         await live.changes.until(lambda: not live.running)
-        late = judge(live.call.word, live.told, asked=live.asked)
+        late = judge(live.call.outcome, live.told, asked=live.asked)
         try:
             await self._report(replace(execution, report=late, finish_id=new_id()))
         except PermanentRefusal as refused:

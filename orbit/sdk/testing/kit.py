@@ -123,7 +123,7 @@ async def run_handler(
         await changes.until(lambda: call.done or running.stopped is not None)
         if running.stopped is not None and not call.done:
             await changes.until(lambda: call.done, lease_clock.now() + GRACE_S[running.stopped])
-        word = call.word
+        outcome = call.outcome
     finally:
         watching.cancel()
         await asyncio.wait([watching])
@@ -132,7 +132,7 @@ async def run_handler(
             await changes.until(lambda: call.done, lease_clock.now() + GRACE_S[StopReason.SHUTDOWN])
         threads.close()
     told = running.stopped or context.cancelled.reason
-    report = judge(word, told, asked=context.cancelled.requested)
+    report = judge(outcome, told, asked=context.cancelled.requested)
     return HandlerReport(
         outcome=report.outcome,
         error_code=report.error_code,

@@ -239,7 +239,7 @@ class Ledger:
         """
         queue = {"queue_id": queue_id}
         asked = (*before, (_LOCK_QUEUE, queue), *then)
-        answers = await tx.together(*asked, duplicate_ok=bool(before))
+        answers = await tx.together(*asked, report_duplicate=bool(before))
         locked = answers.pop(len(before))
         if not locked.rows:
             raise ApiError(ErrorCode.NOT_FOUND, "there is no such queue")

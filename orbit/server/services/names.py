@@ -132,7 +132,7 @@ async def _find(tx: Transaction, table: sql.Named, identity: Mapping[str, str], 
         raise UnknownName(f"there is no {kind} {identity['name']}")
     made = new_id()
     try:
-        await tx.execute(table.make, {**identity, table.id: made}, duplicate_ok=True)
+        await tx.execute(table.make, {**identity, table.id: made}, report_duplicate=True)
     except DuplicateKey:
         raise Raced from None
     return Found(made, created=True)

@@ -91,7 +91,7 @@ async def once(
     async def write(tx: Transaction) -> None:
         statement, _ = receipts([operation])
         try:
-            await tx.execute(statement, duplicate_ok=True)
+            await tx.execute(statement, report_duplicate=True)
         except DuplicateKey:
             raise Seen from None
         await work(tx)

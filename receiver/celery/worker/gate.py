@@ -2,12 +2,12 @@
 
 A *gate* is the object that Orbit's runner consults about each task. It calls `check` and `admit` before the task runs,
 `began` and `ended` around the call, and `may_wait` for its result. `check`, `admit` and `ended` can return an outcome
-(the runner's type `Word`), which is then reported instead of the task's own. `AppGate` is the gate for all tasks, and
+(the runner's type `HandlerOutcome`), which is then reported instead of the task's own. `AppGate` is the gate for all tasks, and
 this subclass adds what Celery's worker does.
 
 A *slot* is the capacity for one running task.
 
-The runner keeps a task's own outcome in `call.word`, which is None while it runs. The outcomes are `Returned`,
+The runner keeps a task's own outcome in `call.outcome`, which is None while it runs. The outcomes are `Returned`,
 `Failed`, `Withdrew` (cancelled), `Crashed` (its effect is unknown) and `Uncalled` (its function never began).
 """
 
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from orbit.protocol.json.strict import Value
     from orbit.protocol.worker.assignment import AssignedTask
     from orbit.sdk.runner.call import AnyCall
-    from orbit.sdk.runner.outcome import Word
+    from orbit.sdk.runner.outcome import HandlerOutcome
     from receiver.app.definition import App
     from receiver.celery.messages.conversion import Message
 
@@ -120,7 +120,7 @@ class CeleryGate(AppGate):
     def _has_our_backend(self) -> bool:
         return self._app.celery is not None and is_used_by(self._app.celery)
 
-    async def admit(self, task: AssignedTask) -> Word | None:
+    async def admit(self, task: AssignedTask) -> HandlerOutcome | None:
         """Apply the rate limit. Return None once the task may start, or else the outcome to report. Safe to cancel.
 
         A task that is too early either waits here, or goes back to Orbit as a retryable failure; see `rates`.
@@ -159,7 +159,7 @@ class CeleryGate(AppGate):
                 self._watch_for_terminations(), name="receiver-celery-terminate"
             )
 
-    def ended(self, call: AnyCall) -> Word | None:
+    def ended(self, call: AnyCall) -> HandlerOutcome | None:
         """Return the outcome of a call. One that we have terminated counts as revoked, unless it had its own outcome.
 
         Otherwise it would look like a crash, which an operator has to review.
@@ -169,10 +169,10 @@ class CeleryGate(AppGate):
             # A child process may have written the task's next step to the outbox. It cannot wake the relay of this
             # process, which submits those rows to Orbit, so do that here.
             note_write()
-        if running and running.terminate_signal and isinstance(call.word, Crashed | Uncalled):
+        if running and running.terminate_signal and isinstance(call.outcome, Crashed | Uncalled):
             # With `asks`, the runner itself requests the cancellation from Orbit, which knows of none.
             return Withdrew(REVOKED, strict.canonical({"signal": running.terminate_signal}).decode(), asks=True)
-        return call.word
+        return call.outcome
 
     def may_wait(self, task: AssignedTask, result: str | None) -> bool:
         """Whether a task's success may be stored later, in a batch, because nothing is waiting for it.
@@ -213,7 +213,7 @@ class CeleryGate(AppGate):
             return
         revocation = await self._revocation_of(running.task)
         signal_name = revocation.terminate_signal if revocation else None
-        if signal_name and signal_name != running.terminate_signal and call.word is None:
+        if signal_name and signal_name != running.terminate_signal and call.outcome is None:
             _log.info("terminating a revoked task", celery_id=running.celery_id, signal=signal_name)
             running.terminate_signal = signal_name
             call.terminate(signal.Signals.__members__.get(signal_name, signal.SIGTERM))

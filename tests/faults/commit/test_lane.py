@@ -132,12 +132,12 @@ async def test_only_the_same_transaction_again_decides(bench: LaneBench) -> None
                 await lane.run(inserting("a"), budget_s=BUDGET_S)
         again = bench.lane(replace(PATIENT, row_lock_s=1))
         with pytest.raises(NotCommitted) as caught:
-            await again.run(lambda tx: tx.execute(INSERT, {"id": "a"}, duplicate_ok=True), budget_s=BUDGET_S)
+            await again.run(lambda tx: tx.execute(INSERT, {"id": "a"}, report_duplicate=True), budget_s=BUDGET_S)
         assert (caught.value.errno, caught.value.kind) == (1205, Kind.RETRY)
         release.set()
         await held.wait_finished(PATIENCE_S)
         with pytest.raises(DuplicateKey):
-            await again.run(lambda tx: tx.execute(INSERT, {"id": "a"}, duplicate_ok=True), budget_s=BUDGET_S)
+            await again.run(lambda tx: tx.execute(INSERT, {"id": "a"}, report_duplicate=True), budget_s=BUDGET_S)
 
 
 async def test_an_answer_that_comes_too_late_is_read_by_nobody(bench: LaneBench) -> None:

@@ -30,7 +30,7 @@ async def test_the_work_gets_only_its_own_answers(bench, lane):
     answers = await lane.run(lambda tx: tx.together((INSERT, {"id": "a"}), (COUNT, {})), budget_s=PATIENCE_S)
     assert (len(answers), answers[0].rowcount, answers[1].rows) == (2, 1, [(1,)])
     with pytest.raises(DuplicateKey):
-        await lane.run(lambda tx: tx.execute(INSERT, {"id": "a"}, duplicate_ok=True), budget_s=PATIENCE_S)
+        await lane.run(lambda tx: tx.execute(INSERT, {"id": "a"}, report_duplicate=True), budget_s=PATIENCE_S)
     assert await bench.ids() == ["a"]
 
 
@@ -39,7 +39,7 @@ async def test_the_work_gets_only_its_own_answers(bench, lane):
 async def test_after_an_objection_nothing_commits_even_if_the_work_goes_on(bench, lane, change, row):
     async def stubborn(transaction):
         with suppress(DatabaseError):
-            await transaction.execute(INSERT, {"id": row}, duplicate_ok=True)
+            await transaction.execute(INSERT, {"id": row}, report_duplicate=True)
 
     await lane.run(inserting("known"), budget_s=PATIENCE_S)
     await bench.sql(change)

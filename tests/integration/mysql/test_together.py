@@ -70,7 +70,7 @@ async def test_after_a_failure_nobody_waits_for_the_locks_of_later_statements(be
     lane = bench.lane(replace(PATIENT, statement_s=LONG_S, row_lock_s=1, cleanup_s=0.1))
 
     async def work(transaction: Transaction) -> None:
-        await transaction.together(failing, (WAIT, {}), duplicate_ok=True)
+        await transaction.together(failing, (WAIT, {}), report_duplicate=True)
 
     async with another_session(bench):
         with pytest.raises(error) as caught:
@@ -85,7 +85,7 @@ async def test_a_cancellation_between_two_answers_is_not_lost(bench: LaneBench) 
     lane = bench.lane(replace(PATIENT, statement_s=LONG_S, cleanup_s=LONG_S))
 
     async def work(transaction: Transaction) -> None:
-        await transaction.together((INSERT, {"id": "new"}), (WAIT, {}), duplicate_ok=True)
+        await transaction.together((INSERT, {"id": "new"}), (WAIT, {}), report_duplicate=True)
 
     async with another_session(bench):
         task = asyncio.create_task(lane.run(work, budget_s=LONG_S))

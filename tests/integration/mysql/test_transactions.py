@@ -103,7 +103,7 @@ async def test_a_duplicate_key_is_one_only_where_it_is_expected(bench: LaneBench
     await lane.run(inserting("a"), budget_s=BUDGET_S)
 
     with pytest.raises(DuplicateKey):
-        await lane.run(lambda tx: tx.execute(INSERT, {"id": "a"}, duplicate_ok=True), budget_s=BUDGET_S)
+        await lane.run(lambda tx: tx.execute(INSERT, {"id": "a"}, report_duplicate=True), budget_s=BUDGET_S)
     assert lane.last_outcome is CommitOutcome.NOT_COMMITTED
     with pytest.raises(NotCommitted) as caught:
         await lane.run(lambda tx: tx.execute(INSERT, {"id": "a"}), budget_s=BUDGET_S)
@@ -117,7 +117,7 @@ async def test_an_expected_duplicate_key_dooms_the_transaction_too(bench: LaneBe
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "b"})
         with pytest.raises(DuplicateKey):
-            await transaction.execute(INSERT, {"id": "a"}, duplicate_ok=True)
+            await transaction.execute(INSERT, {"id": "a"}, report_duplicate=True)
 
     with pytest.raises(NotCommitted) as caught:
         await lane.run(work, budget_s=BUDGET_S)
@@ -128,7 +128,7 @@ async def test_an_expected_duplicate_key_dooms_the_transaction_too(bench: LaneBe
 async def test_expecting_a_duplicate_hides_no_other_failure(bench: LaneBench) -> None:
     lane = bench.lane()
     with pytest.raises(NotCommitted) as caught:
-        await lane.run(lambda tx: tx.execute(INSERT, {"id": "x" * 65}, duplicate_ok=True), budget_s=BUDGET_S)
+        await lane.run(lambda tx: tx.execute(INSERT, {"id": "x" * 65}, report_duplicate=True), budget_s=BUDGET_S)
     assert (caught.value.errno, caught.value.kind) == (1406, Kind.DATA)
 
 
@@ -228,15 +228,15 @@ async def test_an_error_holds_nothing_of_the_servers_text(bench: LaneBench) -> N
     await lane.run(inserting("canary"), budget_s=BUDGET_S)
     for expected in (True, False):
         with pytest.raises((NotCommitted, DuplicateKey)) as caught:
-            await lane.run(_inserting_the_canary(duplicate_ok=expected), budget_s=BUDGET_S)
+            await lane.run(_inserting_the_canary(report_duplicate=expected), budget_s=BUDGET_S)
         shown = "".join(traceback.format_exception(caught.value))
         assert "Duplicate entry" not in shown
         assert "pymysql" not in shown
         assert caught.value.__context__ is None
 
 
-def _inserting_the_canary(*, duplicate_ok: bool) -> Callable[[Transaction], Awaitable[object]]:
-    return lambda transaction: transaction.execute(INSERT, {"id": "canary"}, duplicate_ok=duplicate_ok)
+def _inserting_the_canary(*, report_duplicate: bool) -> Callable[[Transaction], Awaitable[object]]:
+    return lambda transaction: transaction.execute(INSERT, {"id": "canary"}, report_duplicate=report_duplicate)
 
 
 async def test_define_runs_one_ddl_statement(bench: LaneBench) -> None:
@@ -335,7 +335,7 @@ async def test_of_statements_together_only_the_first_may_meet_a_known_key(bench:
     for asked, error in (([known, new], DuplicateKey), ([new, known], NotCommitted)):
 
         async def work(tx: Transaction, asked: Any = asked) -> None:
-            await tx.together(*asked, duplicate_ok=True)
+            await tx.together(*asked, report_duplicate=True)
 
         with pytest.raises(error):
             await lane.run(work, budget_s=BUDGET_S)

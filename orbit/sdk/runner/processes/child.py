@@ -84,14 +84,14 @@ class _Child:
             self._interruptible = False
         except BaseException as error:  # noqa: BLE001 - a signal's exception can come between any two lines
             self._interruptible = False
-            if run.word is None:
+            if run.outcome is None:
                 run.end(run.raised(error))
         self._own.attempt = None
         signal.alarm(0)  # it would hit the next task
         flush_streams()
         self._tasks += 1
-        assert run.word is not None and run.ended_at is not None  # noqa: PT018
-        return Done(run.word, run.ended_at, self._own.spent or self._is_worn(), self._own.spent)
+        assert run.outcome is not None and run.ended_at is not None  # noqa: PT018
+        return Done(run.outcome, run.ended_at, self._own.spent or self._is_worn(), self._own.spent)
 
     def _await_rest(self, run: Invocation) -> None:
         """A decorator has hidden an async function."""

@@ -18,8 +18,8 @@ from orbit.runtime import lease_clock
 from orbit.runtime.task_logs import about_task
 from orbit.sdk.errors import OrbitError
 from orbit.sdk.runner.handlers import StopReason
-from orbit.sdk.runner.outcome import NOT_CALLED, TOO_LATE, Code, Crashed, Word
-from orbit.sdk.runner.processes.ends import name_of, word_of
+from orbit.sdk.runner.outcome import NOT_CALLED, TOO_LATE, Code, Crashed, HandlerOutcome
+from orbit.sdk.runner.processes.ends import name_of, outcome_of_exit
 from orbit.sdk.runner.processes.family import kill_group
 from orbit.sdk.runner.processes.messages import Done, Exit, Job, Reader, frame
 from orbit.sdk.runner.processes.server import ForkServer
@@ -48,7 +48,7 @@ class ChildCall:
 
     def __init__(self, job: Job, leased_until: float, ended: Callable[[], None]) -> None:
         self.job = job
-        self.word: Word | None = None
+        self.outcome: HandlerOutcome | None = None
         self.ended_at: float | None = None
         self.told: StopReason | None = None
         self._leased_until = leased_until
@@ -76,7 +76,7 @@ class ChildCall:
 
     def stop(self, reason: StopReason) -> None:
         """Tell the handler to stop, and have it interrupted and killed if it does not."""
-        if self.word is not None:
+        if self.outcome is not None:
             return
         if self._child is None:
             self.end(NOT_CALLED)
@@ -112,27 +112,31 @@ class ChildCall:
         self._after_stop = _earlier(self._after_stop, lease_clock.now(), Force(math.inf, RETIRE_S))
         self.set_times()
 
-    def end(self, word: Word, at: float | None = None) -> None:
+    def end(self, outcome: HandlerOutcome, at: float | None = None) -> None:
         """Store the outcome."""
-        self.word, self.ended_at, self._child = word, at or lease_clock.now(), None
+        self.outcome, self.ended_at, self._child = outcome, at or lease_clock.now(), None
         self._ended()
 
     def exited(self, end: Exit, stacks: bytes) -> None:
         """End the call, because its child is gone."""
         why = self.told or "its time or its lease ended"
         if self.answer is None:
-            broke = word_of(end, stacks)
+            broke = outcome_of_exit(end, stacks)
             if end.killed and self._child is not None and self._child.past_own_limit:
                 broke = replace(broke, code=Code.EXECUTION_DEADLINE)
             how = f"was killed ({why})" if end.killed else f"crashed with {broke.exception}"
             _log.error("%s %s at %s", self, how, broke.line or "an unknown line")
             self.end(broke)
             return
-        if isinstance(word := self.answer.word, Crashed) and word.code is Code.HANDLER_CANCELLED and word.line:
-            _log.warning("%s was interrupted (%s) at %s", self, why, word.line)
+        if (
+            isinstance(outcome := self.answer.outcome, Crashed)
+            and outcome.code is Code.HANDLER_CANCELLED
+            and outcome.line
+        ):
+            _log.warning("%s was interrupted (%s) at %s", self, why, outcome.line)
         elif self.told in TOO_LATE:
             _log.warning("%s ended after it was told to stop (%s), so its outcome does not count", self, why)
-        self.end(word, self.answer.ended_at)
+        self.end(outcome, self.answer.ended_at)
 
     def set_times(self) -> None:
         """Tell the fork server when to act. It does so even if the worker is frozen by then."""
@@ -310,7 +314,7 @@ class Children:
     def _dispatch(self) -> None:
         while self._waiting and (self._idle or self._closing or not self._usable):
             call = self._waiting.popleft()
-            if call.word is not None:  # stopped while it waited
+            if call.outcome is not None:  # stopped while it waited
                 continue
             if self._idle:
                 call.begin(self._idle.pop())  # the one that worked last has its memory in the CPU's caches
@@ -332,7 +336,7 @@ class Children:
             self._ready(child, message)
         elif fit and call.told is None and not message.awaits_exit:
             child.call, fit = None, not message.needs_recycling
-            call.end(message.word, message.ended_at)
+            call.end(message.outcome, message.ended_at)
         else:
             call.await_exit(message)
             fit = False

@@ -18,7 +18,7 @@ _FRAME: Final = re.compile(rb'^  File "(.*)", line (\d+) in ', re.MULTILINE)
 _RUNNER: Final = f"{Path(__file__).parents[1]}/"
 
 
-def word_of(end: Exit, stacks: bytes) -> Crashed:
+def outcome_of_exit(end: Exit, stacks: bytes) -> Crashed:
     """Return the outcome of a handler whose process has ended. `stacks` is all that its `faulthandler` wrote."""
     line = _line_of(stacks)
     if end.killed:

@@ -14,7 +14,7 @@ from orbit.sdk.runner.rules import CLEANUP_S
 
 if TYPE_CHECKING:
     from orbit.protocol.worker.assignment import AssignedTask
-    from orbit.sdk.runner.outcome import Word
+    from orbit.sdk.runner.outcome import HandlerOutcome
 
 _LENGTH: Final = struct.Struct("I")
 _READ_BYTES: Final = 64 * 1024
@@ -34,7 +34,7 @@ class Done(NamedTuple):
     After a time limit, it can have threads or connections that are still at work. The answer then `awaits_exit`.
     """
 
-    word: Word
+    outcome: HandlerOutcome
     ended_at: float
     needs_recycling: bool
     awaits_exit: bool

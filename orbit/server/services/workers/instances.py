@@ -203,7 +203,7 @@ async def _register(tx: Transaction, platform: Platform, caller: Caller, hello: 
                 "created_at": now,
                 "updated_at": now,
             },
-            duplicate_ok=True,
+            report_duplicate=True,
         )
     except DuplicateKey:
         raise _Raced from None

@@ -56,7 +56,7 @@ async def report_of(function, **options):
     call = Call(handler, None, CONTEXT, threads=threads, limits=Limits(), ended=ended.set)
     await ended.wait()
     threads.close()
-    return judge(call.word, None, asked=False)
+    return judge(call.outcome, None, asked=False)
 
 
 @pytest.mark.parametrize("kind", [plain, awaited, decorated])

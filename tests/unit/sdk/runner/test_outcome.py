@@ -24,7 +24,7 @@ from orbit.sdk.runner.outcome import (
     Returned,
     Uncalled,
     Withdrew,
-    Word,
+    HandlerOutcome,
     judge,
     raised,
     returned,
@@ -84,7 +84,7 @@ def evidence(text: str | None) -> dict[str, Any]:
     ],
 )
 def test_every_end_of_a_handler_has_its_report(
-    word: Word | None, stop: StopReason | None, asked: bool, outcome: str, code: str | None
+    word: HandlerOutcome | None, stop: StopReason | None, asked: bool, outcome: str, code: str | None
 ) -> None:
     report = judge(word, stop, asked=asked)
     assert (report.outcome.value, report.error_code) == (outcome, code)
@@ -248,7 +248,7 @@ def group(*errors: BaseException) -> BaseExceptionGroup[BaseException]:
         (ExceptionGroup("x", [ValueError()]), Crashed(Code.HANDLER_RAISED, "ExceptionGroup")),
     ],
 )
-def test_a_group_of_one_kind_means_the_same_as_its_members(error: BaseException, word: Word) -> None:
+def test_a_group_of_one_kind_means_the_same_as_its_members(error: BaseException, word: HandlerOutcome) -> None:
     assert raised(error, LIMITS) == word
 
 
