@@ -163,8 +163,8 @@ class Transaction:
         """Run several statements in order: as one text in one round trip where possible, else one after the other.
 
         Use this for statements that do not need each other's answers. If one fails, the next ones do not run. Raises
-        the exceptions of `execute`. `report_duplicate` only applies to the first statement. The time limit is that of one
-        statement. A cancellation closes the connection.
+        the exceptions of `execute`. `report_duplicate` only applies to the first statement. The time limit is that of
+        one statement. A cancellation closes the connection.
         """
         self._refuse_if_over()
         await self._set_back()

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 
 class AppGate:
-    """Implements the runner's protocol `Gate`. A `HandlerOutcome` is an attempt's outcome, and None lets the task go on.
+    """Implements the runner's protocol `Gate`. A `HandlerOutcome` ends the attempt, and None lets it go on.
 
     `receiver work` sets `has_blocked`, `revoked` and `back_pressure` once its receiver has started.
     """

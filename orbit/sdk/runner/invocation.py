@@ -25,7 +25,7 @@ from orbit.sdk.runner.handlers import (
     WorkerCancelled,
     WorkerFailure,
 )
-from orbit.sdk.runner.outcome import REASONS, Code, Crashed, Uncalled, HandlerOutcome, error_of, raised, returned
+from orbit.sdk.runner.outcome import REASONS, Code, Crashed, HandlerOutcome, Uncalled, error_of, raised, returned
 from orbit.sdk.usercode.django import OrmThread, fresh_connections
 from orbit.sdk.usercode.exceptions import class_name, details, is_a, line_of, logs_details, members
 from orbit.sdk.usercode.forks import leave_child

@@ -16,7 +16,7 @@ from orbit.protocol.worker.assignment import AssignedTask
 from orbit.protocol.worker.attempt import Attempt
 from orbit.sdk.runner.call import AnyCall
 from orbit.sdk.runner.handlers import RegisteredHandler, StopReason
-from orbit.sdk.runner.outcome import Report, HandlerOutcome
+from orbit.sdk.runner.outcome import HandlerOutcome, Report
 from orbit.sdk.runner.rules import NEXT_STAGES, Stage
 from orbit.sdk.session.changes import Changes
 from orbit.sdk.worker.lease import WorkerLease, WorkerResult

@@ -27,7 +27,7 @@ from orbit.sdk.runner.handlers import Cancelled, RegisteredHandler, StopReason
 from orbit.sdk.runner.invocation import context_of
 from orbit.sdk.runner.link import GaveUp, Link, PermanentRefusal
 from orbit.sdk.runner.live import Execution
-from orbit.sdk.runner.outcome import NOT_CALLED, TOO_LATE, Withdrew, HandlerOutcome, judge, uncalled
+from orbit.sdk.runner.outcome import NOT_CALLED, TOO_LATE, HandlerOutcome, Withdrew, judge, uncalled
 from orbit.sdk.runner.processes.children import Children
 from orbit.sdk.runner.processes.messages import Job
 from orbit.sdk.runner.renewals import keep_renewing

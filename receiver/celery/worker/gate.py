@@ -2,7 +2,7 @@
 
 A *gate* is the object that Orbit's runner consults about each task. It calls `check` and `admit` before the task runs,
 `began` and `ended` around the call, and `may_wait` for its result. `check`, `admit` and `ended` can return an outcome
-(the runner's type `HandlerOutcome`), which is then reported instead of the task's own. `AppGate` is the gate for all tasks, and
+(a `HandlerOutcome`), which is then reported instead of the task's own. `AppGate` is the gate for all tasks, and
 this subclass adds what Celery's worker does.
 
 A *slot* is the capacity for one running task.
