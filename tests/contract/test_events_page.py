@@ -1,4 +1,4 @@
-"""docs/reference/protocol-events.md: its tables are those of the code, and both ends accept its examples."""
+"""docs/reference/protocol-events.md: its tables are the code's, and both ends accept consumer-conversations.md."""
 
 from __future__ import annotations
 

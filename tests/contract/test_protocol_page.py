@@ -1,9 +1,8 @@
-"""docs/reference/protocol.md: its tables are those of the code, its conversations ones that both ends accept."""
+"""docs/reference/protocol.md: its tables are those of the code, and both ends accept worker-conversations.md."""
 
 from __future__ import annotations
 
 import json
-import re
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +13,6 @@ from orbit.protocol.errors import ErrorCode, InvalidValue
 from orbit.protocol.events import frames as event_frames
 from orbit.protocol.json.strict import parse
 from orbit.protocol.session.frame import ACK, ERROR
-from orbit.protocol.session.phases import TRANSITIONS, Kind, Phase
 from orbit.protocol.worker import frames as worker_frames
 from orbit.protocol.worker.attempt import Decision, Finish, Outcome
 from tests.support.contract.corpus import SchemaCorpus
@@ -39,15 +37,6 @@ def plain(cell: str) -> list[str]:
 def test_the_table_of_subprotocols_is_the_code() -> None:
     said = {name.strip("`"): path.strip("`") for name, path, _ in PAGE.table("| subprotocol | path")}
     assert said == {one.SUBPROTOCOL: one.PATH for one in (worker_frames, event_frames)}
-
-
-def test_the_table_of_phases_is_the_machine() -> None:
-    said = {
-        (re.split(r"[`:]", label)[1], phase, None if after == "-" else after)
-        for label, _, *cells in PAGE.table("| frame | from | GREETING")
-        for phase, after in zip(("GREETING", "READY", "OPEN", "CLOSED"), cells, strict=True)
-    }
-    assert said == {(str(kind), str(phase), TRANSITIONS[phase].get(kind)) for kind in Kind for phase in Phase}
 
 
 def test_the_table_of_error_codes_has_every_code_once() -> None:

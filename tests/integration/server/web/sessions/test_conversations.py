@@ -1,4 +1,4 @@
-"""The conversations of docs/reference/protocol.md and docs/reference/protocol-events.md, held with a real node.
+"""The conversations of tests/contract/*-conversations.md, held with a real node.
 
 The client's frames are sent as they stand on the page. The node's have the same members and values; only ids, secrets
 and times are its own. What happens between two frames, such as a cancellation, is done by the test after the frame
