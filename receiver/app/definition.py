@@ -20,7 +20,17 @@ the payload as the result, and the task's function, its *body*, runs as the resu
 The result of a Celery task can also carry an *outcome*: the states for Celery's result backend, and the next tasks of
 its chain or chord. The transaction that stores the result writes those too; see `receiver.flows.outcome`.
 
-Methods that say "Not for applications" have public names only because other modules of the receiver call them.
+A task's *versions* are its handler version and its payload version. All of Celery's messages have the payload version
+`exactly_once.CELERY`, whether or not their task has that option.
+
+Methods that say "Not for applications" have public names only because other modules of the receiver call them. Several
+private methods are called from other modules too:
+
+- `_function_for`, `_prepare_event`, `_follow_up_writer` and `_schedule_follow_ups` override those of `Router`. While a
+  result is stored, the first chooses its function, the second makes the event that this function gets, and the last two
+  arrange for the outcome and the next tasks to be written before the COMMIT.
+- `Task` calls `_cancel_task`, `_read_task`, their async forms, and `_receiver_name`. Django's App overrides the methods
+  that raise TypeError here.
 """
 
 from __future__ import annotations
@@ -115,6 +125,7 @@ class App(Router, WorkerRunner):
         self._defaults = parse_app_defaults(defaults, "defaults")
         self._queues: tuple[str, ...] | None = None
         self._queue_by_capability: dict[Capability, str | None] = {}
+        """The queue of each handler. None means that the workers of all queues run it."""
         self._defined_tasks: set[tuple[str, str]] = set()
         """The name and the queue name of each task that the application has defined."""
         # `_registry` is WorkerRunner's table of handlers. With these callbacks, it finds out which handlers this
@@ -236,6 +247,8 @@ class App(Router, WorkerRunner):
                 self.add_body(name, exactly_once.versions_of(handler), body)
 
         add(task.handler, task.body)
+        # Encrypted calls have a handler version that names their encryption key, so each key needs its own
+        # registration.
         self.for_each_key(lambda key_id: add(*task.for_key(key_id)))
         self.tasks.append(task)
         return task
@@ -254,7 +267,7 @@ class App(Router, WorkerRunner):
             raise InvalidConfiguration(problem + ("" if self.celery is None else queues_hint) + keys_hint)
         self._registry.add(handler)
         self._queue_by_capability[handler.capability] = queue_name
-        self._declare_type(name)
+        self._declare_type(name)  # so that its results are stored even if it has no result function
         if handler.capability.payload_version == exactly_once.CELERY:
             self._celery_names.add(name)
 
@@ -286,8 +299,15 @@ class App(Router, WorkerRunner):
     def _function_for(self, event: Event) -> UserFunction | None:
         """Return the function to call for a result event, or None if the event is only stored.
 
-        Raises NoRoute for a handed-back payload whose body this process lacks. The task has not run yet, so the event
-        must wait for a process that has the body.
+        The first case that applies decides:
+
+        1. The result carries a Celery task's outcome: see `_function_for_outcome`.
+        2. It is not a handed-back payload: the task's result function for this state. If an operator has declared the
+           success, a function from `add_resolution` takes its place.
+        3. It is a handed-back payload: the body with the task's name (`event.handler`) and the payload's versions.
+
+        Raises NoRoute for a handed-back payload whose body this process lacks, unless the application has called
+        `ignore` for that task. The task has not run yet, so the event must wait for a process that has the body.
         """
         if has_outcome(event):
             return self._function_for_outcome(event)
@@ -305,6 +325,7 @@ class App(Router, WorkerRunner):
 
     def has_function_for_success(self, name: str) -> bool:
         """Whether a function was registered for the successes of a type of task. Not for applications."""
+        # `_routes` is the Router's table of result functions, by task name and state. OTHER_TYPES is the fallback "*".
         return self._routes.get(name, self._routes.get(OTHER_TYPES, {})).get("SUCCEEDED") is not None
 
     def needs_row_at_once(self, name: str) -> bool:
@@ -347,9 +368,11 @@ class App(Router, WorkerRunner):
         """
         from receiver.flows.commit_hook import FlowCommitHook  # a process that only defines tasks need not load this
 
+        # The argument says whether another task can wait for an event's task.
         return FlowCommitHook(lambda event: event.handler not in self._celery_names)
 
     def _schedule_follow_ups(self, transaction: mysql.Transaction, event: Event) -> None:
+        """Have an event's outcome written before the COMMIT, if other code has called this App with the event."""
         from receiver.flows.commit_hook import add_outcome
 
         if has_outcome(event):

@@ -83,7 +83,7 @@ def parse_app_defaults(setting: object, where: str) -> TaskDefaults:
         raise InvalidConfiguration(f"{where}: cannot have {min(map(repr, unknown))}, only {', '.join(sorted(known))}")
     defaults: Any = dict(setting)
     try:
-        submission_defaults("task", defaults)
+        submission_defaults("task", defaults)  # only for its checks, with a made-up task name
         defaults["queue_name"] = parse_queue_name(defaults.get("queue_name"))
         defaults["retry_on"] = parse_retry_on(defaults.get("retry_on"))
     except (InvalidRequest, InvalidConfiguration) as error:
@@ -116,7 +116,10 @@ def merge_options(defaults: Options, overrides: Options) -> Options:
 
 
 def switches_schedule_off(options: TaskOptions) -> bool:
-    """Whether a definition gives `cron` or `every_s` only as None, as `cron=settings.NIGHTLY` can."""
+    """Whether a definition gives `cron` or `every_s` only as None, as `cron=settings.NIGHTLY` can.
+
+    `receiver work` then deletes the schedule of this name, whereas a definition without either option does not.
+    """
     triggers = [options.get(name) for name in _TRIGGER_OPTIONS if name in options]
     return bool(triggers) and all(value is None for value in triggers)
 
@@ -131,7 +134,7 @@ def build_schedule(name: str, handler: RegisteredHandler, options: TaskOptions) 
         raise InvalidConfiguration(f"task {name}: a schedule cannot have {min(refused)}")
     _check_timing(name, options)
     try:
-        msgspec.convert(name, Name)
+        msgspec.convert(name, Name)  # the schedule has the task's name, which must fit Orbit's type for it
         check_payload(name, handler, options.get("payload"))
     except msgspec.ValidationError:
         raise InvalidConfiguration(f"task {name}: the name of a schedule has at most 64 characters") from None
@@ -146,8 +149,10 @@ def _check_timing(name: str, options: TaskOptions) -> None:
     try:
         timing = timing_of(**{key: value for key, value in options.items() if key in _TIMING_OPTIONS})  # type: ignore[arg-type]
         if (cron := options.get("cron")) is not None:
+            # `plain` turns a subclass of `str`, or an object that stands in for one, into an ordinary string.
             check_cron(cron.value if isinstance(cron, Enum) else plain(cron))
         # Encode a request for this schedule, with a made-up queue id, and parse it as Orbit does, only for its errors.
+        # `written` makes the JSON, `convert` parses it, and `task_of` describes the task to be created.
         convert(written(DeclareSchedule(task=task_of("0" * 32, name, None), **timing)), DeclareSchedule)
         if timing["zone"] and cron is None:
             raise InvalidRequest("zone: is only for cron")

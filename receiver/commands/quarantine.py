@@ -16,6 +16,10 @@ There are four ways to try again:
 A *cause* is the short text with which Orbit remembers why a delivery has failed, as `receiver status` prints it.
 `everything` is the option --all. Output is a mapping of field names to JSON values (`Members`), which `printer.members`
 prints as one record, and `word` turns a text into such a value.
+
+A delivery can also be discarded directly in Orbit, which the table only learns from a running receiver. So the commands
+ask Orbit, with `find_orbit_discards` or `apply_orbit_discards`, and treat such rows as DISCARDED. `try_orbit_request`
+is for requests that a command can do without: if one fails, it prints the given message and returns None.
 """
 
 from __future__ import annotations
@@ -166,6 +170,7 @@ async def _store_events(
     async with Lane(settings.dsn, name="receiver-retry") as lane:
         await check_at_start(lane)
         subscription = await _check_binding(lane, settings)
+        # `names.others` are the names under which this receiver has stored events earlier.
         names = await read_names(lane, settings.scope, subscription)
         quarantine = Quarantine(lane, **settings.scope)
         store = Store(lane, **settings.store_arguments, earlier_names=lambda: names.others)
@@ -180,7 +185,7 @@ async def _store_events(
                 result = {"outcome": "discarded", "reason": "to store it all the same, add --include-discarded"}
             else:
                 result = await _try_to_store(store, quarantine, delivery_id)
-                if "reason" not in result:
+                if "reason" not in result:  # only a failure has a reason
                     stored_ids.add(delivery_id)
             printer.members({name: word(value) for name, value in ({"delivery_id": delivery_id} | result).items()})
         # `receiver replay` can fetch events from before the subscription existed. They have no delivery, so the
@@ -190,6 +195,8 @@ async def _store_events(
             for entry in await quarantine.list_entries()
             if entry.event_id == entry.delivery_id and entry.delivery_id in stored_ids
         ]
+    # The deliveries of the stored events are still unacknowledged. Orbit sends them once more, so that the running
+    # receiver finds them to be duplicates, and acknowledges them.
     if stored_ids:
         failure_message = "Orbit may only learn of the stored events after `receiver quarantine redeliver`"
         request = partial(_redeliver, attempts=1, is_selected=lambda delivery: delivery.delivery_id in stored_ids)
@@ -229,6 +236,8 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
         await check_essentials(lane)
         quarantine = Quarantine(lane, **settings.scope)
         await quarantine.discard(*delivery_ids)  # first, so that it takes effect even if Orbit fails
+        # `known_ids` collects the deliveries to discard in Orbit: first the given ones that have a row, and then the
+        # failed ones that Orbit finds. A given id that neither of them knows is reported as an error at the end.
         known_ids = set(await quarantine.read_states(delivery_ids))
         # Only Orbit can select by cause. It also knows the deliveries that have no row, as when the quarantine was
         # full.
@@ -299,7 +308,11 @@ async def grant(settings: ConsumeSettings, delivery_ids: Sequence[str], attempts
 
 
 async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription | None:
-    """Check that the subscription is bound to this receiver, and return it. Return None if Orbit is unavailable."""
+    """Check that the subscription is bound to this receiver, and return it. Return None if Orbit is unavailable.
+
+    The binding is Orbit's record of which receiver name and database take the subscription's events, and of whether
+    they need a handler. The check keeps a command with other settings from storing them.
+    """
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
             await check_binding(client, lane, settings)
@@ -342,6 +355,7 @@ async def _discard_in_orbit(settings: Settings, quarantine: Quarantine, delivery
         async with OrbitClient(settings.url, settings.credentials) as client:
             for attempt in range(1 + _DISCARD_RETRY_S):
                 await asyncio.sleep(1 if attempt else 0)
+                # The call returns the deliveries that a consumer still has, and only those are tried again.
                 if not (delivery_ids := await results.discard_in_orbit(client, quarantine, delivery_ids)):
                     return None
     except OrbitError as error:
@@ -357,6 +371,7 @@ async def _try_to_store(store: Store, quarantine: Quarantine, delivery_id: str) 
         applied = await retry_event(store, quarantine, delivery_id)
     except (EventRefused, Undecided) as error:
         reason = explain_refusal(error if isinstance(error, EventRefused) else error.failure)
+        # The handler of `resubmit` also fails on purpose, to refuse a result. That is no bug to repair.
         is_handler_bug = isinstance(error, HandlerFailed) and not resubmission.is_refusal(error)
         advice = "; repair the function" if is_handler_bug else ""
         return {"outcome": error.outcome, "reason": reason + advice}

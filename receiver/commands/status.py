@@ -10,6 +10,9 @@ after those of earlier releases.
 A *problem* makes the command exit with 1. Warnings and notes are only printed. The *verdict* is the one sentence that
 the dashboard also shows, such as "Everything works". A task *needs review* if it is unknown whether it has done its
 work, as after the death of its worker. A *flow* is a task that waits for other tasks.
+
+`as_typed` rewrites the commands in a message into the form that works in this project. A check that has failed to get
+its answer is `Unanswered`, and counts as a problem.
 """
 
 from __future__ import annotations
@@ -130,7 +133,11 @@ def _describe_beat_entries(entries: list[dict[str, Any]]) -> Iterator[str]:
 
 
 async def collect_status(settings: ConsumeSettings, http: Address | None) -> dict[str, Any]:
-    """Return the report. Its first field, `problems`, is a list of messages."""
+    """Return the report. Its first field, `problems`, is a list of messages.
+
+    The report starts as the survey's fields. Adding fields alternates with `_move_to_end` only to give all of them
+    their public order. `causes` and `task_overview` are None if they could not be read, and their fields are left out.
+    """
     async with OrbitClient(settings.url, settings.credentials) as client:
         survey, causes, is_paused, task_overview = await asyncio.gather(
             survey_receiver(settings, http),
@@ -167,6 +174,8 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
         report["verdict"] = decide_verdict(survey.all_problems, summary, survey.warnings).sentence
     _move_to_end(report, _BEAT_FIELDS)
     if summary is not None:  # not a problem, because a deploy or an autoscaler can be about to start the worker
+        # These are the queues whose tasks wait without a worker, and the encryption keys for which encrypted tasks wait
+        # because no worker has them.
         lacking = {"unserved_queues": summary.unserved, "missing_keys": summary.missing_keys}
         report |= {name: list(values) for name, values in lacking.items() if values}
     _move_to_end(report, _STALL_FIELDS)
@@ -235,6 +244,7 @@ def _parse_monitoring_pages(readyz: bytes, metrics: bytes) -> dict[str, Any]:
         CHECKS_KEY: {name: None if problem == "ok" else problem for name, problem in health["checks"].items()},
         "receiver": health["status"],
         "last_applied_at": format_time(datetime.fromtimestamp(applied_at, UTC)) if applied_at else None,
+        # The events whose COMMIT got no answer, so that it is still unknown whether they are stored.
         "unconfirmed_now": int(samples["receiver_unconfirmed_events",]),
         "events_last_15_min": {name: int(samples["receiver_recent_events", name]) for name in ("stored", "not_stored")},
         "events_since_start": {name: number for name, number in events.items() if number},

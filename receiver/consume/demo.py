@@ -60,18 +60,21 @@ class Demo:
         self._interrupted = interrupted
         self._deadline = lease_clock.now() + TIMEOUT_S
         self._task_id = ""
-        # The id of the event after its handler has returned, or the error.
+        # `_handle` sets this to the event's id once it has stored it twice. `_fail` sets an error. Either ends
+        # `_consume`.
         self._handled: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._second_result: Applied | None = None
 
     async def run(self) -> tuple[str, str]:
-        """Run the whole demo and return its two lines. All values in them were read; none is assumed.
+        """Run the whole demo and return two lines to print, whose values come from Orbit's and MySQL's real answers.
 
         Raises DemoFailed, DatabaseRefused, OrbitError and NotCommitted. When cancelled, it stops the consumer within 5
         s. Everything stays for inspection.
         """
         await check_at_start(self._lane)
-        # The new subscription is not bound to a receiver, so only the database can tell that there is a handler.
+        # A handler is the application's function for results. The demo stores its event without calling one, so it
+        # refuses a receiver that uses one. Orbit only records that for a subscription that a receiver has used, and the
+        # demo's is new, so ask the database.
         if (await read_database_identity(self._lane, self._settings)).handler:
             raise DemoFailed(
                 f"the receiver {self._settings.consumer_name} uses a handler, which the demo does not call;"
@@ -106,7 +109,7 @@ class Demo:
             new_operation_key(),
             SubmitTask(
                 queue_id=self._queue_id,
-                handler="receiver.demo",
+                handler="receiver.demo",  # here, Orbit's word for the name of a task
                 handler_version="v1",
                 payload_version="v1",
                 payload=msgspec.Raw(b"{}"),
@@ -128,7 +131,7 @@ class Demo:
             await consumer.stop(DRAIN_S)
             await asyncio.wait({running})
         if self._handled.done():
-            # An error from the handler is more important than a later error from the consumer.
+            # An error from `_handle` is more important than a later error from the consumer.
             self._handled.result()
         await running
         return consumer.counts
@@ -152,6 +155,7 @@ class Demo:
         _log.info(
             "stored twice", event_id=event.event_id, first=str(first.outcome), then=str(self._second_result.outcome)
         )
+        # `applied`: the event has updated the task's row. `duplicate`: the inbox already had the event.
         if not first.applied or not self._second_result.duplicate:
             raise DemoFailed(f"the event was {first.outcome}, then {self._second_result.outcome}")
         return event.event_id

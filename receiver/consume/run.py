@@ -10,6 +10,7 @@ Quarantine, QuarantineWriter     the dead-letter table for events that were refu
 EarlyRetry                       retries failed events once their cause may be fixed
 Relay                            submits the tasks in the outbox table to Orbit
 Fence                            notices that a backup is being loaded, and stops the storing
+OwnRetries                       releases or discards a delivery as an `exactly_once` task's own retry rules say
 Admission                        checks that this receiver may store events in this database
 Probe                            tests the database at the start and during an outage
 LossWatch, Recovery              find the acknowledged events that a restore has lost, and replay them
@@ -19,7 +20,9 @@ A `Lane` is one database connection, and a `LanePool` is a pool of them. The `al
 of them keep open together.
 
 An event is a task's result, and a delivery is Orbit's record of sending it to this receiver. The user's handler
-is a plain function, or an `App`, which defines tasks together with the functions that handle their results.
+is a plain function, or an `App`, which defines tasks together with the functions that handle their results. A
+*restore* loads a backup into the database, which so loses the events that were stored after that backup. An *embedded*
+Orbit keeps its own tables in that same database. `earlier_names` are the names that this receiver has had before.
 """
 
 from __future__ import annotations
@@ -150,6 +153,8 @@ async def consume(
         Lane(dsn, name="receiver-quarantine", hosts=hosts, allowance=allowance) as quarantine_lane,
         AsyncExitStack() as stack,
     ):
+        # First, the path of an event: the consumer receives it, and `handler` puts it into the queue, which
+        # passes it to the store. If it is refused, it goes to the quarantine.
         probe = Probe(probe_lane, **admission.for_store)
         store = Store(lanes, **admission.for_store)
         quarantine = Quarantine(lanes, **settings.scope)
@@ -176,6 +181,7 @@ async def consume(
         consumer = EventConsumer(
             client,
             settings.subscription_id,
+            # A SetHandler gets many deliveries in one call, instead of one at a time.
             SetHandler(handler, MAX_IN_FLIGHT, MAX_IN_FLIGHT_BYTES),
             concurrency=MAX_IN_FLIGHT
             if settings.handler is None or has_batches(settings.handler)
@@ -184,6 +190,7 @@ async def consume(
             renew_s=0,  # a transaction is much shorter than a lease, and the queue keeps all tries within it
             on_invalid=handler.invalid,
         )
+        # Second, the parts that work in the background. None of them is started yet.
         early_retry = EarlyRetry(client, settings.subscription_id, queue, quarantine, tally, admission=admission)
         loss_check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
         relay = Relay(
@@ -230,6 +237,7 @@ async def consume(
             address = await stack.enter_async_context(page(settings, client, monitor))
             _log.info("page", url=f"http://{address}/")
         retention = settings.retention if applies_retention else None
+        # Third, the startup. `shutdown.unless` cancels a step and returns False if a signal comes first.
         checked = await shutdown.unless(_run_startup_checks(client, settings, probe, admission, retention))
         if not (checked and await shutdown.unless(loss_watch.start()) and await shutdown.unless(early_retry.start())):
             _log.info("stopped before any delivery was taken")
@@ -241,6 +249,7 @@ async def consume(
             consumer_name=settings.consumer_name,
             handler=_name_in_log(settings.handler),
         )
+        # Last, consume until the shutdown, with the background loops beside the consumer.
         try:
             async with while_ready(monitor):
                 outages = _pause_in_outages(queue.health, consumer, store, probe, partial(fence.advance, lanes))
@@ -252,10 +261,10 @@ async def consume(
                 background_loops = [
                     outages,
                     early_retry.run(embedded=settings.embedded),
-                    early_retry.follow_requests(shutdown.drain),
+                    early_retry.follow_requests(shutdown.drain),  # carries out the retries that operators ask for
                     mistakes,
                     relay.run(),
-                    relay.leadership.run(allowance, shutdown.drain),
+                    relay.leadership.run(allowance, shutdown.drain),  # the election of a leader among the relays
                     fence_updates,
                     allowance.close_spare(),  # closes the idle connections that a burst has left
                 ]
@@ -368,7 +377,11 @@ def _name_in_log(handler: OnResult | None) -> str:
 async def _run_startup_checks(
     client: OrbitClient, settings: ConsumeSettings, probe: Probe, admission: Admission, retention: Retention | None
 ) -> None:
-    """Check the subscription and the database, and bind them to each other, before any delivery is taken."""
+    """Check the subscription and the database, and bind them to each other, before any delivery is taken.
+
+    The binding is Orbit's record of which receiver and database the subscription belongs to. It keeps a process with
+    the wrong database from acknowledging these events.
+    """
     subscription = await retry_while_unavailable(partial(find_subscription, client, settings))
     for check in probe.checks().values():
         await check()
@@ -391,6 +404,7 @@ async def _pause_in_outages(
     """Pause the consumer whenever the database is unavailable, and resume it when a probe succeeds."""
 
     async def is_outage_over(in_doubt: Event | None, probes: int) -> bool:
+        # `in_doubt` is the last event whose COMMIT got no answer, and `probes` counts the probes so far.
         # Update the fence first, because that is how it notices that the database was dropped for a restore, or that an
         # operator has ended the restore with a replay. An error is left to the probe, which logs what is wrong.
         with suppress(DatabaseError):
@@ -419,7 +433,7 @@ async def _run(
     try:
         await asyncio.wait({running, *background_tasks}, return_when=asyncio.FIRST_COMPLETED)
         if running.done() and not shutdown.hard.is_set():
-            await relay.finish()
+            await relay.finish()  # lets it submit the tasks that it has already taken from the outbox
     finally:
         for task in (running, *background_tasks, *stopping):
             task.cancel()

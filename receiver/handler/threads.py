@@ -31,8 +31,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 THREAD_NAME: Final = "receiver-handler"
-"""The module `background_work` marks each thread that a handler starts with that handler's call. It skips threads with
-this name, because their jobs already run in a copy of the call's context variables.
+"""When a handler starts a thread of its own, the module `background_work` notes to which call that thread belongs. It
+skips threads with this name, because their jobs already run in a copy of the call's context variables.
 """
 
 MAX_THREADS: Final = 512
@@ -44,15 +44,24 @@ _thread_slots: Final = threading.BoundedSemaphore(MAX_THREADS)
 class HandlerThread(Executor):
     """Runs jobs in order. The thread starts with a job, and ends with the last one unless `keep_alive` is set.
 
-    With `keep_alive`, it waits for more jobs until `close`. There are three ways to give it a job: the receiver awaits
-    `run`, asgiref calls `submit` for Django's async methods, and `add` only queues the job.
+    With `keep_alive`, it waits for more jobs until `close`. Our integrations of Django and SQLAlchemy set that flag,
+    and the call closes the thread after its callbacks have run. There are three ways to give it a job:
+
+    - The receiver awaits `run`, for a plain (not async) handler or a callback.
+    - Django's async methods, such as `asave`, call `submit` through asgiref, the library that runs their blocking part.
+    - `add`, on which both are built, queues a job without waiting for it.
+
+    If the new job could deadlock behind a running one, `run` and `submit` pass it to a second, *spare* HandlerThread.
     """
 
     def __init__(self) -> None:
         self.keep_alive = False
+        # `_in_function` is true while a job from `run` is unfinished, whereas `is_busy` counts every job.
         self._closed = self._in_function = False
+        # Each job with its `on_done`. The running job stays at the front until it has ended.
         self._jobs: deque[tuple[Callable[[], object], Callable[[Any, BaseException | None], object]]] = deque()
         self._lock = threading.Lock()
+        # An idle thread waits here. `add` and `close` put in an item to make it check again.
         self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()  # much cheaper than a Condition
         self._thread: threading.Thread | None = None
         self._spare: HandlerThread | None = None
@@ -154,6 +163,7 @@ class HandlerThread(Executor):
         return self._spare
 
     def _work(self) -> None:
+        """The thread's main loop. Once it has set `_thread` to None, the next `add` starts a new thread."""
         while True:
             with self._lock:
                 if not self._jobs and (self._closed or not self.keep_alive):

@@ -1,7 +1,7 @@
 """The in-memory queue in front of the store, which writes result events to the application's database.
 
 The consumer puts its events here, and gets a final decision for each. The queue forms groups, which are batches of
-events that share a transaction. It is also the only code that repeats a transaction. Its rules are:
+events that share a transaction, and tries events again after the store has reported a failure. Its rules are:
 
 1. Events that arrive during a transaction go together. With a handler, the size of groups follows its speed.
 2. The events of one task are stored one after the other, in the order in which they arrived.
@@ -12,13 +12,26 @@ events that share a transaction. It is also the only code that repeats a transac
 5. After a deadlock, there is one transaction at a time for a while.
 6. A queue that is `in_order` runs one transaction at a time, and no event overtakes another that is still undecided.
 
-A *try* is one transaction for an event, and `decision.py` says what follows each: the event is acknowledged, tried
-again, or *released*, which gives it back to Orbit for a later delivery. The *handler* is the application's function
-that is called for each event inside the transaction. An event's *lease* is the time for which Orbit gives it to no
-other consumer. Times are those of `lease_clock`, a monotonic clock that also runs while the machine is suspended.
+The *handler* is the application's function that is called for each event inside the transaction. An event's *lease* is
+the time for which Orbit, the task server, gives it to no other consumer. Times are those of `lease_clock`, a monotonic
+clock that also runs while the machine is suspended.
+
+`put` adds an `Entry` for each event to `_waiting`. `_start_transactions` moves a group from there to `_running`, and
+passes it to the store. That is one *try* for each of its events. After a try, or if an entry has waited for too long,
+`decision.decide` returns one of four decisions. All but the first are final, and `put` yields them to its caller:
+
+- `TryAgain`: the entry returns to the front of `_waiting`, possibly for a smaller group or with a delay.
+- `Acknowledge`: the event is committed.
+- `Release`: the event is given back to Orbit, for a later delivery.
+- `Pause`: it is released too, and the consumer takes no more deliveries until the database works again.
+
+For example, if the handler raises for one of ten events, all ten are rolled back and get `TryAgain`. The other nine
+then commit together. The failing one runs alone, fails again, and gets `Release`.
 
 An event is *in doubt* if a COMMIT with it got no answer (`CommitUnconfirmed`), so that it may or may not be stored.
-`NotCommitted` is a failure of the database after which it certainly is not.
+`NotCommitted` is a failure of the database after which it certainly is not. The queue also creates one itself, for a
+try that was cancelled or never began. `Kind.RETRY` with `Stage.OPENING` then says that the failure is temporary, and
+counts as having come before the first statement, so that the event is not blamed for it.
 """
 
 from __future__ import annotations
@@ -82,8 +95,13 @@ class _Caller:
 class Entry(RetryState):
     """An event in the queue. The queue ignores `position`: the caller uses it to find the event's delivery.
 
-    These fields of `RetryState` matter here: `deadline` is the end of the lease, `epoch` is 0 if the event has no
-    lease, `largest_group` limits its next group (1 means alone), and `short_try` is explained in rule 4.
+    These fields of `RetryState` matter here:
+
+    - `deadline` is the end of the lease.
+    - `epoch` counts how often Orbit has leased the event: 1 at its first delivery. It is 0 for an event that has not
+      come with a delivery, as in `InboxQueue.apply`, and so has no lease.
+    - `largest_group` limits the size of its next group, where 1 means alone.
+    - `short_try` is explained in rule 4, and `in_doubt` at the end of the module's docstring.
     """
 
     event: Event
@@ -95,6 +113,7 @@ class Entry(RetryState):
     """Whether its transaction is running, or has committed."""
     not_before: float = 0.0
     start_by: float = 0.0
+    """The earliest and the latest time for its next try. After `start_by`, it leaves the queue with a QueueTimeout."""
     caller: _Caller = field(init=False)
 
     @property
@@ -233,7 +252,9 @@ class InboxQueue:
             async with aclosing(self.put([entry])) as decisions:
                 decision, _ = await anext(decisions)
         except asyncio.CancelledError as cancelled:
-            raise cancelled from CommitUnconfirmed(None, 0) if entry.unconfirmed else None
+            # MySQL has reported no error, and the connection of the COMMIT is unknown here.
+            cause = CommitUnconfirmed(errno=None, connection_id=0) if entry.unconfirmed else None
+            raise cancelled from cause
         if isinstance(decision, Acknowledge):
             return decision.applied
         if isinstance(decision.error, CommitUnconfirmed | NotCommitted):
@@ -325,6 +346,8 @@ class InboxQueue:
         """Return the object that calls the handler for this group and times the calls, or None without a handler."""
         if self._store.on_result is None:
             return None
+        # `short_try_s` returns the time after which an event's call is unusually long (rule 4). It comes from the sizer
+        # for the normal priority.
         short_s = self._sizers[False].short_try_s if all(entry.short_try for entry in group) else None
         return HandlerCalls(self._store.on_result, deadline, grouped=len(group) > 1, short_s=short_s)
 
@@ -343,6 +366,8 @@ class InboxQueue:
         return [Discarded() if event.event_id in discarded else next(verdicts) for event in events]
 
     def _on_transaction_done(self, calls: HandlerCalls | None, task: asyncio.Task[list[Verdict]]) -> None:
+        # A transaction that has committed gives one verdict for each event: `Applied`, or the error that refuses that
+        # event. A transaction that has failed gives one error for the whole group.
         group = self._running.pop(task)
         error: Exception | None = None
         try:
@@ -380,15 +405,21 @@ class InboxQueue:
                 entry.short_try = not entry.low_priority and suspects != {entry.event.event_id}
         results = []
         for entry in group:
-            # `suspect` is None if no call was running, 0 if it was for other events, and else the number of its events.
-            in_failed_call = len(suspects) if entry.event.event_id in suspects else 0
-            suspect = in_failed_call if suspects else None
-            results.append(TryResult(error, len(group), suspect, entry.event.task_id in waiting_task_ids))
+            # From `suspect`, `decide` chooses the size of the entry's next group, until the failing event is alone.
+            suspect: int | None
+            if not suspects:
+                suspect = None  # no call of the handler was running, so any event of the group can be the cause
+            elif entry.event.event_id in suspects:
+                suspect = len(suspects)  # the event was one of so many in the failed call, and these are split in half
+            else:
+                suspect = 0  # the failed call was for other events, so this one keeps its group size
+            has_later_event = entry.event.task_id in waiting_task_ids
+            results.append(TryResult(error, group_size=len(group), suspect=suspect, has_later_event=has_later_event))
         self._decide(group, results)
         self._expire_waiting_entries()  # if an outage has begun, no other event is tried
 
     def _expire_waiting_entries(self) -> None:
-        """Decide about the entries that cannot wait any longer."""
+        """Decide about the entries that are past their `start_by`, or whose try a drain or an outage forbids."""
         conditions = self._conditions()
         late = {entry for entry in self._waiting if conditions.now > entry.start_by or conditions.forbid_retry(entry)}
         if late:
@@ -416,7 +447,8 @@ class InboxQueue:
             entry.largest_group = decision.largest_group
             if decision.largest_group == 1:
                 entry.low_priority, entry.short_try = True, False
-            # Without a failure of its own, the entry only repeats because its group has failed, and needs no delay.
+            # Without a failure of its own, the entry only repeats because its group has failed, and needs no delay. The
+            # tally counts how many such entries have to run alone.
             if failure is None:
                 self.tally.alone_after_group += int(decision.largest_group == 1)
             else:
@@ -429,7 +461,8 @@ class InboxQueue:
             to_retry.sort(key=lambda entry: entry.largest_group)
         self._waiting.extendleft(reversed(to_retry))
         for (caller, decision), decided in final.items():
-            # Only an event with a lease, and so with an epoch, can begin an outage.
+            # `record_failed` begins an outage, which only an event with a lease may do. `record_stored` tells `health`
+            # that the database works, and that these events are not in doubt.
             if isinstance(decision, Pause) and decided[0].epoch:
                 self.health.record_failed(decision.error)
             elif isinstance(decision, Acknowledge):
@@ -437,13 +470,18 @@ class InboxQueue:
             caller.decided.put_nowait((decision, decided))
 
     def _record_failure(self, entry: Entry, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
-        """Let the entry count a failure of the database, and tell `health` whether its event is in doubt."""
+        """Let the entry count a failure of the database, and tell `health` whether its event is in doubt.
+
+        Return the failure if the entry has counted it. Return None for a refusal of the event, for a timeout in the
+        queue, and for a group's failure that any of its events may have caused (`is_group_failure`).
+        """
         failure = entry.count_failure(result)
         # The failure of a whole group is reported too, although the entry does not count it. Events in doubt can fail
         # because they wait for the row locks of their own earlier COMMIT, which is still stalled.
         if entry.in_doubt and entry.epoch and isinstance(result.verdict, CommitUnconfirmed | NotCommitted):
             self.health.record_unconfirmed(entry.event, result.verdict)
         elif isinstance(result.verdict, EventRefused) and not result.is_group_failure:
+            # This event itself was refused, so its outcome is known, and `health` stops listing it as in doubt.
             self.health.record_settled([entry.event.event_id])
         return failure
 

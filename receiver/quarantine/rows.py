@@ -2,7 +2,11 @@
 
 Each entry belongs to one delivery. It is *open* while it waits for an operator, *stored* once its event is in the
 inbox, or *discarded*. An operator can also request a retry, which a worker then carries out.
-`receiver.records.quarantine` has the details and the SQL.
+`receiver.records.quarantine` has the details and the SQL. No column says "stored": an entry counts as stored when the
+inbox has its event with the same digest. `if_migrated` and `fetch_if_migrated` treat a missing table as an empty one.
+
+A retry goes through these methods: `request_retry` marks the entry, a worker finds it with `requested_retries`, and
+claims it with `take_request`. The request ends with `end_request`, or with `keep` if the event is refused again.
 
 An event is a task's result, and a *delivery* is Orbit's record of sending it to this receiver. The *body* of an
 `exactly_once` task is its function, which runs in the transaction that stores the event. So if that event is discarded,
@@ -55,9 +59,11 @@ class QuarantineFull(Exception):
 class QuarantineEntry(NamedTuple):
     """A quarantine row without the event's text. The fields are in the order in which they are printed.
 
-    The `recorded_` fields describe the stored event with which the refused one conflicts. `times_seen` is 0 while a
-    retry is requested. `message` is the text of the task's exception. It can contain the user's data, so only a page
-    that shows the task's arguments may show it.
+    The `recorded_` fields describe the stored event with which the refused one conflicts. `key` and `handler` are the
+    task's idempotency key and name. `times_seen` counts the refusals, and is 0 while a retry is requested.
+
+    `message` is the text of the task's exception. It can contain the user's data, so only a page that shows the task's
+    arguments may show it.
     """
 
     delivery_id: str
@@ -105,7 +111,10 @@ class Quarantine:
         self._fetch = self._rows.fetch
 
     async def keep(self, refused: RefusedEvent, *, even_if_full: bool = False) -> None:
-        """Add an event, or count it if the same delivery was refused before. Raises QuarantineFull."""
+        """Add an event, or count it if the same delivery was refused before. Raises QuarantineFull.
+
+        With `even_if_full`, the limit of MAX_EVENTS rows does not apply.
+        """
         key = {**self._scope, "delivery_id": refused.delivery_id}
 
         async def work(tx: Transaction) -> None:
@@ -118,8 +127,10 @@ class Quarantine:
                 "recorded_sha256": recorded_sha256,
             }
             if (await tx.execute(quarantine.RECORD_REPEAT, {**key, **refusal_columns})).rowcount:
-                return  # the delivery already has an entry, which is now updated
+                return  # the delivery already has an entry with this very event, which is now updated
             is_full = not even_if_full and (await tx.fetch(quarantine.COUNT, self._scope))[0][0] >= MAX_EVENTS
+            # The delivery can still have a row, with an event of another digest. ADD overwrites that, and needs no
+            # room.
             if is_full and await tx.fetch_one(quarantine.READ, key) is None:
                 # The account may not delete rows, so take over the row of an event that is stored by now.
                 reusable = await tx.fetch_one(quarantine.FIND_REUSABLE, self._scope)
@@ -143,6 +154,7 @@ class Quarantine:
 
     async def list_entries(self) -> list[QuarantineEntry]:
         """Return the entries, the last seen first. Discarded ones come at the end, as far as the list has room."""
+        # The query can also include an old discarded entry by its id. The empty `id` asks for none.
         return [_entry_from_row(row) for row in await self._fetch(quarantine.LIST, id="", most=2 * MAX_EVENTS)]
 
     async def list_open(self, most: int) -> list[QuarantineEntry]:
@@ -224,13 +236,15 @@ class Quarantine:
         """
         if not delivery_ids:
             return
-        # First discard the open events that may be for a body, because each may need a report to Celery.
+        # First discard the open events that may be for a body, because each may need a report to Celery. An event that
+        # cannot be parsed gets no report, and is discarded with all the others by DISCARD below.
         for (delivery_id,) in await self._fetch(quarantine.OPEN_WITH_MARKER, ids=list(delivery_ids), mark=_BODY_MARK):
             if (entry_and_text := await self.read(delivery_id)) is not None:  # one by one, because events can be large
                 _, text = entry_and_text
                 with suppress(InvalidJSON, InvalidValue):
                     await self.give_up(delivery_id, Event.parse(text.encode()))
         await self._execute(quarantine.DISCARD, ids=list(delivery_ids))
+        # Other tasks may wait for these results, and must learn that they were discarded.
         for row in await self._fetch(quarantine.UNSTORED, ids=list(delivery_ids)):
             entry = _entry_from_row(row)
             if entry.key and entry.task_id:
@@ -247,7 +261,11 @@ class Quarantine:
         await if_migrated(self._lane.run(partial(repairs.make_checks_due, key=key, queue_id=queue_id), budget_s=CALL_S))
 
     async def give_up(self, delivery_id: str, event: Event, outcome: Mapping[str, object] | None = None) -> None:
-        """Discard an event. In the same transaction, write the task that reports this to Celery, if it needs one."""
+        """Discard an event. In the same transaction, write the task that reports this to Celery, if it needs one.
+
+        `outcome` describes the exception of a body that has failed for the last time. It is None for an operator's
+        discard.
+        """
         notice = failure_notice_row(event, outcome)
 
         async def work(tx: Transaction) -> None:

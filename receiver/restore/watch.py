@@ -1,6 +1,8 @@
 """A background task of a running receiver that checks periodically for lost events, and has them replayed.
 
 An event is lost if the receiver has acknowledged it to Orbit, but the inbox does not have it, as after a restore.
+The inbox is the table of stored events in the application's database, and Orbit is the task server that sends them. A
+*replay*, here also called a repair, fetches the lost events from Orbit and stores them again.
 """
 
 from __future__ import annotations
@@ -40,10 +42,12 @@ _log: Final = get_logger(__name__)
 class LossWatch:
     """Repeats the loss check. Each repetition is a *round*, in which it calls these functions:
 
-    - `before` runs first. It can end the round by raising an exception.
-    - `on_complete` runs if the check has found every event.
-    - `on_loss` runs if some are missing. It can end the round too.
-    - `repair` replays the missing events. It gets a callback, with which it can let `start` return early.
+    - `before` runs first. It can end the round by raising an exception, as when a restore forbids storing.
+    - `on_complete` runs if the check has compared all acknowledged events, and none is missing. A check can also stop
+      before the newest ones, which it leaves to the next round. Then neither this nor `on_loss` runs.
+    - `on_loss` runs if some are missing. It pauses the receiver if a restore is the cause, and can end the round too.
+    - `repair` replays the missing events. It gets a callback, with which it can let `start` return early. It is None if
+      automatic replays are switched off, and the loss is then only reported.
 
     `missing` is a lower bound for the lost events that Orbit still has, and is None before the first check.
     `lost_for_good` is a lower bound for those that Orbit has deleted too.
@@ -69,17 +73,21 @@ class LossWatch:
         self._repair = repair
         self._first_check_done = asyncio.Event()
         self._may_start = asyncio.Event()
+        """Set when the first round has ended, or when its repair has called the callback."""
         self._has_state_table = False
         self._task: asyncio.Task[None] | None = None
         self._repair_attempts = 0
         self._retry_at = 0.0
+        """The earliest time for the next repair, on the event loop's clock."""
         self.missing: int | None = None
         self.lost_for_good = 0
 
     async def start(self) -> None:
         """Check now, and then periodically until `close`.
 
-        If the first check starts a repair, wait until that has ended or has called its callback.
+        The receiver takes no deliveries until this returns, so that its handler gets replayed results before newer
+        ones. Wait at most START_S for the first check. If that ends in time and starts a repair, also wait, without a
+        limit, until the repair has ended or has called its callback.
         """
         self._task = asyncio.create_task(self._run(), name="receiver-loss")
         with suppress(TimeoutError):
@@ -135,13 +143,16 @@ class LossWatch:
         if self._check.found_all:
             self._on_complete()
         elif missing and self._on_loss is not None:
-            # This can pause the receiver and end the round, and must come before the loss is recorded. A backup may
-            # still be loading, and would fail if it found that row of `receiver_state` already there.
+            # This can pause the receiver and end the round. It must come before `record` below, which writes the lost
+            # ids to a row of `receiver_state`. A backup that is still loading would fail if that row were already
+            # there.
             await self._on_loss()
         # An event is lost for good if Orbit has deleted it too. Finding those costs a request, and they only exist if
         # the database has gone back, by a restore or a failover. So ask only in the first round (`self.missing` is
         # None), while or just after events are missing or lost, and if the check's stored progress has moved back.
         if missing or self.missing != 0 or self.lost_for_good or self._check.went_back:
+            # `record` returns the events that are lost for good, and stores their ids. It also stores those in
+            # `missing`, in case Orbit deletes them before a replay.
             lost_for_good = len(await self._check.permanent_losses.record(missing))
             if lost_for_good and not self.lost_for_good:
                 _log.error("events lost for good", at_least=lost_for_good, command="receiver status")

@@ -9,6 +9,10 @@ arguments. The module `conversion` asks for the key of each message that is sent
 
 Celery accepts any name for an option, and applications had their own of this name before we did. So an option that
 cannot be a key is ignored with a warning, and is no error.
+
+`conversion` first tries `key_from_call_option`, so a call's option wins, and then `key_from_task_option`. For example,
+with `concurrency_key=lambda user_id: f"user-{user_id}"` on the task `sync(user_id, full)`, both `sync.delay(7, True)`
+and `sync.delay(full=False, user_id=7)` get the key "user-7".
 """
 
 from __future__ import annotations
@@ -38,7 +42,8 @@ _READABLE_PREFIX_BYTES: Final = 63
 """How much of an invalid key is kept. With a separator and a digest, this makes the longest key that Orbit takes."""
 _POSITIONAL_KINDS: Final = frozenset({inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.POSITIONAL_ONLY})
 
-_standard_log: Final = getLogger("receiver.celery")  # a sender has the application's logging, not ours
+# This is a logger of the standard library, because a process that sends tasks has the application's logging, not ours.
+_standard_log: Final = getLogger("receiver.celery")
 
 
 def with_inherited_option(celery: Any, message: Message) -> Message:
@@ -136,6 +141,7 @@ def _can_be_called(function: Callable[..., object], task: Any) -> bool:
         return False
     signature_of_task = _python_signature_of(task)
     is_decorated = hasattr(function, "__wrapped__")  # a decorator can add arguments
+    # In these cases, the names of the parameters cannot show a mismatch, so only a real call can.
     if is_decorated or _takes_positional_arguments(signature) or _takes_var_keywords(signature_of_task):
         return True
     shared_names = signature_of_task.parameters.keys() & signature.parameters.keys()
@@ -152,7 +158,8 @@ def _can_bind(signature: inspect.Signature, args: Sequence[object], kwargs: Mapp
 
 def _python_signature_of(task: Any) -> inspect.Signature:
     """Return the parameters of a task's function, without `self`."""
-    run = inspect.getattr_static(task.__class__, "run")  # `autoretry_for` wraps that of the instance
+    # Take `run` from the class, because Celery's `autoretry_for` replaces the instance's `run` with a wrapper.
+    run = inspect.getattr_static(task.__class__, "run")
     try:
         return inspect.signature(run.__get__(task))
     except (AttributeError, TypeError, ValueError):  # it is no function of Python, so its parameters are unknown
@@ -209,7 +216,7 @@ def _call_key_function(
         args, kwargs = bound.args, bound.kwargs
     else:
         takes_all = _takes_var_keywords(signature)
-        named = bound.arguments | bound.kwargs
+        named = bound.arguments | bound.kwargs  # the second adds, by name, what the task takes as `**kwargs`
         args = ()
         kwargs = {name: value for name, value in named.items() if takes_all or name in signature.parameters}
     try:
@@ -226,6 +233,7 @@ def key_for_map(celery: Any, kwargs: Mapping[str, Any], *, is_starmap: bool) -> 
 
     A map runs all its items in one task, which can hold only one key. Raises InvalidRequest if they need several.
     """
+    # `kwargs["task"]` is the Celery signature of the task to call for each item, and `kwargs["it"]` has the items.
     signature = kwargs.get("task", {})
     name = signature.get("task")
     if (key := key_from_call_option(celery, name, signature.get("options", {}).get(OPTION))) is not None:

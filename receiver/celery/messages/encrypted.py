@@ -1,7 +1,12 @@
 """Decide which of Celery's messages are encrypted, and convert them into their stored form.
 
-A message is encrypted if its task is, if it carries a signature of such a task, or if an encrypted task sends it. For
-the last rule, workers wrap each task in `track_run`, which notes in an `EncryptionScope` whether that run is encrypted.
+A message is encrypted if its task is, if it carries a signature of such a task, or if an encrypted task sends it. A
+*signature* is Celery's description of a later call with its arguments, such as the next step of a chain.
+
+For the last rule, workers wrap each task in `track_run`. It puts an `EncryptionScope`, an object with the flag
+`is_encrypted`, into the context variable ENCRYPTION_SCOPE. The flag starts as that of the message, and `note_decrypted`
+sets it if the code gets a secret later. An *eager* call, which Celery runs in the caller instead of sending it, gets a
+scope of its own. CURRENT_CALL is only set in a *result function*, which runs in the transaction that stores a result.
 
 In memory, such a message is complete, and is only marked with `"encrypted": true`. What is stored is its *outline*: the
 names, ids and times in plaintext, and the ciphertext of the whole message in the field `encrypted`.
@@ -34,8 +39,11 @@ if TYPE_CHECKING:
     from receiver.celery.messages.envelope import Message
 
 KEY_ID_FIELD: Final = "key_id"
-"""The field in which the reference to a large message has the id of that message's encryption key."""
+"""A message that is too large for Orbit is stored separately, and its task only has a reference to it. This field of
+the reference has the id of the message's encryption key."""
 
+# What an outline shows of a message: its queue, under which idempotency key and when it was first sent, and the
+# idempotency key from which those of its next steps are derived.
 _PLAINTEXT_FIELDS: Final = ("queue", first_sent.KEY_FIELD, first_sent.TIME_FIELD, steps.LINEAGE_FIELD)
 _PLAINTEXT_OUTCOME_FIELDS: Final = ("state", "code", "chord")
 _PLAINTEXT_HEADERS: Final = tuple(name for name in envelope.DESCRIBING_HEADERS if name != "shadow")
@@ -46,7 +54,7 @@ _ENTRY_NAME_HEADER: Final = "periodic_task_name"
 
 _CURRENT_RUN: Final[ContextVar[EncryptionScope | None]] = ContextVar("receiver_celery_encrypted", default=None)
 """The scope of the message that a worker runs here. Only `track_run` sets this, whereas ENCRYPTION_SCOPE is also set
-for an eager call, and for a result function (the application's code in the transaction that stores a result)."""
+for an eager call, and for a result function."""
 _RUNS_OF_PROCESS: Final[set[EncryptionScope]] = set()
 """The runs in all threads, for a thread that a task has started and that so lacks its context."""
 
@@ -164,6 +172,7 @@ def option_of(task: object) -> object:
 
 
 def _asks_for_encryption(celery: Any, task_name: str, call_option: object) -> bool:
+    """Apply the call's option, or else the task's. With None, `should_encrypt` applies the setting for all tasks."""
     for option in (call_option, option_of(celery.tasks.get(task_name))):
         if _is_our_option(option):
             return should_encrypt(task_name, option)
@@ -175,6 +184,7 @@ def _is_our_option(value: object) -> bool:
 
     Celery lets tasks and calls have any option, so an application may have used the name before we took it. But once it
     has keys, a value such as "yes" or `("password",)` may be an attempt to encrypt, which must not be ignored.
+    It then counts as ours, so that `should_encrypt` raises InvalidConfiguration for it.
     """
     if value is None or callable(value):
         return False

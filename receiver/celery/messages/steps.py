@@ -14,6 +14,10 @@ A retry, or a replacement by a single task (`Task.replace`), takes over the id a
 inherits the lineage, and its steps get the keys that they would have got from the original. If a task is replaced by a
 whole chain or group, each task in that has a lineage of its own, because with a shared one, their steps would look like
 duplicates. Nothing here does I/O.
+
+Three identifiers occur here. A *key* is Orbit's idempotency key, and is *derived* if `derive_key` has computed it from
+a text. A *Celery id* is in `request["id"]`, `headers["id"]` and a signature's option `task_id`, and stays the same in a
+retry. Orbit's own id of the task, `StepTracker.task_id`, is new for each retry.
 """
 
 from __future__ import annotations
@@ -50,13 +54,18 @@ class Lineage(NamedTuple):
     If the task is part of a chain or group that replaces another task, `replaced` maps the Celery id of that task to
     its lineage's key. Celery gives this id to the last step of the replacement. That step's key is derived from the
     replaced task's lineage, so it runs once even if the replacement was sent twice.
+
+    For example, `a` replaces itself with `x | y`, so `y` gets the Celery id of `a`. The message of `x` has
+    `replaced = {id of a: key of a}`, and when `x` publishes `y`, it derives the key from that of `a`, not from its own.
     """
 
     key: str
     replaced: Mapping[str, str]
     link_id_seed: str
-    """Links without a Celery id get one that is derived from this text. For a retry, it is the retry's own key, and not
-    the inherited one. The inherited links already have ids from the first seed, which a new link must not repeat."""
+    """Links without a Celery id get one that is derived from this text and from their position in the list of links.
+
+    It is normally the task's own key, even in a retry that inherits `key`. The links that the retry has taken over
+    already have ids from the first run's seed, and with that seed, a link that the retry adds could repeat one."""
 
     def as_message_fields(self) -> dict[str, object]:
         """Return the fields with which a stored message inherits this lineage."""
@@ -80,7 +89,8 @@ class StepTracker:
     """Derives the keys for what one run of a task publishes, so that another run would get the same keys.
 
     `request` is Celery's request as a dictionary, `task_id` is the task's id in Orbit, and `step_ids` has Celery's ids
-    of its steps. `published` counts the messages so far by their id and queue.
+    of its steps. `published` counts the messages so far by their id and queue. The count is part of the key, so a step
+    that one run publishes twice gets two keys, and another run of the task gets the same two.
     """
 
     request: Mapping[str, Any]

@@ -17,6 +17,13 @@ state and next steps so that they commit together.
 Two contexts of the base class surround all code that can send tasks. In `_tracking_steps`, next steps get the same
 idempotency keys in every attempt, so that each is sent once. In `_propagating_first_sent`, they inherit when the work
 was first sent, which decides whether a revocation applies to them.
+
+The base class also has `_message` (the stored message), `_request` (Celery's Request for it), `_request_dict` (the same
+as a dict, with the next steps), and `_fail`, which marks the task as failed in Celery. `_should_requeue` becomes true
+when the Request rejects its message with `requeue=True`. It does so if the task raises such a `Reject`, and after a
+failure if Celery's settings for late acknowledgement say so. In the second case, Orbit may retry the failed task.
+
+A bare `key` is the task's idempotency key, or its id if it has none. It is unrelated to the concurrency key.
 """
 
 from __future__ import annotations
@@ -61,7 +68,8 @@ class TaskExecution(TracedRun):
         Withdrawn if the message is sent again, and WorkerFailure if the key cannot be computed.
         """
         celery, key = self._task.app, context.key or context.task_id
-        # The task already has a key, and is not `exactly_once`, for which keys do not hold.
+        # Usually, a task that has come with a concurrency key needs no check. The exception is a message that turns out
+        # to be for an `exactly_once` task, for which such keys do not hold: its key is computed again below.
         if context.concurrency_key is not None and find_exactly_once_task(celery, self._message) is None:
             return
         try:
@@ -79,8 +87,20 @@ class TaskExecution(TracedRun):
         raise Withdrawn(REQUEUED, failures.failure_details(reason))
 
     def execute(self, context: TaskContext) -> object:
-        """Run the task as a worker of Celery does, and return its value. Raises WorkerFailure and Withdrawn."""
+        """Run the task as a worker of Celery does, and return its value. Raises WorkerFailure and Withdrawn.
+
+        | how the run ends                                  | what Orbit gets                                     |
+        | ------------------------------------------------- | --------------------------------------------------- |
+        | the task stops for a shutdown (GaveWay)           | Withdrawn, and the message is sent again            |
+        | the hard time limit is reached                    | WorkerFailure                                       |
+        | the task returns                                  | its value                                           |
+        | it raises `Reject(requeue=True)`                  | Withdrawn, and the message is sent again            |
+        | a hook or the result backend raises               | what is known of the task, or else that exception   |
+        | it raises Retry or Ignore                         | Withdrawn                                           |
+        | it raises anything else                           | WorkerFailure                                       |
+        """
         task, request, conf = self._task, self._request, self._task.app.conf
+        # Celery's `time_limits` is the pair (hard, soft).
         soft_limit_s = parse_time_limit(request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit)
         request.on_accepted(os.getpid(), time.monotonic())
         # An errback with `exactly_once` is sent as a task, instead of being called inline. If a deploy has removed that
@@ -95,6 +115,7 @@ class TaskExecution(TracedRun):
             with (
                 tracking_steps(),
                 self._propagating_first_sent(context.key),
+                # This keeps a retry or a replacement back, and sends it after the block.
                 defer_successors(self._request_dict) as successors,
                 time_limits(soft_limit_s, self._hard_limit_s, SoftTimeLimitExceeded),
             ):
@@ -102,6 +123,7 @@ class TaskExecution(TracedRun):
         except GaveWay:  # the worker is shutting down, and the task has stopped so that another worker can resume it
             if (collector := collecting.current_collector()) is not None:
                 # A task that has caught GaveWay may have retried or replaced itself. Only the requeue may continue it.
+                # So drop the tasks that it has sent, and its reports to a chord that it has finished.
                 collector.sent, collector.members = [], []
             with tracking_steps(), self._propagating_first_sent(context.key):
                 self._send_again(lineage)
@@ -115,7 +137,7 @@ class TaskExecution(TracedRun):
                 "TIME_LIMIT_EXCEEDED", self._should_requeue, failures.failure_details(exceeded)
             ) from None
         if not info:  # the tracer only returns a TraceInfo if the task has raised an exception
-            request.on_success((False, value_repr, runtime))
+            request.on_success((False, value_repr, runtime))  # the first item means `failed`
             return value
         with tracking_steps():
             request.on_success((True, value, runtime))  # Celery's pool also reports a failure by this method
@@ -128,8 +150,8 @@ class TaskExecution(TracedRun):
         # function, as from a hook or the result backend.
         if info.state == states.FAILURE and value.internal:
             # If the function itself has failed before a hook raised, the task is an ordinary failure with the
-            # function's error. That does not hold if a retry was sent, or if the result backend still lacks the final
-            # state.
+            # function's error, which `error_of_function` returns. That does not hold if a retry was sent, or if the
+            # result backend should have the task's final state and still lacks it.
             own_error = None if successors else receipts.error_of_function()
             if own_error is not None and (not self._stores_result or self._has_outcome()):
                 raise self._translate_failure(states.FAILURE, own_error)
@@ -159,7 +181,8 @@ class TaskExecution(TracedRun):
         failure = DeclaredFailure(error, retryable=self._should_requeue)
         failure.details = failures.failure_details(error)
         if state == states.REJECTED and self._stores_result and not self._has_outcome():
-            self._fail(error)  # Celery can drop such a message, and leave its task PENDING for ever
+            # Celery can drop a rejected message without storing a state, which would leave its task PENDING for ever.
+            self._fail(error)
         return failure
 
     def _has_outcome(self) -> bool:
@@ -185,6 +208,7 @@ class TaskExecution(TracedRun):
         )
         pause_s = failures.REQUEUE_PAUSE_S if requeue_count > _REQUEUES_WITHOUT_PAUSE else 0
         submission = submission._replace(options=submission.options | {"not_before": None, "delay_s": pause_s})
+        # Write the new task now, or with our result backend, together with the outcome of this one.
         if (collector := collecting.current_collector()) is None:
             write(submission)
         else:

@@ -6,6 +6,9 @@ for example to touch a file every few seconds.
 
 `receiver work` replaces Celery's worker, and has only two of its built-in steps: the timer, and the consumer's
 connection. A bootstep that requires any other is skipped, and the module `lifecycle` logs its name.
+
+The worker in `lifecycle` uses `Blueprint` instead of Celery's. Its constructor calls `apply`, and it calls `start` and
+`stop` around the time in which it runs tasks. Each of the three also handles the consumer's blueprint.
 """
 
 from __future__ import annotations
@@ -58,6 +61,8 @@ class _TolerantBlueprint(bootsteps.Blueprint):  # type: ignore[misc]  # - Celery
     """A blueprint that only logs the failures of its steps, because the worker's tasks need none of them."""
 
     order: Sequence[Any] = ()
+    """All steps, each after those that it requires. Celery's `apply` fills this. It also adds the steps that are
+    enabled and can be started to `parent.steps`, which is the list that Celery's `stop` goes through."""
 
     def apply(self, parent: Any, **options: object) -> None:
         """Create the steps."""
@@ -96,7 +101,7 @@ class Blueprint(_TolerantBlueprint):
         """Create the steps and the consumer."""
         super().apply(parent, **options)
         if not hasattr(parent, "timer"):  # a step has failed before the timer was made
-            Timer(parent).include(parent)
+            Timer(parent).include(parent)  # this creates `parent.timer`
         parent.consumer = Consumer(parent)
         parent.consumer.blueprint.apply(parent.consumer, **options)
 
@@ -113,6 +118,7 @@ class Blueprint(_TolerantBlueprint):
         consumer = parent.consumer
         consumer.blueprint.stop(consumer)
         super().stop(parent)
+        # A consumer's steps have a method `shutdown` besides `stop`. Call it on each, and only log its errors.
         consumer.blueprint.send_all(consumer, "shutdown", propagate=False)
         parent.timer.stop()
 
@@ -142,7 +148,7 @@ class Consumer:
         return self.app.connection_for_read()
 
     def reset_rate_limits(self) -> None:
-        """Do nothing, because a task's `rate_limit` is read again for each call."""
+        """Do nothing for Celery's command `rate_limit`, because a task's limit is read again for each call."""
 
 
 def _try_start(step: Any, parent: Any) -> bool:

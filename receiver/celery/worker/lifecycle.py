@@ -6,7 +6,14 @@ graceful shutdown, which Celery calls a warm shutdown.
 
 In `Worker`, `self.app` is the Celery app, as Celery requires, and `self._app` is our `App`. `registry_of(app)` has the
 runner's settings for that App. *Bootsteps* are the plugins of Celery's worker, and its *blueprint* starts and stops
-them.
+them. `lanes` is the pool of connections to the application's database.
+
+The signals come in this order:
+
+1. In the constructor: `celeryd_init`, those for logging, and `celeryd_after_setup`.
+2. On entering `serving`, after the bootsteps have started: `worker_ready`.
+3. When the drain begins: `worker_shutting_down`.
+4. On leaving `serving`, after the bootsteps have stopped: `worker_shutdown`.
 """
 
 from __future__ import annotations
@@ -81,6 +88,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         _add_unknown_queues(app)
         pool = str(ALIASES.get(celery.conf.worker_pool, celery.conf.worker_pool))
         self._uses_processes = "prefork" in pool if options.processes is None else options.processes
+        # The same name goes to Celery's requests, which `TracedRun` builds, and to Orbit's runner.
         TracedRun.hostname = registry_of(app).name = _node_name(options.hostname)
         with importing_application():
             super().__init__(
@@ -94,7 +102,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
                 use_eventloop=False,  # so that the timer gets a thread
             )
         # In Celery, the sender of `worker_ready` is the consumer. Here it is this object, so it needs the consumer's
-        # attributes that signal handlers use.
+        # attributes that signal handlers use. `self.consumer` is only a stand-in, which our blueprint has created.
         self.controller, self.pid, self.task_consumer = self, os.getpid(), self.consumer.task_consumer
         self._set_up_pool(solo="solo" in pool, concurrency_option=options.concurrency)
         for setting_name, todo in _find_ineffective_settings(celery, pool, uses_processes=self._uses_processes):
@@ -132,7 +140,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
             registry = registry_of(self._app)
             registry.set_processes(True, max_tasks, max_bytes)
             registry.around_child = self._in_child
-        elif solo:
+        elif solo:  # Celery's solo pool has no child processes, and sends their signal in the main process
             signals.worker_process_init.send(sender=self.hostname)
 
     def stats(self) -> dict[str, object]:
@@ -144,7 +152,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         return {
             **self.info(),
             **self.blueprint.info(self),
-            "total": dict(registrar_for(self._app).gate.totals),
+            "total": dict(registrar_for(self._app).gate.totals),  # how many tasks of each name this worker has taken
             "pool": pool,
             "prefetch_count": self._app.concurrency,  # a task is only taken for a free slot
             "broker": {"transport": TRANSPORT},
@@ -189,7 +197,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
             await self._beat.check_start(lanes)
         if backend.is_used_by(self.app):
             await check_tables(lanes, "the result backend", preflight.TABLES)
-            await preflight.check_peers(self.app)
+            await preflight.check_peers(self.app)  # refuses to start beside a worker of release 0.6.0
 
     @asynccontextmanager
     async def serving(self, shutdown: Shutdown, settings: ConsumeSettings, lanes: LanePool) -> AsyncIterator[None]:
@@ -198,6 +206,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         After a cancellation, what has begun runs on in its thread.
         """
         remote_control = self._remote_control(shutdown, settings, lanes)
+        # All workers with -B take part in an election, which decides who runs Celery's scheduler (beat).
         beat = nullcontext() if self._beat is None else self._beat.taking_turns(shutdown, settings, lanes)
         # Bootsteps can block and use Django's ORM. `fresh_connections` closes its stale connections around the call.
         await asyncio.to_thread(fresh_connections()(self.blueprint.start), self)
@@ -217,9 +226,11 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
             return nullcontext()
         app = self._app
         count_waiting = partial(counting.count_in_worker, app, settings)
+        # The listener reads commands such as `celery inspect` from MySQL, and the node executes them. `gate.active` has
+        # the running tasks. While the worker is `stalled`, which means unhealthy, no command is answered.
         node = ControlNode(self.consumer, registrar_for(app).gate.active, count_waiting)
-        # The command `shutdown` only starts the drain. If it counted as a first signal, the SIGTERM that a supervisor
-        # sends next would cut the drain short.
+        # A first SIGTERM starts the drain, and a second one stops the process at once. The command `shutdown` starts
+        # the drain without counting as the first, or the SIGTERM that a supervisor sends next would cut it short.
         listener = Listener(node, settings, lanes, stalled=lambda: app.health.stalled, shut_down=shutdown.drain.set)
         return listener.listening()
 
@@ -239,7 +250,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
             with denied_join_result():  # as in Celery's worker, a task may not wait for a result with `get()`
                 yield
         finally:
-            shutdown.drain.set()
+            shutdown.drain.set()  # if the block has ended without a drain, `signalling` would otherwise wait for ever
             await signalling
 
 

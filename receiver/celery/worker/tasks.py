@@ -9,7 +9,12 @@ use versions for routing: `version_for_queue` encodes the name of a Celery queue
 
 Most messages go to the handler that has their task's name. Each queue also has shared handlers: for messages that were
 sent to it instead of their task's usual queue, for large messages, and for announcements. The Celery task's real name
-is then in the label `task`.
+is then in the label `task`. A *large* message is too big for Orbit, so it is stored in MySQL, and the task only has a
+reference to it. The wrappers from the module `bodies` load such a message before they call the handler. That module has
+nothing to do with the *body* of an `exactly_once` task, which `add_body` registers.
+
+`_has_backend` says whether the Celery app uses our result backend, and `has_our_backend(task)` whether one task does,
+because a task can have another backend than its app.
 """
 
 from __future__ import annotations
@@ -99,6 +104,7 @@ class TaskRegistrar:
             # Internal tasks that a worker of any queue can run: they send a chord's callback, or carry a part of a
             # large outcome.
             self._add_announcement_handlers(self._handlers.run_for_any_worker, ANY_WORKER_VERSION, None)
+        # Orbit's runner consults the gate around each task. It applies Celery's revocations and rate limits.
         self.gate = registry_of(app).gate = CeleryGate(app)
 
     def add_new(self) -> None:
@@ -146,12 +152,14 @@ class TaskRegistrar:
 
     def _add_task(self, task: Any) -> None:
         """Register one Celery task: its handler, its result functions, and its body if it has `exactly_once`."""
-        failures.register_task_code(task)
-        awaiting.prepare_task(task)
-        name = name_of(task.name)
+        failures.register_task_code(task)  # so that a failure is blamed on the task's own code, not on a decorator
+        awaiting.prepare_task(task)  # so that an async task or hook is awaited
+        name = name_of(task.name)  # Orbit allows fewer characters in a name than Celery
         queue = routed_queue_of(self._celery, task.name)
+        # This handler is only registered for the task's usual queue, so its version need not name a queue.
         self._add_handler(self._handlers.run, name, "v1", queue)
-        if not task.name.startswith("celery."):  # Celery's banner leaves its own tasks out in the same way
+        # Record it as a task of the application. Celery's start-up banner leaves built-in tasks out in the same way.
+        if not task.name.startswith("celery."):
             self._app.note_task(task.name, queue)
         self._app.on(name, state=_FAILURE_STATES)(partial(self._on_failure_event, task))
         if self._has_backend:
@@ -182,8 +190,9 @@ class TaskRegistrar:
         # a task that waits for an operator's decision, always counts as one.
         if event.error_code in NON_FINAL_CODES and event.state != "NEEDS_REVIEW":
             return
-        # A failure that comes from neither an attempt nor a decision of Orbit is an operator's verdict on a task in
-        # NEEDS_REVIEW. Celery has already learnt of the failure when the task entered that state.
+        # An event has an `attempt_id` if it comes from a worker's attempt, and a `decision` if Orbit has decided how
+        # the task goes on. A failure with neither is an operator's verdict on a task in NEEDS_REVIEW. Celery has
+        # already learnt of the failure when the task entered that state.
         is_resolved_by_operator = event.state == "FAILED" and not (event.attempt_id or event.decision)
         has_backend = self._handlers.has_our_backend(task)
         # An operator who cancels a task chooses the error code freely. So even a code from CODES_KNOWN_TO_CELERY does
@@ -206,6 +215,7 @@ class TaskRegistrar:
 
     async def _dispatch_by_task_label(self, tx: Transaction, event: Event) -> None:
         """Pass the result of a shared handler to the result functions of the task that its label names."""
+        # Calling the App routes an event by `event.handler`, which is the name of its task.
         await self._app(tx, dataclasses.replace(event, handler=event.labels["task"]))
 
 

@@ -16,9 +16,13 @@ results that could not be stored). A task can be in several of these at once. Th
 | is only in the inbox, because Orbit has removed it        | the state of its last result              |
 
 A *run* is one task in Orbit; a retry by Celery or an operator makes a new one. Its *delivery* is Orbit's record of
-sending its result to the receiver. A run is `uncommitted` if it is `exactly_once`, and its worker has passed it on, but
-the result is not acknowledged. A result is *given up* (discarded) by an operator, or by a body that has failed for the
-last time.
+sending its result to the receiver. A delivery is PENDING until a receiver takes it, LEASED while one has it or while it
+waits after a failure, and ACKED once the result is stored. It is EXPIRED when its attempts are used up, and DISCARDED
+when it was *given up*: by an operator, or by a body that has failed for the last time. Its `cause` says why it failed.
+
+The *body* of an `exactly_once` task is its function. The worker does not call it, but returns the payload as the
+result, so the task has SUCCEEDED in Orbit before its work is done. Until that result is acknowledged, it is
+`uncommitted`.
 """
 
 from __future__ import annotations
@@ -158,7 +162,9 @@ def decide_status(facts: TaskFacts) -> TaskStatus:
 def _unstored_result_status(facts: TaskFacts) -> TaskStatus | None:
     """Return the status of a task whose result is not stored, or None if the result does not decide its state."""
     run, refusal = facts.run, facts.refusal
-    delivery = run.delivery or None if run else None
+    delivery = (run.delivery or None) if run else None  # Orbit's record has UNSET if there is no delivery
+    # The result is stored, or there is none that could wait. Otherwise, four cases follow: the result was given up, its
+    # body has asked for a retry, storing it has failed, or nothing has failed and it is still on its way.
     if facts.is_stored or (refusal is None and (delivery is None or delivery.state is DeliveryState.ACKED)):
         return None
     at = refusal.first_seen_at.replace(tzinfo=UTC) if refusal else facts.now
@@ -180,6 +186,7 @@ def _unstored_result_status(facts: TaskFacts) -> TaskStatus | None:
         return TaskStatus(
             DisplayState.FAILED, Location.RESULT, at, detail, cause, (Action.RETRY, Action.CANCEL), is_urgent=True
         )
+    # A result that is only on its way matters for an `exactly_once` task, whose body has yet to commit.
     return (
         _uncommitted_body_status(delivery, at)
         if run is not None and delivery is not None and run.task.uncommitted
@@ -232,6 +239,7 @@ def _orbit_status(run: FoundTask, facts: TaskFacts) -> TaskStatus:
         return TaskStatus(
             DisplayState.WAITING, Location.ORBIT, _parse_time(run.task.updated_at), "Its next run is on its way."
         )
+    # OVER has the states SUCCEEDED, FAILED, CANCELLED and NEEDS_REVIEW.
     return _ended_status(run.task) if run.task.state in OVER else _unfinished_status(run, facts)
 
 
@@ -268,6 +276,7 @@ def _ended_status(task: TaskSummary) -> TaskStatus:
 def is_replaced(run: FoundTask) -> bool:
     """Whether another run has taken the place of this one: Celery's retry or replacement, or an operator's retry."""
     task = run.task
+    # `replaced`: another run has taken over its Celery id. `is_continued`: it has ended by sending such a run.
     return run.replaced or task.retried is True or is_continued(task.state, task.error_code or task.cause)
 
 
@@ -346,6 +355,7 @@ def _blocked_status(flow: Flow, at: datetime) -> TaskStatus:
 
 
 def _inbox_status(stored: EventSummary, now: datetime) -> TaskStatus:
+    """Return the status of a task that Orbit has removed. A stored state without a DisplayState shows as cancelled."""
     states_by_name = {state.value.upper(): state for state in DisplayState}
     state = states_by_name.get(status_of(stored.state, stored.error_code), DisplayState.CANCELLED)
     at = _parse_time(stored.occurred_at) if stored.occurred_at else now

@@ -3,7 +3,8 @@
 A *receipt* records that a step of a task has committed, so that a retry skips that step. Receipts belong to a
 *history*: a task together with all its retries, each of which is a *run*. A history is named by the key of its first
 task. An operator's retry has the same key. A retry by Celery, a *successor*, has a key that is derived from it. A
-*writer* is a run that has written receipts.
+*writer* is a run that has written receipts. A *key* is always a task's idempotency key, and the *retention* is how long
+the rows of ended tasks are kept.
 
 Each run usually has a row in the outbox, from which it was submitted to Orbit, and a *view*, the row with its stored
 result. While a history has receipts, pruning keeps both for all its runs; see `keys_with_receipts`. That has two
@@ -51,7 +52,9 @@ if TYPE_CHECKING:
     from receiver.repair.prune.removal import Cutoffs
 
 RELAYED_WITHIN: Final = timedelta(minutes=1)
-"""A successor is usually submitted to Orbit this soon after the run before it has finished."""
+"""A successor is usually submitted to Orbit this soon after the run before it has finished.
+
+So the quick search for successors also reads the outbox rows that are up to this much younger than the cutoff."""
 
 
 class _Run(NamedTuple):
@@ -70,7 +73,8 @@ class _Run(NamedTuple):
 def may_write_receipts() -> bool:
     """Whether the application uses `once` or `first_time`, judged by whether this process has imported their modules.
 
-    The receiver never imports them by itself, so only the application's code can have done that.
+    The receiver never imports them by itself, so only the application's code can have done that. If it has, and
+    the table of receipts is hidden from the account, the retention job refuses to delete tasks.
     """
     return "receiver.receipts.decorator" in sys.modules or "receiver.dedup.function" in sys.modules
 
@@ -80,7 +84,7 @@ async def keys_with_receipts(rows: RowReader, keys: Collection[str]) -> dict[str
 
     Raises NotCommitted. Safe to cancel.
     """
-    if not keys or not await rows.fetch_if_migrated(histories.ANY):
+    if not keys or not await rows.fetch_if_migrated(histories.ANY):  # the queue has no receipts at all
         return {}
     # A key names its own history, unless it is derived. For a derived key, `find_lineages` looks up the first key.
     history_of = {key: key for key in keys} | await histories.find_lineages(
@@ -115,7 +119,11 @@ class ReceiptCleanup(Cleanup):
         return False
 
     async def remove(self) -> None:
-        """Delete the receipts of the finished histories. A table that is missing or hidden has none."""
+        """Delete the receipts of the finished histories. A table that is missing or hidden has none.
+
+        WRITERS lists, page by page, the writers that were created before the cutoff. For those whose histories are
+        finished, SIZES reads a page of their receipts, and DELETE removes these, until SIZES finds no more.
+        """
         cutoff_ms = max(0, int(self._cutoffs.finished.replace(tzinfo=UTC).timestamp() * 1000))
         before_id = f"{cutoff_ms:012x}"  # a task's id begins with the time of its creation in this form
         fetch = partial(self._rows.fetch_if_migrated, histories.WRITERS, before_id=before_id)
@@ -144,6 +152,7 @@ class ReceiptCleanup(Cleanup):
             if await self._are_all_finished(writer_runs, outcomes, in_orbit):
                 # Task ids begin with their time of creation, so the highest is that of the last run.
                 last_outcome = outcomes.get(max(run.task_id for run in writer_runs))
+                # `may_continue` is false only if the stored result shows that no retry can have followed.
                 may_have_successor = (
                     writer.is_celery and not thorough and (last_outcome is None or last_outcome.may_continue)
                 )
@@ -164,7 +173,7 @@ class ReceiptCleanup(Cleanup):
         runs_in_outbox: dict[str, list[_Run]] = defaultdict(list)
         for keys in split_into_batches((key, 0) for key in history_of):
             for row in await self._outbox.find_by_keys(*keys):
-                if row.queue in {self._queue_id, NO_QUEUE}:
+                if row.queue in {self._queue_id, NO_QUEUE}:  # a row that names no queue can be for ours
                     runs_in_outbox[history_of[row.key]].append(_Run(row.key, row.task_id or "", row.due_at, row.state))
         return {
             writer: [_Run(writer.task_key, writer.task_id, writer.written_at), *runs_in_outbox[writer.task_key]]
@@ -239,6 +248,7 @@ class ReceiptCleanup(Cleanup):
         # case needs no further request.
         if has_succeeded and not is_in_orbit:
             return True
+        # Otherwise, ask Orbit whether it has any task with this key that has not succeeded.
         return not await can_still_run(self._client, run.key)
 
     async def _is_removed_without_result(self, run: _Run) -> bool:
@@ -260,7 +270,8 @@ class ReceiptCleanup(Cleanup):
     async def _removed_until(self) -> datetime:
         """Return the time up to which Orbit's retention has deleted tasks.
 
-        Any subscription reports it. `get_removal` would need a permission that `receiver prune` does not have.
+        Any subscription reports it, and `PermanentLosses` is only used here to ask one. The client's `get_removal`
+        would need a permission that `receiver prune` does not have. LONG_AGO means that no subscription reports a time.
         """
         for subscription in (await self._client.list_subscriptions()).subscriptions:
             if until := await PermanentLosses(
