@@ -153,7 +153,7 @@ async def consume(
         Lane(dsn, name="receiver-quarantine", hosts=hosts, allowance=allowance) as quarantine_lane,
         AsyncExitStack() as stack,
     ):
-        # First, the path of an event: the consumer receives it, and `handler` puts it into the queue, which
+        # First, the path of an event: the consumer receives it, and `delivery_handler` puts it into the queue, which
         # passes it to the store. If it is refused, it goes to the quarantine.
         probe = Probe(probe_lane, **admission.for_store)
         store = Store(lanes, **admission.for_store)
@@ -170,7 +170,7 @@ async def consume(
         quarantine_writer = QuarantineWriter(Quarantine(quarantine_lane, **settings.scope))
         await stack.enter_async_context(quarantine_writer.running())
         tally = Tally()
-        handler = DeliveryHandler(
+        delivery_handler = DeliveryHandler(
             queue,
             tally,
             quarantine_writer.keep,
@@ -182,13 +182,13 @@ async def consume(
             client,
             settings.subscription_id,
             # A SetHandler gets many deliveries in one call, instead of one at a time.
-            SetHandler(handler, MAX_IN_FLIGHT, MAX_IN_FLIGHT_BYTES),
+            SetHandler(delivery_handler, MAX_IN_FLIGHT, MAX_IN_FLIGHT_BYTES),
             concurrency=MAX_IN_FLIGHT
             if settings.handler is None or has_batches(settings.handler)
             else MAX_IN_FLIGHT_UNBATCHED,
             prefetch=0,
             renew_s=0,  # a transaction is much shorter than a lease, and the queue keeps all tries within it
-            on_invalid=handler.invalid,
+            on_invalid=delivery_handler.invalid,
         )
         # Second, the parts that work in the background. None of them is started yet.
         early_retry = EarlyRetry(client, settings.subscription_id, queue, quarantine, tally, admission=admission)

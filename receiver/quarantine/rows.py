@@ -115,7 +115,7 @@ class Quarantine:
 
         With `even_if_full`, the limit of MAX_EVENTS rows does not apply.
         """
-        key = {**self._scope, "delivery_id": refused.delivery_id}
+        row_key = {**self._scope, "delivery_id": refused.delivery_id}
 
         async def work(tx: Transaction) -> None:
             recorded_event_id, recorded_sha256 = await self._find_conflicting_event(tx, refused)
@@ -126,19 +126,21 @@ class Quarantine:
                 "recorded_event_id": recorded_event_id,
                 "recorded_sha256": recorded_sha256,
             }
-            if (await tx.execute(quarantine.RECORD_REPEAT, {**key, **refusal_columns})).rowcount:
+            if (await tx.execute(quarantine.RECORD_REPEAT, {**row_key, **refusal_columns})).rowcount:
                 return  # the delivery already has an entry with this very event, which is now updated
             is_full = not even_if_full and (await tx.fetch(quarantine.COUNT, self._scope))[0][0] >= MAX_EVENTS
             # The delivery can still have a row, with an event of another digest. ADD overwrites that, and needs no
             # room.
-            if is_full and await tx.fetch_one(quarantine.READ, key) is None:
+            if is_full and await tx.fetch_one(quarantine.READ, row_key) is None:
                 # The account may not delete rows, so take over the row of an event that is stored by now.
                 reusable = await tx.fetch_one(quarantine.FIND_REUSABLE, self._scope)
                 if reusable is None:
                     raise QuarantineFull
-                await tx.execute(quarantine.REUSE, {**key, "delivery_id": reusable[0], "new_id": refused.delivery_id})
+                await tx.execute(
+                    quarantine.REUSE, {**row_key, "delivery_id": reusable[0], "new_id": refused.delivery_id}
+                )
             ids = {"event_id": refused.event_id, "task_id": refused.task_id}
-            await tx.execute(quarantine.ADD, {**key, **refusal_columns, **ids, "event": refused.text})
+            await tx.execute(quarantine.ADD, {**row_key, **refusal_columns, **ids, "event": refused.text})
 
         await self._lane.run(work, budget_s=CALL_S)
 
