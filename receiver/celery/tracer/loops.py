@@ -40,7 +40,8 @@ def run_coroutine(coroutine: Coroutine[Any, Any, object]) -> object:
     with _loop_start_lock:
         loop = _shared_loop(os.getpid())
     if running_loop is loop or _BLOCKS_SHARED_LOOP.get():
-        # An eager call inside an async task blocks the shared loop, so it gets a temporary one in another thread.
+        # An async task has called another one in place, as with `task.apply()`, and blocks the shared loop while it
+        # waits. The inner coroutine could never run there, so it gets a temporary loop in another thread.
         token = _BLOCKS_SHARED_LOOP.set(True)
         try:
             with ThreadPoolExecutor(1) as thread:
@@ -68,6 +69,7 @@ class _CoroutineCall:
         self._context = copy_context()
         self.error: BaseException | None = None
         self.has_outcome = False
+        """Whether the coroutine has returned or raised. `run` may still be ending its leftovers."""
 
     async def run(self) -> None:
         """Await the coroutine, and then end what it was still waiting for. A cancellation becomes its exception."""
@@ -80,7 +82,8 @@ class _CoroutineCall:
             self.error = error
         self._context, self.has_outcome = copy_context(), True
         attempt = ATTEMPT.get()
-        # If the worker has interrupted this child, it is about to exit, and its threads end with it.
+        # `ends_its_process` means that the worker has interrupted this child, which is about to exit. Its threads end
+        # with it, so there is no need to wait for them.
         await leftovers.end(waits_for_threads=attempt is None or not attempt.ends_its_process)
 
     def result(self) -> object:
@@ -103,21 +106,30 @@ def _shared_loop(_pid: int) -> asyncio.AbstractEventLoop:
 def _run_in_child(call: _CoroutineCall) -> None:
     """Run a coroutine in a child's main thread. Return only when it has ended, so it cannot resume in the next task.
 
-    Time limits are signals whose handlers raise an exception. If the coroutine is waiting at an `await` then, it is
-    cancelled, and that exception replaces the CancelledError afterwards. The exception is not thrown into the
-    coroutine, because a database driver only discards a connection with an unread answer after a cancellation.
+    Time limits are signals whose handlers raise an exception. For the soft limit, what happens depends on the moment:
+
+    - The coroutine's own code is running: the exception is raised there, as in a sync task.
+    - It waits at an `await`: the exception is kept in `interruptions`, and the coroutine is cancelled. When it has
+      ended, that exception replaces its CancelledError.
+    - It has finished, and only its leftovers are being ended: the exception is dropped.
+
+    The exception of a hard limit, or of the worker's interrupt, is also kept and followed by a cancellation if it comes
+    out of the loop.
+
+    Cancelling is safer than throwing the exception in at the `await`. A database driver that waits for an answer there
+    discards its connection after a cancellation. After another exception, it would keep it, with that answer unread.
     """
     loop = child_loop()
-    task: asyncio.Task[None] | None = None
+    task: asyncio.Task[None] | None = None  # asyncio's task around `call.run`, not Celery's
     interruptions: list[BaseException] = []
 
-    def cancel() -> None:
+    def cancel_task() -> None:
         assert task is not None
         task.cancel()
 
-    def cancel_coroutine() -> None:
+    def cancel_unless_finished() -> None:
         if not call.has_outcome:
-            cancel()
+            cancel_task()
 
     def on_signal(handler: Callable[..., object], *arguments: object) -> None:
         try:
@@ -129,7 +141,7 @@ def _run_in_child(call: _CoroutineCall) -> None:
                 raise  # the coroutine itself is running; it may be blocking, and never reach an `await`
             # The loop is idle, or runs other code, which would swallow the exception. Keep it, and cancel instead.
             interruptions.append(error)
-            loop.call_soon_threadsafe(cancel_coroutine)
+            loop.call_soon_threadsafe(cancel_unless_finished)
 
     with _wrapping_soft_limit_handler(on_signal):
         task = loop.create_task(call.run())
@@ -142,7 +154,7 @@ def _run_in_child(call: _CoroutineCall) -> None:
             except BaseException as error:  # noqa: BLE001 - raised by another signal's handler, as for a hard limit
                 interruptions.append(error)
                 call.error = call.error or asyncio.CancelledError()
-                cancel()
+                cancel_task()
     if interruptions:
         last_interruption = interruptions[-1]
         if isinstance(call.error, asyncio.CancelledError):
