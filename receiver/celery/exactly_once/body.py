@@ -10,7 +10,15 @@ This takes up to three stages:
    which a worker runs them. It is left out if nothing needs it, which the stored result calls `quiet`.
 
 The *tracer* is Celery's function that calls a task, and then stores its state and calls its hooks. The field `end` of
-an announcement's message says how the task has ended.
+an announcement's message says how the task has ended. A *map* is Celery's built-in task `celery.map` or
+`celery.starmap`, which calls another task for each item of a list. If that task has `exactly_once`, all those calls are
+one body.
+
+After a success, `run_body` has two cases:
+
+- The worker and this process both have our result backend. The outcome commits with the body, and the announcement
+  only runs hooks and signals.
+- One of them has another backend. The announcement then also stores the state and sends the next steps.
 """
 
 from __future__ import annotations
@@ -64,7 +72,8 @@ _ASYNC_BODY_MESSAGE: Final = (
 
 def hand_back(task: Any, message: Message, payload: Raw, task_id: str, *, needs_value: bool) -> object:
     """Return the worker's result, which has the message. `needs_value` says if the backend or a step gets the value."""
-    # A collector is only active with our result backend. `versions` records this in the result, for `run_body`.
+    # A collector is only active with our result backend. `versions`, the result's format tag, records this for
+    # `run_body`.
     commits_outcome = collecting.current_collector() is not None
     skips_announcement = (commits_outcome or not needs_value) and not success_listeners.has_listeners(task)
     versions = hand_back_versions(message, commits_outcome=commits_outcome)
@@ -77,8 +86,10 @@ def run_body(
     """Call the body in the receiver's transaction `tx`, and write its outcome and its announcement there.
 
     If the body fails, this raises what `translate_exception` makes of its exception: `Retrying` to have the result
-    delivered again, `GivingUp` to discard it, or else the exception itself. The first two only apply to a result that
-    Orbit has `delivered`. In a replay, `attempt` is 0.
+    delivered again, `GivingUp` to fail the task for good, or else the exception itself.
+
+    `attempt` counts how often Orbit has delivered this result. It is 0 in a *replay*, which fetches old results after a
+    restore. There is no delivery to repeat or to give up then, so the first two are not raised.
     """
     run, attempt = _BodyRun(task, message), attempt_of(event.event_id)
     if (called_task := find_exactly_once_task(celery, message)) is None:
@@ -86,9 +97,9 @@ def run_body(
     extra_kwargs = {"tx": tx} if exactly_once.takes_tx(called_task.run) else {}
     execute = partial(run.execute_body, called_task, extra_kwargs, attempt)
     skips_announcement = exactly_once.can_skip_announcement(event)
-    # CELERY_WITH_END means that the worker had our result backend, and so expects the outcome to commit with the body.
-    # Follow the result here, and not only this process's setting, which may have changed since. A replay then sends the
-    # next steps in the same way as the first time, and so with the same idempotency keys.
+    # The format tag CELERY_WITH_END means that the worker had our result backend, and so expects the outcome to commit
+    # with the body. Go by that tag, and not only by this process's setting, which may have changed since. A replay then
+    # sends the next steps in the same way as the first time, and so with the same idempotency keys.
     commits_outcome = exactly_once.handed_back_versions(event) == exactly_once.CELERY_WITH_END
     try:
         if commits_outcome and has_our_backend:
@@ -98,6 +109,7 @@ def run_body(
             _write_outcome_in_transaction(tx, event, collector)
             if end:
                 # COMMITTED tells the announcement's worker that the state and the next steps are already written.
+                # `require_our_backend` keeps the announcement from workers that have another backend.
                 announcement = build_announcement(message, **end, **{COMMITTED: True})
                 writing.write(require_our_backend(announcement, message["queue"]))
         else:
@@ -113,14 +125,14 @@ def run_body(
 
 def _write_outcome_in_transaction(tx: SyncTransaction, event: Event, collector: OutcomeCollector) -> None:
     """Have the collected states and next steps written before the body's transaction commits."""
-    from receiver.flows.commit_hook import add_outcome  # a process that only defines tasks needs no lane
+    from receiver.flows.commit_hook import add_outcome  # a process that only defines tasks need not load these
     from receiver.handler.transaction import call_of
 
-    end, before = packing.pack_without_limit(collector)
-    for writes in before:
+    outcome, prior_writes = packing.pack_without_limit(collector)
+    for writes in prior_writes:  # statements that store large values and messages, to which the outcome only refers
         writing.write_row(None, writes)
     if not collector.is_empty:
-        add_outcome(call_of(tx).dbapi.transaction, event, end)
+        add_outcome(call_of(tx).dbapi.transaction, event, outcome)
 
 
 class _BodyRun(TracedRun):
@@ -148,16 +160,19 @@ class _BodyRun(TracedRun):
             else partial(task, **extra_kwargs)
         )
 
+        # The tracer calls this in place of the task. It always raises `_BodyFinished`, which is no `Exception`, so that
+        # the tracer handles neither a success nor a failure.
         def body(*args: object, **kwargs: object) -> NoReturn:
             try:
-                task.before_start(*self._tracer_arguments[:3])
+                task.before_start(*self._tracer_arguments[:3])  # the task's id, args and kwargs
                 value = function(*errbacks.restore_arguments(task, self._request_dict, args), **kwargs)
                 _refuse_coroutines(value if task.name in MAP_TASKS else [value])
-                # `sessions` watches SQLAlchemy's sessions for changes that the body leaves unflushed. Under Celery, a
-                # success hook or signal listener might have committed them, so they get a warning. Without such a
-                # listener, Celery would drop them too, which the task may intend.
+                # `unflushed_watch` finds the SQLAlchemy sessions in which the body leaves unflushed changes. Under
+                # `celery worker`, a success hook or signal listener might commit those. Here it runs later, in the
+                # announcement, so they are lost, and `report_unwritten` below warns. Without such a listener, Celery
+                # would drop them too, which the task may intend.
                 if success_listeners.has_listeners(task):
-                    sessions.note_return()
+                    unflushed_watch.note_return()
                 if collecting.current_collector() is not None:
                     self._send_steps_and_store(value)
             except Exception as error:  # noqa: BLE001 - raised below
@@ -172,7 +187,11 @@ class _BodyRun(TracedRun):
         # `self.retry()` sends a new message and then raises Retry. `defer_successors` holds that message back, and
         # drops it when the exception leaves this block. The retry is made by delivering the same result again instead.
         # `_propagating_first_sent` lets next steps inherit when this work was first sent, which revocations need.
-        with self._propagating_first_sent(), defer_successors(self._request_dict), unflushed.watching() as sessions:
+        with (
+            self._propagating_first_sent(),
+            defer_successors(self._request_dict),
+            unflushed.watching() as unflushed_watch,
+        ):
             try:
                 self._trace(body, eager=True)
             except _BodyFinished as finished:
@@ -181,7 +200,7 @@ class _BodyRun(TracedRun):
                 return None
             if error is not None:
                 raise error
-            sessions.report_unwritten(called_task, has_hooks=success_listeners.has_hooks(task))
+            unflushed_watch.report_unwritten(called_task, has_hooks=success_listeners.has_hooks(task))
         if skips_announcement:
             success_listeners.log_after_commit(self._request, value, time.monotonic() - began)
             return None
