@@ -6,13 +6,18 @@ so the backlog would pile up at the receiver.
 
 So a task keeps its worker slot, and its report to Orbit waits, while the receiver of this process has two *rounds* of
 work: one that runs, and one that is ready. In a round, each of the receiver's transactions runs one slow body, or a
-batch of short ones that together take `GROUP_TARGET_S`, the time that the receiver aims at for a transaction. So a body
-counts with its mean duration, but at most with that time. Two sets of bodies are counted separately, and a task waits
-if either has reached the limit:
+batch of short ones that together take `GROUP_TARGET_S` (0.25 s), the time that the receiver aims at for a transaction.
+So a body counts with its mean duration, but at most with that time.
 
-- Those that this worker has sent. It is never told about one that another receiver gets, so each only counts for as
-  long as two rounds would take here. A worker therefore adds about as much work as its own receiver can do.
-- Those that this receiver has received, from any worker. A body that has failed waits in Orbit, and never counts again.
+For example, with 4 transactions the limit is 2 * 4 * 0.25 s = 2 s. That is 200 bodies of 10 ms, or 8 slow ones.
+
+Two sets of bodies are counted separately, and a task waits if either has reached the limit:
+
+- `_sent_bodies`: those that this worker has handed back. Orbit can deliver one to the receiver of another process, and
+  this one never learns of that. So an entry expires after the time that two rounds would take here. A worker therefore
+  adds about as much work as its own receiver can do.
+- `_received_bodies`: those that have arrived at this receiver, from any worker. A body that fails goes back to Orbit,
+  and is not counted when it is delivered again.
 
 A worker may always have one body under way, so nothing that happens to a receiver can block its slots for good. All of
 this only decides when a report is sent. No guarantee depends on it.
@@ -104,6 +109,7 @@ class BackPressure:
             self._sent_bodies = {
                 task_id: body for task_id, body in self._sent_bodies.items() if not self._is_overdue(body, now)
             }
+            # A worker with no body under way may always send one, however full the receiver is.
             if self._sent_bodies and (
                 self._is_full(self._sent_bodies, now) or self._is_full(self._received_bodies, now)
             ):
@@ -123,7 +129,7 @@ class BackPressure:
         return now - body.since > _ROUNDS * max(self._duration_s(body), GROUP_TARGET_S)
 
     def _duration_s(self, body: _PendingBody) -> float:
-        """A task counts as slow until its calls have shown otherwise."""
+        """Return the mean duration of this task's bodies. A task counts as slow until its calls show otherwise."""
         return self._mean_duration_s.get(body.name, GROUP_TARGET_S)
 
 

@@ -1,11 +1,20 @@
 """`Task`: the object that `@app.task` returns for a function.
 
-An application uses it to submit the task through the outbox, to read its result, to cancel it, and to register its
-*result functions*, which run in the transaction that stores a result. The App takes `handler` from it, which is the
-function in the form that a worker calls. With `exactly_once`, it also takes `body`, which the receiver calls instead.
+An application uses it to submit the task, to read its result, to cancel it, and to register its *result functions*. To
+submit is to insert a row into the *outbox*, a table in the application's database, from which it is sent to Orbit.
+
+A *worker* runs the task's function. The *receiver*, which consumes results, stores the result in the application's
+database, and calls the result function in that transaction. The App takes one callable for each from this object:
+
+|                     | `handler`, which the worker calls       | `body`, which the receiver calls |
+| ------------------- | --------------------------------------- | -------------------------------- |
+| an ordinary task    | runs the function                       | None                             |
+| with `exactly_once` | only returns the payload, as its result | runs the function                |
+
+Several definitions can have the same name, with different values of the option `version`.
 
 A task's *key* is its idempotency key, by which the application also finds it later. (Only `for_key` is about an
-encryption key.) To *revoke* a task is to write the row that a worker checks before it starts one.
+encryption key.) Cancelling a task writes a *revocation*, a row that keeps the task from starting.
 """
 
 from __future__ import annotations
@@ -132,7 +141,7 @@ class Task(Generic[T, R, F]):
         if self._schedule and options.get("payload", UNSET) is None:
             self._schedule |= label_explicit_none(self._base_handler, cast("Options", self._schedule))
         self.ends_schedule = switches_schedule_off(options)
-        """Whether `receiver work` deletes a schedule of this name."""
+        """Whether `cron` or `every_s` is given only as None. `receiver work` then deletes the schedule of this name."""
 
     @property
     def schedule(self) -> dict[str, Any] | None:
@@ -158,7 +167,9 @@ class Task(Generic[T, R, F]):
             # The worker only returns the payload as the task's result, and the receiver calls the function with it.
             handler = exactly_once.make_worker_handler(base_handler)
             return handler, exactly_once.as_result_function(self._function, base_handler)
-        # The worker checks that the return value survives being decoded into the types that its readers declare.
+        # The result will be decoded into the function's return type, and into the type that `on_success` declares. The
+        # worker warns if that would change the value. The types are looked up later, because `on_success` is only
+        # registered after the task.
         handler = with_result_check(base_handler, cache(self._result_readers))
         return with_retry_on(handler, self._retry_on), None
 
@@ -262,21 +273,29 @@ class Task(Generic[T, R, F]):
         base_handler = self._base_handler
         if is_encrypted:
             payload, options = encrypted.encrypt_submission(self.name, payload, str(plain(key)), options)
+            # The first of the configured encryption keys is the one that encrypts.
             base_handler = encrypted.handler_for_key(base_handler, configured_keys()[0].id)
         if self.exactly_once:
+            # The payload will come back as the task's result, so it must also fit into a result.
             exactly_once.check_payload_fits(self.name, exactly_once.versions_of(base_handler), payload)
         return payload, key, options
 
     def _inherits_encryption(self, key: str | None) -> bool:
-        """Whether a submission is encrypted because the running task or result function has decrypted data.
+        """Whether to encrypt a task without the option `encrypted`, because its sender has got decrypted data.
 
-        This does not apply to a key that the application has chosen. An unencrypted sender could use the same key, and
-        the outbox would refuse the second of the two as a different task. The keys of `django.tasks` are our own.
+        That sender is a running task or result function, which could otherwise pass a secret on in plain text.
+
+        This does not apply if the application has chosen the idempotency key. Other code could submit the same key
+        unencrypted, and the outbox would refuse the second of the two as a different task. The backend for
+        `django.tasks` (DJANGO_TASK) also passes a key, but one that we have made.
         """
         return self._encrypted is None and (key is None or self.name == DJANGO_TASK) and has_decrypted()
 
     def _result_readers(self) -> list[Decoder]:
-        """Return the decoders of this task's result. All versions of a name share their result functions."""
+        """Return a decoder for each type as which this task's result is read.
+
+        All versions of a name share one `on_success` function, so that may be registered on another `Task`.
+        """
         success_functions = [task._on_success for task in self._app.tasks if task.name == self.name]  # noqa: SLF001 - this class
         return result_readers(self._function, next(filter(None, success_functions), None))
 
@@ -298,6 +317,8 @@ class Task(Generic[T, R, F]):
         """Return the rows of the task's progress, or from an async session an awaitable of them."""
         if session is None:
             return self._app._read_task(self.name, key)  # noqa: SLF001 - hidden from users only
+        # The `tx` of a result function returns rows from `fetch`. A session or connection of SQLAlchemy only has
+        # `execute`.
         if not (execute := getattr(session, "fetch", None) or getattr(session, "execute", None)):
             raise TypeError(f"{self.name}: session must be a session, a connection or the `tx` of a result function")
         parameters = progress_parameters(self._app._receiver_name(), self.name, key)  # noqa: SLF001 - hidden from users only

@@ -3,6 +3,16 @@
 It writes each task into the outbox, a table in the application's database, and carries remote control commands and
 their replies. It is no general broker. Whatever else kombu offers, such as consuming or purging a queue, raises
 NotOffered at once, because the caller would otherwise wait for an answer that never comes.
+
+A *remote control command* is a call such as `app.control.ping()`. kombu makes these calls on the channel for it:
+
+1. `basic_publish` to a fanout exchange whose name ends in `.pidbox`. `control.client` sends the command.
+2. If the caller wants replies, `basic_consume` on a reply queue. It takes an iterator of them from `control.client`.
+3. `_get`, again and again, which returns the next reply or raises Empty.
+4. `after_reply_message_received`, which closes the iterator.
+
+`as_typed` rewrites the commands in an error message as this project must type them, such as `manage.py receiver`.
+`own_queues` adds advice for an application that tries to use a kombu queue of its own through this transport.
 """
 
 from __future__ import annotations
@@ -59,7 +69,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         if celery is None:
             raise NotOffered("the outbox only takes messages of a Celery app with this broker_transport")
         if exchange == celery.conf.event_exchange:
-            # An error would reach the caller of `delay` after its task was written, or pile up in Celery's buffer.
+            # This is one of Celery's monitoring events. It is dropped with a warning, because an error would reach the
+            # caller of `delay` after its task was written, or make the events pile up in Celery's buffer.
             advice = "switch off task_send_sent_event, and use the dashboard and metrics"
             warnings.warn(f"the outbox drops Celery's events; {advice}", RuntimeWarning, stacklevel=1)
         elif is_broadcast and exchange.endswith(_MAILBOX_SUFFIX):
@@ -76,7 +87,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
     def _publish_task(self, celery: Any, message: Message, exchange: str, routing_key: str) -> None:
         name = message["headers"]["task"]
         if exchange:
-            for queue in list(celery.amqp.queues.values()):  # a broker would know their bindings from the workers
+            # With a real broker, the workers declare which queues are bound to an exchange. Here, kombu routes within
+            # this process, so the app's queues must be declared here before `_lookup` can find them.
+            for queue in list(celery.amqp.queues.values()):
                 queue(self).declare()
         queues = self._lookup(exchange, routing_key)
         if not queues:
@@ -85,7 +98,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         first_sent_fields = first_sent.fields_for_new_message(message["headers"], step_id_of(message))
         for queue in sorted(queues):
             writing.publish(celery, message | {"queue": queue, **first_sent_fields})
-        # The sender is a separate `celery beat`. If a worker with `--beat` has the same entry, the task is sent twice.
+        # If this process is a separate `celery beat`, a worker with `--beat` may have the same schedule entry. The task
+        # would then be sent twice, which deserves a warning.
         if outages.is_in_beat():
             from receiver.celery.beat import separate
 

@@ -1,11 +1,19 @@
 """The last step of the transaction that stores a batch of results: write their outcomes, and release waiting tasks.
 
-An *outcome* is what a Celery task's result carries to be written with it: states for the result backend, next steps and
-reports to chords; see `outcome`. A result can also be that of a *member* of a *join*, which is the row that counts the
-tasks for which a chord or a task with `after` waits; see `joins`.
+Two kinds of tasks wait for others: the callback of a Celery chord, and a task that the application has submitted with
+`after=[keys]`. Each has a *join*, a row that counts the tasks for which it waits, its *members*; see `joins`.
 
-The store calls `FlowCommitHook` for each batch, which registers one `_PendingWrites.write` before the COMMIT. That runs
-after all result functions have returned, so it holds its locks only briefly.
+An *outcome* is what a Celery task's result carries to be written with it; see `outcome`. It has these lists:
+
+- `states`: rows for Celery's result backend.
+- `steps`: the tasks to send next, which become rows of the outbox.
+- `chords`: the chords that the task has begun. Each gets a join, and a blocked row that will send its callback.
+- `members`: reports that a member of a chord has succeeded or failed.
+- `closed`: the chords whose callbacks the task has sent, so that their joins are finished.
+
+The store, which inserts results into the inbox, calls `FlowCommitHook` for each batch. That registers one
+`_PendingWrites.write` before the COMMIT. It runs after the application's functions for these results have returned, so
+it holds its locks only briefly.
 
 A waiting task is a blocked row of the outbox, and to *release* it is to unblock that row. `replayed` says that the
 results were handled once before, and are being stored again after a restore from a backup.
@@ -77,7 +85,10 @@ class FlowCommitHook:
 
 
 def add_outcome(transaction: Transaction, event: Event, outcome: TaskOutcome) -> None:
-    """Have an outcome written before the COMMIT. A later call for the same event replaces it."""
+    """Have an outcome written before the COMMIT. A later call for the same event replaces it.
+
+    This is also called for an `exactly_once` task, whose outcome only arises in this transaction.
+    """
     _pending_writes_of(transaction).outcomes[event.event_id] = event, outcome
 
 
@@ -99,7 +110,13 @@ class _PendingWrites:
         self.replayed = False
 
     async def write(self) -> None:
-        """Write the outcomes, and update their joins. Raises the errors of `Transaction.execute`. Safe to cancel."""
+        """Write the outcomes, and update their joins. Raises the errors of `Transaction.execute`. Safe to cancel.
+
+        1. Find out which joins these results concern.
+        2. In one batch of statements, write the states and steps, create missing joins of chords, and lock all joins.
+        3. Count the results in their joins. `count_members` releases the task of each join that is now complete.
+        4. Close the joins of the chords whose callbacks were sent.
+        """
         outcomes = list(self.outcomes.values())
         first_event = outcomes[0][0] if outcomes else self.awaitable_events[0]
         queue_id = first_event.queue_id
@@ -122,15 +139,17 @@ class _PendingWrites:
             *_step_statements(outcomes),
             *changes.lock_statements(chord_join_ids),
         )
+        # Of these statements, only the locking ones return rows.
         locked = [Join._make(row) for answer in answers for row in answer.rows]
         to_count = [join for join in locked if join.id not in closed]
         await joins.count_members(self._tx, to_count, chord_updates | after_updates, may_be_replay=self.replayed)
         for join in locked:
             if join.id in closed:
                 await changes.close(self._tx, join)
-            # A replay stores results in any order, so it can close a chord before the chord's blocked row was released,
-            # or even before it was written. That row must not stay blocked for ever. Releasing it repeats nothing,
-            # because Orbit already knows its idempotency key.
+            # Normally, a chord is begun, released and closed in this order, and this release finds nothing to do. But a
+            # replay stores results in any order. It can close a chord whose row is still blocked, or write the blocked
+            # row of a chord that is already closed. A closed join counts no members, so nothing else would ever release
+            # that row. Its task does not run twice, because Orbit already knows its idempotency key.
             if join.id in closed or (join.id in begun and join.state == JoinState.CLOSED):
                 await joins.release(self._tx, join, may_be_replay=self.replayed)
         if locked or any(outcome.steps for _, outcome in outcomes):
@@ -142,8 +161,9 @@ class _PendingWrites:
     ) -> set[str]:
         """Return the ids of the chords' joins to lock. Those that do not exist will be created.
 
-        A `secondhand` report is not from the member's own run, and can come long after its chord was pruned. So it is
-        no sign that a join is missing, and only counts for one that exists.
+        `reported` has the joins for which any outcome has a member's report. A report is `secondhand` if other code has
+        made it on the member's behalf, such as an internal task. It can come long after its chord was pruned. So it
+        creates no join, and only counts for one that exists.
         """
         needed = set(closed)
         for _, outcome in outcomes:
@@ -158,9 +178,12 @@ class _PendingWrites:
     ) -> tuple[dict[str, dict[str, joins.MemberUpdate]], list[BoundStatement]]:
         """Find the joins with `after` that wait for these events.
 
-        Return the updates by join and member, and the statements that point outbox rows at the events' tasks. A row
-        needs that if an operator has retried or resubmitted its task. Orbit then has a new task, whose result must
-        count for the old key. A retry has the same key, and a resubmission has the old one in a label.
+        Return the updates by join and member, and the statements that *repoint* outbox rows. A member is named by its
+        idempotency key, and the outbox row with that key has the id of its task in Orbit.
+
+        If an operator retries or resubmits a failed task, Orbit makes a new task with a new id. Its result must count
+        for the old key, so the row gets the new id. A retry has the same key, and a resubmission has the old one in a
+        label.
         """
         events: dict[str, Event] = {}
         for event in self.awaitable_events:
@@ -178,8 +201,9 @@ class _PendingWrites:
         values: dict[str, Any] = {"keys": sorted(events), "queue_id": queue_id}
         rows = await self._tx.fetch(lookups.JOINS_WAITING_FOR, values) if events else []
         for join_id, key, row_state, reason in rows:
-            # A row that is "set aside" was refused or discarded, and is not submitted unless an operator decides so.
-            if Progress(row_state, reason, None, None, None, None).is_set_aside:
+            # `row_state` and `reason` are from the member's outbox row. A row that is "set aside" was refused or
+            # discarded, and is not submitted unless an operator decides so.
+            if Progress(row_state, reason, task_id=None, result=None, event_text=None, request=None).is_set_aside:
                 continue  # so the result is that of another task with the same key
             updates[join_id][key] = joins.MemberUpdate(events[key].state)
             if row_state == RowState.WAITING:
@@ -189,7 +213,10 @@ class _PendingWrites:
 
 
 def _repoint_statement(key: str, event: Event) -> BoundStatement:
-    """Return the statement that makes the outbox row with this key refer to the event's task."""
+    """Return the statement that makes the outbox row with this key refer to the event's task.
+
+    It does not replace the id of a newer task, unless this one has succeeded (`is_final`).
+    """
     task = {"task_id": event.task_id, "queue_id": event.queue_id, "handler": event.handler}
     return transitions.POINT_TO_TASK, {**task, "key": key, "reason": None, "is_final": event.state == SUCCEEDED}
 
@@ -197,8 +224,10 @@ def _repoint_statement(key: str, event: Event) -> BoundStatement:
 def _state_statements(outcomes: Sequence[tuple[Event, TaskOutcome]]) -> Iterator[BoundStatement]:
     """Yield the statements for the rows of the result backend, with the rows in the order of their keys.
 
-    The state of a chord's member is also copied for that chord, which needs it until it ends, whatever `result_expires`
-    says. `secondhand` states, which are not from the task's own run, have a statement that never replaces a success.
+    A row's key is the task's Celery id and a `part`. The ordinary row has TASK_PART. A chord's member gets a copy under
+    that chord's part, because the chord needs the value until it ends, whatever `result_expires` says.
+
+    `secondhand` states, which are not from the task's own run, have a separate statement that never replaces a success.
     """
     states: dict[bool, list[dict[str, Any]]] = defaultdict(list)
     for event, outcome in outcomes:
@@ -236,6 +265,7 @@ def _step_statements(outcomes: Sequence[tuple[Event, TaskOutcome]]) -> Iterator[
 
 
 def _row_of(step: OutboxStep, event: Event) -> dict[str, Any]:
+    """Return the outbox row for a step. One with a `reason` may be a duplicate, and is written as refused."""
     return {
         **{name: getattr(step, name) for name in step.__struct_fields__},
         "queue_id": event.queue_id,

@@ -13,7 +13,7 @@ So whatever goes wrong, the call begins again with that INSERT:
 | -------------------------------------------------- | ------------------------------------------------------ |
 | a deadlock, or a lost connection before the COMMIT | succeeds, and the function is called again             |
 | anything but OK after the COMMIT was sent          | has a new connection, and gets 1062 if that did commit |
-| MySQL is unavailable, or another attempt holds it  | is repeated until the attempt must stop                |
+| MySQL is unavailable, or the receipt is locked     | is repeated until the attempt must stop                |
 
 An attempt is one execution of the task by a worker. It must stop if the task is cancelled or its lease is over, for
 example. `Run` checks that before each call of the function and before each COMMIT.
@@ -89,6 +89,14 @@ class OnceCall:
     """One call of `once` that needs a receipt. Use it through `call_or_skip`.
 
     `key` is the text of the key that the user has given to this step, or is empty. `note` is stored beside the receipt.
+
+    There are two retry loops. `_begin_with_retries` repeats BEGIN and the INSERT until MySQL says whether a receipt
+    exists. Around it, `_commit_with_retries` calls the function whenever none exists, at most MAX_CALLS times. Both end
+    with a committed receipt, and `call_or_skip` then asks who has written it:
+
+    - Another attempt: the function is skipped, and the stored value is returned.
+    - This call, even if the answer to its COMMIT was lost: the function's own value is returned.
+    - An earlier call in this attempt: the task has used one key twice, which is an error.
     """
 
     def __init__(
@@ -102,7 +110,10 @@ class OnceCall:
         self._stored_note = NO_NOTE
         """The note of the committed receipt, once that has been read."""
         self._has_sent_commit = False
-        """Whether this call has sent a COMMIT that has succeeded, or may have."""
+        """Whether this call has sent a COMMIT that has succeeded, or may have.
+
+        It is set just before the COMMIT, and cleared if the next INSERT finds no receipt, which proves a rollback.
+        """
         # An interruption is an exception that a signal has raised in the task, as for a soft time limit. One from
         # before this call is remembered, so that `_interruption` can ignore it.
         self._earlier_interruption = run.attempt.interruption
@@ -116,10 +127,13 @@ class OnceCall:
             raise self._usage_error(
                 f"was called inside a transaction, so it cannot commit; {self._transaction.advice_if_open}"
             )
+        # After its first duplicate key, an attempt caches the receipts of earlier attempts. So a task that resumes
+        # after 1000 steps does not need a transaction for each step that it skips.
         cache = self._run.receipt_cache
         if self._key and (cached_value := cache.value_of(self._step)) is not None:
-            # The note is needed to compare the contents. The cache is filled in the order of the column `step`, in
-            # which all notes come before all receipts. So if it has the receipt, it also has its note.
+            # `_skip_call` compares the stored note's `content` with ours. Notes are rows of the same table, and their
+            # `step` begins with a hyphen, so the cache, which is filled in the order of `step`, gets them before any
+            # receipt. If it has this receipt but no note, then none was stored.
             if self._note.content is not None:
                 self._stored_note = Note.parse(cache.value_of(receipts.note_step_of(self._step)))
             return self._skip_call(cached_value)
@@ -128,6 +142,8 @@ class OnceCall:
             receipt = self._commit_within_attempt(args, kwargs)
         except _RolledBack as rolled_back:
             return rolled_back.args[0]
+        # The INSERT leaves `value` NULL, and we set it just before our COMMIT. So a committed NULL means that one of
+        # the function's own statements has committed.
         if receipt.value is None:
             raise self._usage_error(
                 "was committed halfway by a statement such as TRUNCATE or CREATE TABLE, and has not finished, so it"
@@ -159,7 +175,7 @@ class OnceCall:
         return self._last_result.value
 
     def _commit_within_attempt(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
-        """Call `_commit_with_retries`, and always leave the connection clean.
+        """Call `_commit_with_retries`, and roll back whatever is still open afterwards.
 
         Meanwhile, the attempt counts this call among its open transactions. It refuses a new one after it has ended.
         `sleep_on_loop` is only set for an async transaction.
@@ -190,9 +206,11 @@ class OnceCall:
         """
         interruption = self._interruption
         was_interrupted = interruption is not None or not isinstance(error, Exception)
+        # `reason_to_stop` returns the class of the exception that must end the attempt, or None if it may go on.
         if was_interrupted and (stop := self._run.reason_to_stop()):
-            # A task with steps counts as cancelled wherever it stops between them. But a call without a key is the
-            # whole task's work, which may have just committed.
+            # A cancelled task with steps may stop after any of them, so it does not matter whether this one has
+            # committed. But a call without a key is the task's whole work. If its COMMIT was sent, the task may have
+            # succeeded, and must not be reported as cancelled.
             is_outcome_unknown = stop is CancelledOnRequest and self._has_sent_commit and not self._key
             self._run.attempt.record_stop(Stopped if is_outcome_unknown else stop)
         if interruption is None:
@@ -214,7 +232,10 @@ class OnceCall:
 
     @property
     def _has_damaged_connection(self) -> bool:
-        """Whether the next answer on the connection may be that of an earlier statement."""
+        """Whether a time limit has interrupted the database driver.
+
+        It may have left an answer unread, which the next statement would take for its own.
+        """
         return (interruption := self._interruption) is not None and interruption.is_in_database
 
     def _commit_with_retries(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
@@ -236,12 +257,14 @@ class OnceCall:
                 return self._call_and_commit(args, kwargs)
             except Exception as error:
                 errno = self._transaction.errno_of(error)
+                # The function's own exceptions (no `errno`) and time limits are never retried.
                 if errno is None or self._interruption is not None:
                     raise
                 can_retry = self._has_sent_commit or errno == _DEADLOCK or self._transaction.is_outage(error)
                 if not can_retry:
                     raise
                 failures.append(error)
+            # Only a deadlock before the COMMIT leaves a connection that is known to work.
             self._transaction.roll_back(reconnect=errno != _DEADLOCK or self._has_sent_commit)
             outcome = "got no answer to its COMMIT" if self._has_sent_commit else "was rolled back"
             _standard_log.warning("once: %s %s (MySQL error %d)", name_of(self._function), outcome, errno)
@@ -261,11 +284,12 @@ class OnceCall:
         if self._transaction.wants_rollback:
             raise _RolledBack(stored.value)
         if not self._transaction.is_broken:
-            # Write the tasks that wait for the COMMIT. If that fails inside one of Celery's signals, the signal catches
-            # the error, so `is_broken` is checked again below.
+            # `is_broken` means that the function has caught a database error after which nothing may be committed.
+            # `prepare_commit` inserts the tasks that the function has sent into the outbox. If that fails inside one of
+            # Celery's signals, the signal catches the error, so `is_broken` is checked again below.
             self._transaction.prepare_commit()
         # MySQL rolls back after a deadlock even if the function catches the error. What it has written since then is
-        # another transaction, which has no receipt.
+        # another transaction, which has no receipt. STORE_VALUE, an UPDATE of our receipt, then finds no row.
         row = self._parameters | {"value": stored.text}
         if self._transaction.is_broken or self._transaction.execute(receipts.STORE_VALUE, row) != 1:
             raise self._usage_error(
@@ -277,6 +301,7 @@ class OnceCall:
         # time limits while a COMMIT is slow. The exception of a limit would look like a lost connection here.
         with self._stoppable_waits():
             outages.retry_during_outage(self._transaction.commit, can_repeat=lambda _: False)
+        # `session_id` only serves to kill the MySQL session of an uncommitted receipt, so any value will do here.
         return receipts.Receipt(attempt_id=self._run.context.attempt_id, session_id=0, value=stored.text)
 
     def _serialize(self, value: object) -> values.Stored:
@@ -326,7 +351,9 @@ class OnceCall:
 
     def _begin_and_insert(self) -> receipts.Receipt | None:
         """Begin the transaction, and insert the receipt. Return None if it is new, or else the committed one."""
-        if not self._has_sent_commit:  # otherwise, this only learns how the COMMIT has ended
+        # `check_before_call` raises if the attempt must stop. After a COMMIT without an answer, even such an attempt
+        # makes this INSERT, to learn whether that COMMIT has succeeded.
+        if not self._has_sent_commit:
             self._run.check_before_call(is_step=bool(self._key))
         try:
             self._transaction.begin()
@@ -340,10 +367,9 @@ class OnceCall:
 
     def _insert_receipt(self) -> receipts.Receipt | None:
         """Return None if the INSERT succeeds. After a duplicate key, read the committed receipt and its note."""
+        has_note = any(self._note)  # a Note is a tuple, and an empty one is not stored
         try:
-            self._transaction.execute(
-                receipts.INSERT_WITH_NOTE if any(self._note) else receipts.INSERT, self._parameters
-            )
+            self._transaction.execute(receipts.INSERT_WITH_NOTE if has_note else receipts.INSERT, self._parameters)
         except Exception as error:
             if self._transaction.errno_of(error) != _DUPLICATE:
                 raise
@@ -351,7 +377,7 @@ class OnceCall:
             return None
         # Still in the transaction, so that no proxy sends these queries to a replica.
         (row,) = self._transaction.fetch(receipts.READ, self._parameters)
-        if any(self._note):
+        if has_note:
             note_row = self._parameters | {"step": receipts.note_step_of(self._step)}
             for *_, text in self._transaction.fetch(receipts.READ, note_row):
                 self._stored_note = Note.parse(text)
@@ -376,7 +402,7 @@ class OnceCall:
         """Return the value that an earlier attempt has stored, after checking that it belongs to the same call."""
         # Nothing is committed here. But an attempt that must stop may not go on to the code after this step either.
         self._run.check_before_commit()
-        if not self._run.receipt_cache.mark_used(self._step):
+        if not self._run.receipt_cache.mark_used(self._step):  # this attempt has already skipped a call with this key
             raise self._reused_key_error()
         description = f"once: {name_of(self._function)} got {describe_key(self._key)}"
         # This raises, and stops the attempt, if the earlier attempt has committed the step with other `content`.

@@ -49,11 +49,16 @@ def errno_of(error: BaseException | None) -> int | None:
 
 
 class CommitGuard:
-    """Guards one connection. With `had_autocommit`, the application expects that a rollback undoes nothing."""
+    """Guards one connection while the function runs.
+
+    `had_autocommit` says that the connection was in autocommit mode before `once` began its transaction. The
+    application then expects that `rollback()` undoes nothing, so the guard ignores that call.
+    """
 
     def __init__(self, connection: Connection, *, had_autocommit: bool) -> None:
         self.connection = connection
         self.fatal_error: BaseException | None = None
+        """The first deadlock or lost connection. `_note_fatal_error` sets it."""
         self._pooled = connection.connection
         self._had_autocommit = had_autocommit
 
@@ -65,6 +70,10 @@ class CommitGuard:
     @contextmanager
     def installed(self) -> Iterator[None]:
         """Replace `commit`, `rollback` and `close` on the Connection, and on its pooled connection, for a block.
+
+        The Connection is SQLAlchemy's object. It passes these calls on to the pooled connection, its wrapper of the
+        driver's connection, which the application can also use directly. The replacements are instance attributes,
+        which hide the methods of the class.
 
         Both objects only last until the connection returns to its pool, so the listeners need not be removed.
         """
@@ -79,7 +88,10 @@ class CommitGuard:
         try:
             _GUARDS[connection] = self
             vars(self._pooled).update(methods)
-            connection.commit()  # sets the first savepoint, and lets a session begin its own transaction
+            # This is still SQLAlchemy's own `commit`, but it reaches our replacement on the pooled connection. So MySQL
+            # only gets the first savepoint, while SQLAlchemy regards the transaction as over, and lets a session begin
+            # its own.
+            connection.commit()
             vars(connection).update(methods)
             yield
         except DBAPIError as error:
@@ -98,8 +110,8 @@ class CommitGuard:
         """Protect what has been written so far from the application's rollbacks."""
         self.connection.exec_driver_sql(SAVEPOINT)
         if (root := self.connection.get_transaction()) is not None:
-            # This set has the transactions with writes that the application has not committed. From the application's
-            # point of view, this transaction has none now.
+            # `pending_work` keeps this set, to tell whether a session has writes that the application has not
+            # committed. From the application's point of view, this transaction has none now.
             WRITING_TRANSACTIONS.discard(root)
 
     def require_intact(self) -> None:
@@ -110,7 +122,7 @@ class CommitGuard:
             ) from self.fatal_error
 
     def _commit(self) -> None:
-        warn_about_commit()
+        warn_about_commit()  # tells the user, once for each function, that this commit is no real one
         self.set_savepoint()
 
     def _roll_back_to_savepoint(self) -> None:
@@ -129,6 +141,7 @@ class CommitGuard:
 
     def _check_statement(self, _connection: object, _cursor: object, sql: str, values: Any, *_: object) -> Any:
         """Replace a BEGIN, COMMIT or ROLLBACK that is sent as SQL text, and refuse statements in a lost transaction."""
+        # This listener outlasts the guard. And a rollback to a savepoint writes nothing, so it is never refused.
         if self.connection not in _GUARDS or sql.startswith("ROLLBACK TO "):
             return sql, values
         self.require_intact()

@@ -5,6 +5,14 @@ The stored position, the *checkpoint*, says that everything acknowledged before 
 only compares the events that were acknowledged since. The checkpoint commits in the same transaction that has seen
 those rows. If the database is restored to an earlier state, the checkpoint moves back with it, and the events are
 compared again.
+
+Each page from Orbit has two positions. `next` asks for the following page. `checkpoint` is the one that may be stored.
+It lags behind `next` if the page is `recent`: its deliveries are so new that others may still be committed between
+them, so a later check must list them again.
+
+An absent event is *exempt*, and no loss, if it was removed on purpose or is stored under an earlier name of the
+receiver. Pruning leaves two times for that: `pruned_until`, up to which events were deleted from the inbox on purpose,
+and `removed_until`, up to which the periodic retention job has deleted tasks in Orbit, before it deleted them here.
 """
 
 from __future__ import annotations
@@ -41,9 +49,12 @@ class NodeTooOld(Exception):
 class _Progress(msgspec.Struct, frozen=True):
     """The stored progress of the check.
 
-    It is kept in the table `receiver_state`. If somebody restores the inbox without that table, the checkpoint is void.
-    To notice that, `newest` names one inbox row that must still exist, as "<time> <event id>". It is the newest row of
-    the last page that had any. Times are not compared across pages, because the database's clock can step back.
+    It is kept in the table `receiver_state`. If somebody restores only the inbox, the checkpoint stays, and would vouch
+    for rows that are gone. So `newest` names one inbox row as a witness, as "<time> <event id>". If that row is gone or
+    has another time, the check starts from the beginning.
+
+    The witness is the newest row of the last page that had any. Times are not compared across pages, because the
+    database's clock can step back.
     """
 
     checkpoint: Checkpoint = Checkpoint()
@@ -55,7 +66,10 @@ class _CheckpointMoved(Exception):
 
 
 class LossCheck:
-    """Compares the inbox with one subscription. Any number of processes can do so at once."""
+    """Compares the inbox with one subscription. Any number of processes can do so at once.
+
+    `lanes` are MySQL connections. `scope` has the receiver's name and the queue's id, which select its rows.
+    """
 
     def __init__(
         self, client: OrbitClient, lanes: Lane | LanePool, scope: Mapping[str, str], subscription_id: str
@@ -65,6 +79,7 @@ class LossCheck:
         self._scope = scope
         self._subscription_id = subscription_id
         self._name = f"checked:{subscription_id}"
+        """The name of the progress's row in `receiver_state`."""
         self.permanent_losses = PermanentLosses(client, lanes, scope, subscription_id)
         """Finds the lost events that cannot be replayed, because Orbit has deleted them too."""
         self.went_back = False
@@ -72,16 +87,18 @@ class LossCheck:
         self.found_all = False
         """Whether the last call of `find_missing` has compared up to the last page, and has found nothing missing."""
         self._last_position = 0
+        """The delivery number (`after`) of the checkpoint that this object has last read or written."""
 
     async def find_missing(self, *, advance: bool = False) -> list[str]:
         """Return the missing events of the first page that has any.
 
-        With `advance`, store the new checkpoint, and stop after the first page of recently acknowledged events. Orbit's
-        checkpoint does not move past those yet, because other acknowledgements may still commit between them. The next
-        call compares the rest. Raises NodeTooOld, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to
-        repeat.
+        Without `advance`, this only reads. With it, the checkpoint of each complete page is stored, and the call ends
+        after the first `recent` page, because the checkpoint cannot move past that yet. A later call compares the rest.
+
+        Raises NodeTooOld, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
         """
         while True:
+            # `if_migrated` returns None if `receiver_state` is missing or forbidden. Everything is compared then.
             progress = await if_migrated(self._lanes.read(self._load_progress, budget_s=CALL_S)) or _Progress()
             self.went_back = progress.checkpoint.after < self._last_position
             self._last_position = progress.checkpoint.after
@@ -101,18 +118,21 @@ class LossCheck:
         names = await read_names(self._lanes, self._scope, await self._client.get_subscription(self._subscription_id))
         exemptions = await read_exemptions(self._lanes, self._scope, names.others, event_ids)
         exempt = exemptions.stored | exemptions.discarded
-        # Events up to the time `pruned_until` were deleted on purpose. Only Orbit still knows when the others occurred.
+        # An absent event is also exempt if it occurred up to `pruned_until`. Only Orbit still knows its time, so the
+        # remaining events are fetched, unless nothing was ever pruned.
         rest = [event_id for event_id in event_ids if event_id not in exempt] if exemptions.pruned_until else []
         async for event in fetch_events(self._client, self._subscription_id, rest):
             if exemptions.reason_for(event.event_id, event.occurred_at):
                 exempt.add(event.event_id)
         if exemptions.removed_until and (rest := [event_id for event_id in event_ids if event_id not in exempt]):
-            # `removed_until` is set if retention has deleted rows. An event that Orbit has just listed, but does not
-            # have any more, was then removed from both sides. If it was lost before, `permanent_losses` finds that.
+            # Retention is at work on this database. If Orbit has just listed an event but does not have it any more,
+            # retention has meanwhile deleted it on both sides. Should it have been lost before that, `permanent_losses`
+            # finds it.
             exempt |= set(rest) - await events_in_orbit(self._client, self._subscription_id, rest)
         return exempt
 
     async def _find_missing_since(self, progress: _Progress, *, advance: bool) -> list[str]:
+        """Compare page after page from the stored checkpoint on. `checkpoint` is where the next request begins."""
         checkpoint = progress.checkpoint
         while True:
             page = await self._fetch_page(checkpoint)
@@ -146,6 +166,7 @@ class LossCheck:
 
         async def work(tx: Transaction) -> tuple[list[str], _Progress]:
             missing, newest = await self._find_absent(tx, page.event_ids)
+            # Lock the stored progress, and make sure that it is still the one from which this page was listed.
             if save and await self._load_progress(tx, lock=True) != progress:
                 raise _CheckpointMoved
             if missing:
@@ -162,7 +183,7 @@ class LossCheck:
         return await (self._lanes.run if save else self._lanes.read)(work, budget_s=CALL_S)
 
     async def _load_progress(self, tx: Transaction, *, lock: bool = False) -> _Progress:
-        """Read the stored progress. Start from the beginning if it is missing, unreadable or void."""
+        """Read the stored progress. Start from the beginning if it is missing or unreadable, or its witness is gone."""
         try:
             progress = msgspec.json.decode(
                 await state.read(tx, self._scope, self._name, lock=lock) or "{}", type=_Progress
@@ -178,8 +199,10 @@ class LossCheck:
         """Return the ids that are not in the inbox, and the time and id of the newest row that was seen."""
         if not event_ids:
             return [], ""
-        # Ids begin with their time, so one range has most of them, and reading it costs a third of looking them up.
-        # Each query returns the ids that it has found as one text, separated by commas.
+        # Ids begin with their time, so the range from the lowest to the highest has few others, and scanning it costs a
+        # third of looking each id up. The scan stops after `most` rows, in case it does have many others. The ids that
+        # it has not found are then looked up in a second query. Each query returns its ids as one text, separated by
+        # commas.
         between: dict[str, str | int] = {"first": min(event_ids), "last": max(event_ids), "most": 2 * len(event_ids)}
         ((stored_ids, newest),) = await tx.fetch(event_sql.SEEN_BETWEEN, {**self._scope, **between})
         if absent := set(event_ids).difference((stored_ids or "").split(",")):

@@ -13,6 +13,12 @@ An *event* is a task's result, and the *handler* is the user's function for it. 
 of a subscription, which the receiver *acknowledges* once it has stored the event. So the handler has already seen an
 acknowledged event, even if a restore has undone its writes. A replay can also ask for *earlier* events
 (`ReplaySource.EARLIER`), from before the subscription was created, which have no delivery.
+
+`Replay.run` is a pipeline of two coroutines, so that the next events are downloaded while the last ones are stored:
+
+1. `fetch` lists a page of ids, leaves out those that the database already accounts for, and downloads the others.
+2. `store` parses and orders them, and passes them to an `InboxQueue`, the class through which a running receiver stores
+   events and calls the handler. An invalid or refused event goes into the *quarantine*, a dead-letter table.
 """
 
 from __future__ import annotations
@@ -83,10 +89,13 @@ class ReplaySelection(NamedTuple):
 class ReplayCounts:
     """What a replay has found and done. `missing` counts the events that were to be stored.
 
-    `applied` events became their task's newest state, and `stale` ones were stored although a newer one was known.
-    `gone` counts those that Orbit deleted or discarded during the replay. Orbit's retention has deleted tasks that
-    finished up to `removed_until`. Of the tasks that the handler has submitted again, `held_tasks` wait for an
-    operator, and `changed_tasks` had other arguments than those in Orbit.
+    - `applied` events became their task's newest state, and `stale` ones were stored although a newer one was known.
+    - `duplicate` ones were already stored, `pruned` ones were deleted from the inbox on purpose, and `discarded` ones
+      were given up in the quarantine. `refused` ones could not be stored.
+    - `gone` counts those that Orbit deleted or discarded during the replay. Orbit's retention has deleted tasks that
+      finished up to `removed_until`.
+    - Of the tasks that the handler has submitted again, `held_tasks` wait for an operator, and `changed_tasks` had
+      other arguments than those in Orbit.
     """
 
     listed: int = 0
@@ -142,7 +151,10 @@ class ReplayHandler(Handler):
         return calls
 
     def _is_replay_of(self, events: Sequence[Event]) -> bool:
-        """Whether the handler has had any of these events before. The base class asks before it writes follow-ups."""
+        """Whether the handler has had any of these events before.
+
+        The base class asks before it releases the tasks that wait for these results, which may have run already.
+        """
         return any(event.event_id in self._acknowledged for event in events)
 
     async def invoke(
@@ -168,6 +180,8 @@ async def open_replay(client: OrbitClient, settings: ConsumeSettings, admission:
     handler = None
     if settings.handler is not None:
         handler = ReplayHandler(settings.handler, settings.mistakes, settings.subscription_id)
+    # `admission` checks that a connection leads to the right database and that events may be stored now. A replay uses
+    # the same checks as a running receiver, but its own handler (`on_result`).
     for_store = admission.for_store | {"on_result": handler}
     async with (
         pool(settings.transactions, name="receiver-replay") as lanes,
@@ -180,8 +194,10 @@ async def open_replay(client: OrbitClient, settings: ConsumeSettings, admission:
 class Replay:
     """Replays events of one subscription. A refused event goes into the quarantine, and the replay goes on.
 
-    `queue` stores the events, and `side_lanes` are the connections for all other queries. The methods raise
-    ReplayRefused, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
+    `queue` stores the events, and `side_lanes` are the MySQL connections for all other queries. `earlier_names` are
+    former names of this receiver, under which an event also counts as stored.
+
+    The methods raise ReplayRefused, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
     """
 
     def __init__(
@@ -232,21 +248,23 @@ class Replay:
             and selection.source is ReplaySource.EARLIER
             and await why_unusable(self._side_lanes) is not None
         ):
-            # The table `receiver_state` is unusable. `prune --tasks` spares events that Orbit can still deliver, but
-            # these have no delivery, so it may delete them while Orbit still has them. Without the table, it could not
-            # record how far it has pruned, and the next replay would store them again.
+            # The table `receiver_state` is missing or forbidden. `receiver prune --tasks` records there how far it has
+            # deleted. It spares events that Orbit can still deliver, but earlier events have no delivery, so it may
+            # delete them while Orbit still has them. Without that record, the next replay would store them again.
             raise ReplayRefused(
                 "results from before the subscription need the table receiver_state: run `receiver migrate`, and let"
                 " the account use it. `receiver replay --missing` works without it"
             )
+        # An item is a batch of entries with their events' JSON texts, or None after the last batch.
         prefetched: asyncio.Queue[list[tuple[ReplayEntry, str | None]] | None] = asyncio.Queue(1)
 
         async def fetch() -> None:
             page = first
             while True:
                 missing = await self._find_missing(page.entries)
+                # What needs no storing is done now. `store` reports the missing events when it has dealt with them.
                 progress(page.examined if dry_run else max(0, page.examined - len(missing)))
-                while missing and not dry_run:
+                while missing and not dry_run:  # an answer of Orbit may only have room for the first few
                     texts = await self._fetch_texts(missing)
                     await prefetched.put(list(zip(missing, texts, strict=False)))
                     missing = missing[len(texts) :]
@@ -267,6 +285,7 @@ class Replay:
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None  # the first error has ended the other task
         if not dry_run:
+            # The tasks that the handler has submitted again were held back; see `ReplayHandler.invoke`.
             held, changed = await compare_derived_tasks(self._client, self._side_lanes)
             self.counts.held_tasks += held
             self.counts.changed_tasks += changed
@@ -295,6 +314,7 @@ class Replay:
 
     async def _find_missing(self, entries: list[ReplayEntry]) -> list[ReplayEntry]:
         """Return the entries whose events must be stored, and count the others by the reason why they need not be."""
+        # An event is *exempt* from the replay if it is already stored, or was discarded or pruned.
         exemptions = await self._read_exemptions([entry.event_id for entry in entries])
         missing = []
         for entry in entries:
@@ -333,7 +353,8 @@ class Replay:
             except (InvalidJSON, InvalidValue) as error:
                 await self._refuse(entry, UnparsedEvent(text), Outcome.INVALID, error)
         if self._handler is None:
-            # Unrelated tasks can be stored in parallel. The first wave has the first event of each group, and so on.
+            # Unrelated tasks can be stored in parallel, in *waves* that follow each other. The groups [a1, a2] and [b1]
+            # give the waves [a1, b1] and [a2].
             groups = _group_by_original_task(events)
             waves = [[listed for listed in wave if listed is not None] for wave in zip_longest(*groups)]
         else:
@@ -363,6 +384,8 @@ class Replay:
         entries = [
             Entry(event=event, position=position, deadline=deadline) for position, (_, event) in enumerate(events)
         ]
+        # The queue yields a decision for some entries at a time. `Acknowledge` means that they are stored. Any other
+        # decision has an `error`.
         async with aclosing(self._queue.put(entries)) as decisions:
             async for decision, decided in decisions:
                 decided_events = [events[entry.position] for entry in decided]
@@ -377,7 +400,7 @@ class Replay:
                     for listed in decided_events:
                         await self._refuse(listed.entry, listed.event, decision.outcome, decision.error)
                 else:
-                    raise decision.error
+                    raise decision.error  # not the event's fault, as in an outage, so the replay ends
         return [events[position] for position in sorted(timed_out)]
 
     async def _refuse(
@@ -406,7 +429,8 @@ class Replay:
 def _order_versions(events: list[_ListedEvent]) -> list[_ListedEvent]:
     """Keep the order of the list, but let the events of one task take their places in the order of their versions.
 
-    An event from before the subscription can have a later delivery than the next one of its task.
+    Orbit can list a task's version 2 before its version 1, if version 1 occurred before the subscription was created
+    and was only recorded later; see `Replay.note_earlier`. So [a2, b1, a1] becomes [a1, b1, a2].
     """
     of_task: defaultdict[str, deque[_ListedEvent]] = defaultdict(deque)
     for listed in sorted(events, key=lambda listed: listed.event.task_version):
@@ -419,11 +443,12 @@ def _group_by_original_task(events: list[_ListedEvent]) -> Iterator[list[_Listed
     task_order: dict[str, int] = {}
     for _, event in events:
         task_order.setdefault(event.task_id, len(task_order))
-    # An event from before the subscription can have a later delivery than the next one of its task.
+    # Sort each task's events by version, because Orbit's list need not have that order; see `_order_versions`.
     ordered = sorted(events, key=lambda listed: (task_order[listed.event.task_id], listed.event.task_version))
     first_task_of: dict[str, str] = {}
     groups: dict[str, list[_ListedEvent]] = {}
     for listed in ordered:
+        # `retry_of` names the task that an operator has retried. A retry of a retry joins the group of the first task.
         original = listed.event.retry_of or listed.event.task_id
         first_task = first_task_of.setdefault(listed.event.task_id, first_task_of.get(original, original))
         groups.setdefault(first_task, []).append(listed)

@@ -3,6 +3,9 @@
 Each such worker polls a lease in MySQL. The one that acquires it starts the scheduler in a child process, renews the
 lease while that child runs, and releases it when the child ends or the worker shuts down. One such term as the leader
 is called a *turn*, and has a random token. `receiver.records.beat.lease` has the SQL.
+
+A *run* is one sending of a periodic task. The child commits each run in a transaction that also checks the lease, so a
+leader that has lost its turn without noticing sends nothing.
 """
 
 from __future__ import annotations
@@ -51,8 +54,11 @@ class BeatRunner:
     def __init__(self, celery: Any, scheduler: object, worker: str) -> None:
         with importing_application():
             scheduler_class = schedulers.import_scheduler(scheduler)
+        # Refuse to start if encrypted tasks would be skipped for lack of a key, or if the name of a schedule's entry
+        # shows arguments that should be encrypted.
         schedulers.require_encryption_key(celery)
         schedulers.refuse_revealing_names(celery)
+        # The user's scheduler class, with a mixin that commits each run.
         committing_class = schedulers.make_committing_class(scheduler_class)
         self._candidate = lease.Candidate(worker, schedulers.import_path_of(scheduler_class))
         try:
@@ -77,7 +83,7 @@ class BeatRunner:
             try:
                 yield
             finally:
-                shutdown.drain.set()
+                shutdown.drain.set()  # this ends `run_until_drain`
                 try:
                     await election_task
                 finally:
@@ -96,13 +102,14 @@ class _LeaderElection:
         self._token = uuid4().hex
         """The id of the current turn, or else of the next one."""
         self._may_have_lease = False
+        """Whether the lease is ours, or may be because a COMMIT got no answer. `_release` then gives it up."""
         self._has_warned = False
 
     async def run_until_drain(self, shutdown: Shutdown) -> None:
         """Run the loop until the worker begins its graceful shutdown (drain), and then release the lease."""
         failure = None
         try:
-            await shutdown.unless(self._run())
+            await shutdown.unless(self._run())  # cancels the loop when the drain begins
         except (EOFError, OSError):
             failure = "the process that starts the scheduler has died"
             _log.error("worker cannot run the scheduler any more", reason=failure, todo="restart this worker")
@@ -143,7 +150,10 @@ class _LeaderElection:
         return self._may_have_lease
 
     async def _run_scheduler(self) -> str | None:
-        """Run the child until it ends or the lease is lost. Return why it has failed, or None if it has not."""
+        """Run the child until it ends or the lease is lost, and return why it has failed.
+
+        Return None if it has not failed, but the lease is lost, or somebody else has changed when an entry last ran.
+        """
         with SchedulerProcess.started(self._server, self._scope, self._token) as child:
             try:
                 while (ended := await child.wait_for_end(RENEW_INTERVAL_S)) is None:

@@ -7,6 +7,10 @@ in a separate internal task, the *announcement*. The value travels in the field 
 `end` has the value in a *primary* encoding that every release reads, normally that of `result_serializer`. If this may
 lose something, as JSON does with a tuple, the field `exact` has a second encoding. Tasks that are already queued have
 this format, so fields may be added, but not changed or removed.
+
+For example, with `result_serializer="json"`, the value `(1, 2)` has `[1, 2]` as its primary encoding. Its `exact` one
+is pickle if the app accepts that, and otherwise our *tagged JSON*, `["tuple", 1, 2]`. So `on_success` gets a tuple
+again.
 """
 
 from __future__ import annotations
@@ -51,8 +55,11 @@ def success_outcome(
     except EncodeError:
         if is_needed:
             raise
+        # Only hooks and signals get this value, which is no reason to fail the task. They get None, unless an exact
+        # encoding is found below.
         primary = encode(None, "json")
     end = {"state": "SUCCEEDED", **primary}
+    # Pickle keeps all types, and a plain value has none to lose. Otherwise, add the first exact encoding that works.
     if primary["type"] != _PICKLE and not _is_plain_json(value):
         for candidate in _exact_encodings(value, conf, step_serializers):
             if candidate != primary and _can_replace(candidate, primary, conf, is_stored=is_stored):
@@ -103,8 +110,9 @@ def _exact_encodings(value: object, conf: Any, step_serializers: Sequence[str]) 
 def _can_replace(candidate: EncodedValue, primary: EncodedValue, conf: Any, *, is_stored: bool) -> bool:
     """Whether the announcement may use `candidate` instead of the primary encoding.
 
-    The candidate must be readable. If the backend stores the value, it must also get the same result from either.
-    Pickle and tagged JSON keep the value's types, so only a candidate from another serializer is tested for that.
+    The candidate must be readable. If the backend stores the value, the announcement may be the one that does so, from
+    the decoded candidate. That must store the same data as the primary encoding has. Pickle and tagged JSON keep the
+    value's types, so only a candidate from another serializer is tested for that.
     """
     try:
         restored = decode(candidate, conf)

@@ -7,9 +7,16 @@ it, with Celery's own code.
 
 That work is not part of the transaction that counts the last member, because errbacks and signals are the application's
 code, and the values can be large. The chord task's idempotency key is derived from the chord, and not from that member.
-Waiting tasks have the format of its message, so that may only be extended.
+
+If a member fails, or the chord is cancelled, the chord task is not released. A *copy* of it is sent under another key,
+and only tells Celery that the callback has failed or is revoked. After a failure, the original stays blocked, so that
+an operator who retries the member can still complete the chord.
 
 Internal tasks like this one are called *announcements*, and have their own data in the field `end` of the message.
+Blocked chord tasks outlast a deploy, so that data may get new fields, but none may change.
+
+A chord's *header* is its group of members, whereas `headers` are those of a Celery message. A `collector` gathers what
+a running task sends, so that it commits together with that task's result.
 """
 
 from __future__ import annotations
@@ -72,11 +79,15 @@ def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Call
     If the chord is the next step of the running task, both are not written now, but added to that task's `collector`,
     and commit with its result.
     """
+    # `stored_id` is the id itself, or its digest if the id does not fit our columns.
     chord, tracker = stored_id(group_id), steps.CURRENT_TRACKER.get()
     callback_id = next(steps.task_ids_in(callback), group_id)
-    # `tracker` exists while a task runs, and knows the ids of the steps that follow that task. If the chord is such a
-    # step, its key is derived from its id, so that a task that runs twice writes the chord only once.
+    # `tracker` exists while a task runs, and knows the ids of the steps that follow that task in its canvas. It can
+    # know this chord by its group's id or by its callback's. If the chord is such a step, `key_of` derives the key from
+    # that id, so that a task that runs twice writes the chord only once. Otherwise, the key is a new one.
     step_id = group_id if tracker and group_id in tracker.step_ids else callback_id
+    # These are not the headers of the chord task's message. They describe the chord to the functions below that ask
+    # whether it continues the running task. NESTING_HEADER is Celery's count of `Task.replace` calls.
     headers = {"task": callback.name, "id": step_id, steps.NESTING_HEADER: callback.options.get(steps.NESTING_HEADER)}
     transactional = is_transactional(celery, callback.name, callback.options.get("transactional"))
     key = (tracker.key_of(step_id, ANNOUNCE_HANDLER) if tracker else None) or generate_key(ANNOUNCE_HANDLER)
@@ -89,16 +100,18 @@ def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Call
         # generator, Celery wraps it in a subclass of list, which must not be used up here. Such a chord has no shape,
         # so its callback gets a flat list, as with Redis.
         "shape": _shape_of(members) if type(members) is list else None,
+        # To the application's signals and hooks, the chord task appears as Celery's own `celery.chord_unlock`.
         "request": unlock.build_request(celery, group_id, callback),
     }
     message_fields = {
         "headers": {"task": _display_name(callback), "id": callback_id},
+        # When this work was first sent. A revocation only applies to what was sent before it.
         **first_sent.fields_for_new_message(headers, step_id),
     }
     if encrypted.needs_encryption(celery, callback.name, callback.options.get(ENCRYPTED), lambda: callback):
         message_fields[ENCRYPTED] = True
     task = build_any_worker_announcement(message_fields, chord_fields, key)
-    row, parts = writing.build_rows(task)
+    row, parts = writing.build_rows(task)  # `parts` are the statements that store a large message
     if (collector := writing.collector_for(headers, transactional=transactional)) is not None:
         collector.add(task, (row, parts), headers, chord=chord)
         return partial(collector.set_size, chord)
@@ -135,12 +148,13 @@ def add_member(celery: Any, group_id: str, task_id: str) -> None:
 def finish_chord(celery: Any, message: Message, collector: OutcomeCollector, key: str) -> None:
     """Run a chord task. `key` is the idempotency key of the running task.
 
-    If that is the key in the message, this is the chord task itself, so all members have succeeded. If the chord has
-    failed or was cancelled, the chord task is not released. A copy of its message then runs under another key, only to
-    tell Celery that the callback has failed or is revoked.
+    The message has the key of the original chord task. If `key` is the same, this is the original, which is only
+    released when all members have succeeded. Otherwise, this is the copy for a failed or cancelled chord.
     """
     chord_fields = message["end"]
     callback = signature(values.decode(chord_fields["callback"], celery.conf), app=celery)
+    # Describe this run like a Celery task whose next step is the callback. `track_steps` then gives the callback the
+    # same idempotency key in every run, and `propagate` passes on when the chord was first sent.
     request = {"id": None, "task": ANNOUNCE_HANDLER, "chord": callback}
     # Tasks that errbacks send are then collected like those of an ended task's hooks, and commit with the result.
     collector.has_ended = True
@@ -174,7 +188,8 @@ def _send_or_fail_callback(
             _mark_steps_revoked(backend, later_steps)
     except ChordError as error:
         _celery_log.exception("Chord %r raised: %r", chord, error)
-        # Celery revokes the tasks of a callback that is a group. That must not outlast a repair of the chord.
+        # If the callback is a group, the next call revokes its tasks. They could then not run after an operator has
+        # repaired the chord, so we drop the revocations of these ids.
         collector.unsent_callback_ids = frozenset(steps.task_ids_in(callback))
         backend.chord_error_from_stack(callback, error)
         fail_unreached_steps(backend.app, later_steps)
@@ -185,8 +200,9 @@ def _send_or_fail_callback(
 def _mark_steps_revoked(backend: Any, later_steps: Sequence[Any]) -> None:
     """Mark a cancelled callback and the steps after it as revoked, for a caller of `get` or an outer chord."""
     for step in later_steps:
-        # Each task of the step is marked. Only its last tasks also report to an outer chord, so their requests win. The
-        # chords that the earlier tasks belong to have never been sent.
+        # A step can be a whole chain or group, and each of its tasks is marked. Its last tasks are in both lists, and
+        # the second request replaces the first, because only that one also reports to an outer chord. The earlier tasks
+        # report to no chord, because the chords that they belong to have never been sent.
         requests = {request.id: request for request in (*requests_for_all_tasks(step), *requests_for_last_tasks(step))}
         for request in requests.values():
             backend.mark_as_revoked(request.id, "its chord was cancelled", request)
@@ -216,7 +232,8 @@ def _send_callback(backend: Any, callback: Any, chord: str, members: list[str], 
         raise ChordError(f"Join error: {error!r}") from error
     last_member = metas.get(members[-1], {}) if members else {}
     try:
-        # Redis sends the callback from the member that ends last, which so becomes its parent.
+        # With Celery's Redis backend, the member that ends last sends the callback, and so becomes its parent. Here,
+        # the header's last member takes that place.
         with unlock.using_parent(backend.app, last_member.get("task_id"), last_member.get("root_id")):
             callback.delay(arguments)
     except OperationalError:

@@ -5,6 +5,13 @@ While the task runs, these are only collected. They take effect together, in the
 
 An attempt has an *uncertain effect* (`context.effect_uncertain`) if an earlier one may have done the work, as after a
 crash. Unless it succeeds or is retried, Orbit then puts the task into NEEDS_REVIEW, where an operator decides.
+
+The task's run ends in one of three ways, which decides where the outcome travels:
+
+- It returns. `build_result` wraps its value and the outcome in one JSON object, which is the task's result.
+- It raises WorkerFailure or WorkerCancelled, here called a `stop`. The outcome goes into that exception's `details`.
+  Celery's retry, requeue and ignore are stops too, with one of the NON_FINAL_CODES.
+- It raises anything else. The outcome is dropped.
 """
 
 from __future__ import annotations
@@ -46,17 +53,18 @@ def run_and_attach_outcome(
     WorkerCancelled, the task needs a review, and nothing of its outcome takes effect.
 
     The value and the outcome share the size limit of one result. Celery reads the value from the state in the outcome,
-    so a value that is unfit or needs more than a quarter of the room is left out of the result. `keeps_value` prevents
-    that, for a task whose `on_success` function needs the value.
+    so the result can do without it. It is left out if it is `Unfit` (it has no valid JSON), or needs more than a
+    quarter of the room. `keeps_value` prevents that, for a task whose `on_success` function needs the value.
     """
     try:
         with collecting.collect_into(collector):
             value = work()
     except (WorkerFailure, WorkerCancelled) as stop:
         if context.effect_uncertain and stop.code in NON_FINAL_CODES:
-            # For Celery, the task has not failed: it has retried, requeued or ignored itself. But Orbit would ask an
-            # operator about anything other than a success. The task allows further attempts, and its retry is just one
-            # more. So this is reported as a success that is marked as continued.
+            # The task has retried, requeued or ignored itself, which for Celery is no failure. If we raised `stop`,
+            # Orbit would ask an operator, because the effect is uncertain. That is needless: a task that gets another
+            # attempt after a crash may run twice, and its retry is just one more run. So Orbit is told of a success,
+            # whose field `continued` says that it is no real one.
             return build_result(
                 _pack_and_write(collector, headers, packing.AVAILABLE_BYTES),
                 context.task_id,
@@ -69,7 +77,9 @@ def run_and_attach_outcome(
     # the payload of an `exactly_once` task, which the worker passes on unchanged for the receiver to run.
     if collector.is_empty and (is_hand_back_value(context.task_id, value) or not encrypted.is_encrypted_run()):
         return value
-    try:  # checked inside a list, because the value will be nested one level deeper in the result
+    # The value will be nested one level deeper in the result, so it is checked against Orbit's limits inside a list.
+    # `[1:-1]` removes that list's brackets again.
+    try:
         value_json = (text_of([value], Limits()) or "")[1:-1].encode() if value is not None else b""
     except (TooLarge, Unfit):
         if keeps_value:
@@ -91,7 +101,8 @@ def _attach_to_failure(
     """Put the outcome into the details of a failure, or send it in a task of its own if those would get lost.
 
     They get lost if the effect is uncertain: the task goes to NEEDS_REVIEW, and that event carries no details. A
-    *carrier* then brings the outcome. It is an internal task that does nothing but return it.
+    *carrier* then brings the outcome. It is an internal task that does nothing but return it. None is sent if the
+    outcome is empty, or if Orbit will make another attempt, which has an outcome of its own.
     """
     outcome = _pack_and_write(collector, headers, packing.AVAILABLE_BYTES)
     if encrypted.is_encrypted_run():

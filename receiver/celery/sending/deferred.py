@@ -8,9 +8,19 @@ Such a *block* makes Celery's `.delay()` part of the transaction of a SQLAlchemy
 - In listeners of `after_commit` and `after_rollback`, a session refuses statements. A task that they send commits by
   itself, or with the enclosing transaction if only a savepoint has ended.
 
-For this, `listen` subscribes to the events of all sessions. A *depth* is a number of open savepoints, and decides which
-tasks the rollback of a savepoint drops. Nothing here keeps a session or a connection alive, so that a session which the
-application drops still frees its connection.
+For this, `listen` subscribes to the events of all sessions. The commit of an async session goes like this:
+
+1. `.delay()` only appends the task to the session's list `waiting`.
+2. `before_commit` inserts the waiting tasks, and moves them to `written`. A task that a later listener of this commit
+   sends is inserted at once.
+3. While the COMMIT is awaited, another coroutine can send a task through the same session. That *late* task waits.
+4. After the COMMIT, `after_transaction_end` commits the late tasks in a transaction of their own.
+
+SQLAlchemy runs each awaited call of a session in a new greenlet, a lightweight thread in which sync code can wait for
+the event loop. So the current greenlet tells a listener (step 2) from another coroutine (step 3).
+
+A *depth* is a number of open savepoints, and decides which tasks the rollback of a savepoint drops. Nothing here keeps
+a session or a connection alive, so that a session which the application drops still frees its connection.
 """
 
 from __future__ import annotations
@@ -60,12 +70,15 @@ class _TransactionState:
 
     def __init__(self) -> None:
         self.waiting: deque[_DeferredTask] = deque()
+        """The tasks that are not inserted yet."""
         self.written: list[_DeferredTask] = []
+        """The inserted tasks. They are kept because the rollback of a savepoint can undo an INSERT."""
         self.connections: WeakValueDictionary[Engine | Connection, Connection] = WeakValueDictionary()
+        """The session's connection for each engine. Late tasks use it too, because the pool may have no second one."""
         self.committer: object = None
-        """The greenlet that has passed `before_commit`. What its later listeners send must be written at once."""
+        """The greenlet that has last run our `before_commit`. What it sends after that must be written at once."""
         self.ended_by: object = None
-        """The greenlet that runs the listeners for the end of this transaction."""
+        """The greenlet that runs the listeners after the real COMMIT or ROLLBACK, or None until then."""
         self.is_savepoint_ending = False
         """Whether the listeners for the release or the rollback of a savepoint are running."""
         self.is_writing = False
@@ -79,7 +92,11 @@ class _TransactionState:
             entry.written_depth = min(entry.written_depth, depth - 1)
 
     def roll_back(self, depth: int) -> list[_DeferredTask]:
-        """Drop and return the tasks that were sent at this depth. Those that were only written there wait again."""
+        """Follow a rollback to the savepoint at this depth, or with 0 of everything. Return the tasks that it drops.
+
+        A task that was sent inside the savepoint is dropped. One that was sent before it, but inserted inside it, has
+        only lost its row, and waits again.
+        """
         while self.written and self.written[-1].written_depth >= depth:
             self.waiting.appendleft(self.written.pop())
         dropped = [entry for entry in self.waiting if entry.sent_depth >= depth]
@@ -95,6 +112,7 @@ class _TransactionState:
 
 _BY_SESSION: Final[WeakKeyDictionary[Session, _TransactionState]] = WeakKeyDictionary()
 _BY_CONNECTION: Final[WeakKeyDictionary[Connection, ref[_TransactionState]]] = WeakKeyDictionary()
+"""The same states by connection, for `_on_error`, whose event names no session."""
 
 
 def send(
@@ -132,6 +150,7 @@ def _defer(
 ) -> None:
     """Keep a task for the next commit, or write it now if the caller is a listener for which that is too late."""
     state = _state_of(session)
+    # A listener of `after_commit` or `after_rollback` has no transaction left to join, so its task commits by itself.
     if state.ended_by is getcurrent():
         sessions.commit_after_transaction(session, state.connections, [(row, before)])
         return
@@ -238,7 +257,8 @@ def _after_commit(session: Session) -> None:
         return
     state.ended_by = getcurrent()
     if (block := blocks.current_block()) is not None:
-        # `uncommitted` always warns of a task that this block sends from now on and then loses.
+        # A task that this `joining` block sends from now on may belong to the rows that were just committed. So if it
+        # is lost, `uncommitted` warns even if an exception has ended the block.
         block.has_committed = True
 
 

@@ -5,6 +5,8 @@ come warnings about what does not prevent a start. A `Lane` is a MySQL connectio
 
 The application writes its tasks into the *outbox* table, and the receiver's *relay* submits them to Orbit. The
 *handler* is the user's function that runs in the transaction that stores a result; the output calls it "your function".
+
+Each result is a `Check`: its state, the name of what was checked, and optionally a detail and advice.
 """
 
 from __future__ import annotations
@@ -89,7 +91,8 @@ async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subsc
     """
     if (reason := describe_weak_tls(dsn)) is not None:
         yield Check(CheckState.WARNING, "encryption", reason, "use TLS with ssl_ca")
-    # Without valid settings, any queue will do, because nothing is stored.
+    # `scope` selects this receiver's rows. Without valid settings, any name and queue will do, because nothing is
+    # stored.
     scope = {"consumer_name": DEFAULT_NAME, "queue_id": "0" * 32} if settings is None else settings.scope
     commit_untested = _COMMIT_UNTESTED_WITHOUT_SETTINGS if settings is None else _COMMIT_UNTESTED_WITHOUT_EVENT
     async with Lane(dsn, name="receiver-doctor") as lane:
@@ -137,7 +140,8 @@ async def _check_feature_tables(lane: Lane) -> AsyncIterator[Check]:
 async def _check_outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIterator[Check]:
     """Report how the relay, which submits the outbox's tasks to Orbit, learns of new ones, or why it cannot work.
 
-    The state is always OK, because the application may not use the outbox.
+    The state is always OK, because the application perhaps does not use the outbox. `settings` is None if they are
+    wrong, or if Orbit has not confirmed the subscription.
     """
     try:
         await lane.read(lambda tx: tx.fetch(select_nothing(receiver_outbox.name)), budget_s=CALL_TIMEOUT_S)
@@ -233,6 +237,8 @@ async def _find_warnings(transaction: Transaction, *, has_handler: bool, embedde
     if embedded:
         return warnings
     ((database, roles),) = await transaction.fetch(_SELECT_DATABASE_AND_ROLES)
+    # Also list the privileges of the account's active roles. A role's name can have a percent sign, as in its host
+    # part, which is doubled so that it is not taken for a placeholder.
     using_roles = "" if roles == "NONE" else f" FOR CURRENT_USER() USING {roles}".replace("%", "%%")
     grants = await transaction.fetch(Statement(f"SHOW GRANTS{using_roles}"))
     excess = advice.excess_privileges([row[0] for row in grants], database)

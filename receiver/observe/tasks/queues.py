@@ -7,6 +7,10 @@ for each page or command.
 Two sorts of handlers are ours. ANNOUNCEMENTS are internal tasks that report an outcome to Celery. CARRIERS run calls of
 any Celery task, such as one that was sent to another queue than its usual one, and have that queue's name in their
 handler version.
+
+Below, "queue" means such a name, except for the parameter `queue`, which is Orbit's one real queue. UNKNOWN_QUEUE is
+the name shown for tasks that no worker has reported. A worker that is `draining` is shutting down, and takes no new
+tasks.
 """
 
 from __future__ import annotations
@@ -51,8 +55,9 @@ class QueueDirectory:
 
     def name_of(self, kind: TaskKind) -> str:
         """Return the queue in which workers take these tasks. It need not be the one that their sender has named."""
-        # An encrypted task has its key's id in its version. If no worker has that key, only the version without the id
-        # is known.
+        # Try in this order: the kind as a worker has reported it; the same without the id of the encryption key, which
+        # is part of an encrypted task's version, in case no worker has that key; and the queue name that a carrier has
+        # in its version.
         plain = kind._replace(handler_version=plain_version(kind.handler_version))
         return (
             self._name_by_kind.get(kind)
@@ -84,10 +89,11 @@ class QueueDirectory:
         return not self.workers_of(name) and all(worker.queue_names for worker in self.workers if not worker.draining)
 
     def missing_key(self, kind: TaskKind) -> str | None:
-        """Return the id of the encryption key for these tasks, if their queue has workers, but none with that key."""
+        """Return the id of the encryption key for these tasks, if there are workers, but none with that key."""
         if (key_id := key_id_in(kind.handler_version)) is None:
             return None
         name = self.name_of(kind)
+        # If no worker names this queue, consider all that take tasks.
         workers = self.workers_of(name) or [worker for worker in self.workers if not worker.draining]
         return key_id if workers and not any(key_id in worker.key_ids for worker in workers) else None
 
@@ -102,5 +108,6 @@ class QueueDirectory:
         if self.is_all_paused or name in self.paused:
             return PAUSED
         if not self.is_unserved(name):
+            # Either a worker names this queue, or one reports no names at all, and so may or may not serve it.
             return None if self.workers_of(name) else "Only a worker of an older release may serve its queue."
         return "No worker knows a task with this name." if name == UNKNOWN_QUEUE and self.workers else NO_WORKER

@@ -12,7 +12,7 @@ A pass for old tasks cleans these tables of the receiver, most of them through t
 - the inbox (stored result events), the *views* (each task's latest state), and the quarantine (refused events);
 - the outbox, from which the application's tasks are submitted to Orbit under their idempotency *keys*;
 - the *receipts*, by which `once` remembers that a step of a task has committed;
-- the *joins*, which count the tasks (their *members*) for which a chord or a task with `after` waits;
+- the *joins*, each of which counts the tasks (its *members*) that a chord's callback or a dependent task waits for;
 - the *leftovers* of Celery: large messages (*bodies*), revocations, and remote control messages.
 """
 
@@ -150,7 +150,8 @@ class RetentionJob:
             return
         messages = OldMessages(self._lanes, period)
         try:
-            # Unless the application has chosen a period, it may not use `first_time`, and needs no table or privilege.
+            # With the default period, the application perhaps never calls `first_time`. So a missing table or privilege
+            # is only an error if it has chosen a period itself. Otherwise, `if_migrated` turns that error into None.
             is_chosen = self._settings.chosen_message_retention is not None
             if not await (messages.exist() if is_chosen else if_migrated(messages.exist())):
                 return
@@ -170,8 +171,11 @@ class RetentionJob:
         # After a restore, the inbox can lack results that only a replay from Orbit brings back, so Orbit must keep
         # them. Orbit's time is read before that check, so that the check covers every task which this pass can delete.
         orbit_now = parse_time((await self._client.get_removal(self._queue_id)).now, "now")
+        # `find_missing` returns results that the receiver has acknowledged to Orbit, but that the inbox lacks.
         if await self._loss_check.find_missing():
             raise RepairRefused("acknowledged results are not stored, and a replay needs them; run: receiver status")
+        # There are two periods: `failed` for tasks that have failed or need a review, and `finished` for all others.
+        # Each side measures them by its own clock, so `cutoffs` is for the receiver's tables, and `request` for Orbit.
         now = await self._rows.now()
         cutoffs = Cutoffs(finished=now - retention.finished, failed=now - retention.failed)
         request = RemoveTasks(
@@ -186,8 +190,9 @@ class RetentionJob:
         joins = JoinCleanup(self._client, self._lanes, self._commit)
         leftovers = LeftoverCleanup(self._client, self._lanes, self._commit)
         await joins.remove_finished(cutoffs)  # first, because a join keeps the rows of its members
-        # A body that was written before its task only begins to age once the task is seen in the outbox. So this must
-        # come before any row of the outbox is deleted.
+        # A large message can be stored before the task that refers to it. It then has a time far in the future, so that
+        # it is not deleted meanwhile. This call gives it a real time if its task is now in the outbox. So it must come
+        # before any row of the outbox is deleted, or that message would stay.
         await leftovers.start_aging_bodies()
         for name in self._names:
             await sweep.remove_from_inbox(name, thorough=thorough)
@@ -253,6 +258,7 @@ class RetentionJob:
         return tuple(key.decode() for (key,) in rows if key.isascii())  # Orbit accepts no other key
 
     async def _remove_in_orbit(self, request: RemoveTasks) -> int:
+        """Have Orbit delete its old tasks page by page, and return how many. `run_paced` pauses after each page."""
         count = 0
         while True:
             await self._lanes.read(self._check_fence, budget_s=state.CALL_TIMEOUT_S)
