@@ -99,7 +99,7 @@ async def _call_in_thread(function: UserFunction, call: CallScope, argument: obj
     # would only be freed after the call has ended.
     results = []
 
-    def run() -> Context:
+    def call_and_flush() -> Context:
         try:
             results.append(function.target(call.sync_transaction, argument))
             if not functions.is_awaitable(results[0]):
@@ -109,7 +109,7 @@ async def _call_in_thread(function: UserFunction, call: CallScope, argument: obj
             call.keep_thread_for_listeners()
         return copy_context()
 
-    for variable, value in (await call.thread.run(run)).items():
+    for variable, value in (await call.thread.run(call_and_flush)).items():
         variable.set(value)  # a wrapper may have set it for the coroutine that it returns
     return results.pop()
 

@@ -164,14 +164,14 @@ class Store:
         if compare:
             self._groups_to_compare -= 1
         verdicts: dict[str, Verdict] = {}
-        duplicates = not_newer = 0
+        duplicate_rounds = not_newer_rounds = 0
         while True:
             if lookup:
                 verdicts |= await self._find_stored(records, deadline)
             if not (records := [record for record in records if record.event_id not in verdicts]):
                 return verdicts
             # The INSERT keeps finding a duplicate key, but the lookup does not find the event that has it.
-            if duplicates == MAX_ROUNDS:
+            if duplicate_rounds == MAX_ROUNDS:
                 raise NotCommitted(
                     DUPLICATE_KEY, Kind.DATA, Stage.WORKING, "the duplicate key does not belong to this event"
                 )
@@ -182,7 +182,7 @@ class Store:
                 return verdicts | await self._lane.run(work, budget_s=self._seconds_left(deadline))
             except DuplicateKey:
                 # This can only be the primary key. The start-up check ensures that there is no other unique key.
-                lookup, duplicates = True, duplicates + 1
+                lookup, duplicate_rounds = True, duplicate_rounds + 1
             except _Conflicts as conflicts:
                 verdicts |= conflicts.args[0]
             except NotCommitted as error:
@@ -191,8 +191,8 @@ class Store:
                 # same error every time, so the rounds are limited.
                 if error.errno != NOT_NEWER:
                     raise
-                not_newer += 1
-                if not_newer == MAX_ROUNDS:
+                not_newer_rounds += 1
+                if not_newer_rounds == MAX_ROUNDS:
                     raise
                 lookup, compare = False, True
 

@@ -53,13 +53,13 @@ _FIX_HANDLER_ADVICE: Final = (
     "Repair the task if it has exactly_once, and otherwise the function that handles its results. If you change code,"
     " restart the workers or receivers."
 )
-_SLOW_BODY_CAUSES: Final = tuple(f"{Outcome.HANDLER_FAILED}: {name}" for name in ("TimeoutError", "NoRoute"))
+_SLOW_TASK_CAUSES: Final = tuple(f"{Outcome.HANDLER_FAILED}: {name}" for name in ("TimeoutError", "NoRoute"))
 """How a delivery's cause begins if an `exactly_once` task is too slow.
 
 Such a task runs in the transaction that stores its result, which then ends with TimeoutError. Once the user removes the
 option, the results that still wait have no function any more, and fail with NoRoute.
 """
-_SLOW_BODY_ADVICE: Final = f" If they are for a task that is too slow for exactly_once, {USE_ONCE_ADVICE} instead."
+_SLOW_TASK_ADVICE: Final = f" If they are for a task that is too slow for exactly_once, {USE_ONCE_ADVICE} instead."
 _REFUSED_IN_REPLAY_ADVICE: Final = (
     " Results that a replay has refused stay missing until you remove the cause, such as a row that the restore has"
     " lost, or discard them."
@@ -329,7 +329,7 @@ def _failed_deliveries_problem(backlog: Backlog, cause: str | None, *, handler_k
     # The dashboard leaves out a problem with `tasks`, and lists those tasks with a retry button instead. So `tasks` is
     # only set if the advice asks for nothing more than that.
     needs_more_than_retry = (
-        bool(window_note) or cause is None or cause == DISCARDED or cause.startswith(_SLOW_BODY_CAUSES)
+        bool(window_note) or cause is None or cause == DISCARDED or cause.startswith(_SLOW_TASK_CAUSES)
     )
     return Problem(
         source="Orbit",
@@ -351,8 +351,8 @@ def _advise_on_cause(cause: str) -> str:
         fix = f"That error means that {explanation}. Repair the database, or your handler and restart the receiver."
     if cause.startswith(f"{Outcome.HANDLER_FAILED}: {KeyMissing.__name__}("):
         fix = f"`receiver quarantine list` names the key. {RESTORE_KEY_ADVICE}"
-    if cause.startswith(_SLOW_BODY_CAUSES):
-        fix += _SLOW_BODY_ADVICE
+    if cause.startswith(_SLOW_TASK_CAUSES):
+        fix += _SLOW_TASK_ADVICE
     return fix
 
 

@@ -65,7 +65,7 @@ class _UncommittedTasks:
 
     def __init__(self, connection: Connection) -> None:
         self.sent: list[SentTask] = []
-        self.rolled_back = False
+        self.saw_rollback_event = False
         self._savepoints: list[int] = []
         """How many tasks there were when each open savepoint began."""
         for name in ("begin", "begin_twophase", "commit", "commit_twophase"):
@@ -77,14 +77,14 @@ class _UncommittedTasks:
         event.listen(connection, "rollback_savepoint", self._on_rollback_savepoint)
 
     def forget(self, *_: object) -> None:
-        self.sent, self._savepoints, self.rolled_back = [], [], False
+        self.sent, self._savepoints, self.saw_rollback_event = [], [], False
 
     def warn(self) -> None:
         warn_of(self.sent)
         self.forget()
 
     def _on_rollback(self, *_: object) -> None:
-        self.rolled_back = True
+        self.saw_rollback_event = True
 
     def _on_savepoint(self, *_: object) -> None:
         self._savepoints.append(len(self.sent))
@@ -114,14 +114,14 @@ def watch(joined: Session | Connection, connection: Connection, task: SentTask) 
 
 @event.listens_for(Session, "after_rollback")
 def _after_explicit_rollback(session: Session) -> None:
-    if (tasks := session.info.get(_INFO_KEY)) and tasks.rolled_back:
+    if (tasks := session.info.get(_INFO_KEY)) and tasks.saw_rollback_event:
         tasks.forget()
 
 
 @event.listens_for(Session, "after_transaction_end")
 def _after_transaction(session: Session, transaction: SessionTransaction) -> None:
     # A session that was bound to a connection can leave the transaction open for the owner of that connection.
-    if transaction.parent is None and (tasks := session.info.pop(_INFO_KEY, None)) and tasks.rolled_back:
+    if transaction.parent is None and (tasks := session.info.pop(_INFO_KEY, None)) and tasks.saw_rollback_event:
         tasks.warn()
 
 
@@ -129,5 +129,5 @@ def _after_transaction(session: Session, transaction: SessionTransaction) -> Non
 def _on_return_to_pool(_driver: object, entry: ConnectionPoolEntry | None, state: PoolResetState) -> None:
     """Warn if `Connection.close()` has ended the transaction, or if it is open and the connection is garbage."""
     tasks = entry.info.pop(_INFO_KEY, None) if entry else None
-    if tasks and (state.transaction_was_reset or not tasks.rolled_back):
+    if tasks and (state.transaction_was_reset or not tasks.saw_rollback_event):
         tasks.warn()

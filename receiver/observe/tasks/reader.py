@@ -256,10 +256,12 @@ class TaskReader:
             TaskKind(name_of(announced_name), "v1", PAYLOAD_VERSION) if announced_name else submission.kind
         )
         facts = replace(facts, obstacle=self.queues.obstacle_for(submission.kind, queue))
-        is_celery = submission.call is not None or facts.stored is not None
+        may_have_celery_id = submission.call is not None or facts.stored is not None
         return Task(
             ref=submission.ref,
-            id=(is_celery and submission.labels.get(ID_LABEL)) or submission.key or submission.ref.partition(":")[2],
+            id=(may_have_celery_id and submission.labels.get(ID_LABEL))
+            or submission.key
+            or submission.ref.partition(":")[2],
             name=application_task_name(submission.kind.handler, submission.labels, submission.call),
             arguments=format_arguments(submission.call),
             queue=queue,
