@@ -6,6 +6,9 @@ receiver runs at its start, warns of a handler that may be the wrong one, and re
 A selection has one of three sources: ACKNOWLEDGED (deliveries that the receiver has confirmed), SUBSCRIBED (all events
 of the subscription) and EARLIER (results from before the subscription existed).
 
+Running this command without `--dry-run` also declares that a restore of the database is over, so that receivers which
+have paused for it go on.
+
 The *handler* is the application's function that writes its own rows for each result. A `Lane` is a MySQL connection. A
 subscription's *binding* is Orbit's record of the receiver name and the database to which it belongs.
 """
@@ -85,7 +88,8 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
         print_stderr("skipped events that are no newer than those that `receiver prune --tasks` has removed")
     if counts.gone:
         print_stderr(f"events that Orbit removed or discarded during the replay: {counts.gone}")
-    # These two counts are about the tasks that the handler has submitted again while it was replayed.
+    # A handler can submit tasks, and does so again in a replay. `held_tasks` counts those that wait for an operator
+    # instead of being sent, and `changed_tasks` those whose arguments differ from the task that Orbit already has.
     if counts.held_tasks:
         print_stderr(
             f"tasks that the replay has made, and that wait for a person: {counts.held_tasks}; see: receiver status"
@@ -97,7 +101,7 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
             "not all events were stored; see `receiver quarantine list`, remove the cause, and replay again",
             EXIT_FAILURE,
         )
-    if task_id is not None and not counts.listed:
+    if task_id is not None and not counts.listed:  # `listed` counts all results that Orbit has for the selection
         fail(f"Orbit has no result of task {task_id} for this subscription and credential", EXIT_FAILURE)
 
 
@@ -115,7 +119,7 @@ async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], 
         await admission.prepare(lane, subscription, subscription.binding or None)
         if not dry_run:
             await _warn_of_dangers(lane, settings, subscription, selections[0].source)
-            await fence.resume(lane)
+            await fence.resume(lane)  # declares that no restore is running
         replayer = await stack.enter_async_context(open_replay(client, settings, admission))
         # Read the first page of each selection in advance, because it has the total for the progress bar.
         pages = {}
@@ -148,11 +152,12 @@ async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], 
 def _report_removed_results(selection: ReplaySelection, subscription: Subscription, counts: ReplayCounts) -> None:
     """Tell the user if Orbit's retention may have removed results that the selection asks for."""
     since = selection.since
+    # `since` is where the selection begins, or None if it has no limit. `--missing` begins with the subscription.
     if selection.source is ReplaySource.ACKNOWLEDGED:
         since = parse_time(subscription.created_at, "created_at")
     removed_until = counts.removed_until
     has_found_task = selection.task_id and counts.listed
-    if removed_until is None or has_found_task:
+    if removed_until is None or has_found_task:  # Orbit has removed nothing, or still has the task of `--task`
         return
     if since is None or since <= removed_until:
         print_stderr(
@@ -168,6 +173,7 @@ async def _check_database(
     probe = Probe(lane, **settings.store_arguments)
     for check in probe.checks().values():
         await check()
+    # UNSET means that Orbit has reported no binding for the subscription.
     if subscription.binding is UNSET and (other_names := await probe.other_names()):
         # The inbox only has events under other receiver names, so the user may have forgotten to set RECEIVER_NAME.
         # Without a binding, nothing else would notice that, and the handler would get every result again.
@@ -187,11 +193,12 @@ async def _warn_of_dangers(
 ) -> None:
     """Warn if the replay may duplicate the user's rows or leave them out, and record that for `receiver status`."""
     if settings.handler is None:
-        # If the receiver has had a handler before, store that it now runs without one. Its next start with a handler is
-        # then reported, because that has missed these results.
-        await mistakes.record_configured_handler(lane, settings, ())
+        # If the receiver has had a handler before, store that it now runs without one. Its next start with a handler
+        # then records a mistake for `receiver status`, because the handler has missed these results.
+        await mistakes.record_configured_handler(lane, settings, earlier_names=())
         return
     last_handler = await mistakes.read_configured_handler(lane, settings)
+    # UNNAMED_HANDLER is stored for a handler that has no importable name, so it cannot be compared with this one.
     if last_handler and last_handler != UNNAMED_HANDLER and not is_handler_named(settings.handler, last_handler):
         _warn_and_confirm(
             f"the receiver last ran with {last_handler}, which never gets what is replayed with {settings.handler_name}"

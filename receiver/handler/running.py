@@ -36,9 +36,14 @@ if TYPE_CHECKING:
 
 
 async def run(function: UserFunction, call: CallScope, events: list[Event]) -> None:
-    """Call the function, await its result, and flush the ORM session. Its exceptions pass on. Safe to cancel."""
+    """Call the function, await its result, and flush the ORM session. Its exceptions pass on. Safe to cancel.
+
+    There are two phases. First the function is called, in a thread or on the event loop. If it returns an awaitable,
+    that is then awaited, always on the loop. `has_returned` tells in which phase an error was raised.
+    """
     argument = events if function.batch else events[0]
     was_moved = function in call.moved
+    # `is_async` is true for an `async def`, and also for a plain wrapper that `functools.wraps` has put around one.
     belongs_in_thread = not function.is_async
     in_thread = not belongs_in_thread if was_moved else belongs_in_thread
     has_returned = awaitable_may_block = False
@@ -47,10 +52,12 @@ async def run(function: UserFunction, call: CallScope, events: list[Event]) -> N
             result = await _call_in_thread(function, call, argument)
         else:
             result = _call_on_loop(function, call, argument)
-        # The awaitable may have been given the blocking session or connection, which it cannot use on the event loop.
+        # If the function has used the blocking session or connection in its thread, it may have passed that to the
+        # awaitable that it returns. The awaitable runs on the event loop, where it cannot use it.
         awaitable_may_block = in_thread and call.dbapi.is_used_by_thread and functions.is_awaitable(result)
         has_returned = True
-        # This is a loop, because an async function that has forgotten an `await` returns another coroutine.
+        # Await repeatedly, because an async function that has forgotten an `await` returns another coroutine.
+        # `is_pending` is true for any awaitable but a coroutine that has already been started.
         while result is not None and functions.is_pending(result):
             result = await result
         if awaitable_may_block and call.dbapi.failure is not None:
@@ -58,26 +65,30 @@ async def run(function: UserFunction, call: CallScope, events: list[Event]) -> N
     except Exception as error:
         if was_moved:  # it has now failed in both places
             is_misplaced = False
-        elif has_returned:
+        elif has_returned:  # its awaitable has failed: the second case in the module's docstring
             is_misplaced = awaitable_may_block
-        else:
+        else:  # the function itself has failed: the first case on the loop, or the third in a thread
             is_misplaced = function.is_async or _needs_event_loop(error)
         if is_misplaced:
             call.misplaced = Misplaced(function, awaitable_error=error if has_returned else None)
             traceback.clear_frames(error.__traceback__)  # frees unawaited coroutines before the next call
         raise
+    # The code of a generator or a lazy iterator has not run, so its rows are not written. `refuse` raises NotAllowed.
     if type(result) in {GeneratorType, AsyncGeneratorType, map, filter}:
         call.dbapi.refuse("the handler returned an iterator, which nobody runs")
     if call.must_flush:
-        await greenlet_spawn(call.flush)
+        await greenlet_spawn(call.flush)  # SQLAlchemy's way to run its blocking API without blocking the loop
 
 
 def _call_on_loop(function: UserFunction, call: CallScope, argument: object) -> object:
-    """Call an async function, or a plain one that was moved here because it has failed in its thread."""
+    """Call an async function, or a plain one that was moved here because it has failed in its thread.
+
+    A moved function gets `sync_transaction` as before. On the event loop, its methods return coroutines.
+    """
     if function not in call.moved:
         return function.target(call.transaction, argument)
-    # `moved` has the error of the awaitable that the function has returned in its thread, or None if the function
-    # itself has failed there.
+    # `call.moved` maps the function to the error of the awaitable that it has returned in its thread, or to None if the
+    # function itself has failed there.
     if (earlier_error := call.moved[function]) is None:
         return function.target(call.sync_transaction, argument)
     # In its thread, it returned an awaitable that failed. If it goes wrong here too, it really is a blocking function,

@@ -4,6 +4,7 @@ The inbox stores each task's result (an *event*), and calls the user's *handler*
 `HandlerCalls` times the calls for a group, which is the batch of events that share the transaction. `GroupSizer`
 chooses the size of later groups from those times. The handler itself is behind `Dispatcher`. An event's *type* is the
 name of its task, which is in the field `event.handler`, and has nothing to do with the user's handler.
+A *lane* is a MySQL connection that runs transactions.
 
 After a call was stuck, as on a locked row, the events behind it may be stuck too. So the module `queue` first gives
 each a *short try*, in which its call is interrupted as soon as it takes unusually long.
@@ -87,7 +88,10 @@ class NeedsSavepoint(Exception):
 
 
 class Dispatcher(Protocol):
-    """Passes events to the user's functions, within the transaction that stores them."""
+    """Passes events to the user's functions, within the transaction that stores them.
+
+    `receiver.handler.call.Handler` implements this. A parameter or attribute named `on_result` holds one.
+    """
 
     def function_for(self, event: Event) -> object:
         """Return the function for an event, without calling it. Raises HandlerFailed for an unknown type of task."""
@@ -105,7 +109,10 @@ class Dispatcher(Protocol):
         """
 
     async def conclude(self, transaction: Transaction, events: Sequence[Event]) -> None:
-        """Write what follows from the events after all their calls, also from those that needed none."""
+        """Write the rows that follow from the events, such as a chain's next steps, after all the handler's calls.
+
+        `events` includes those that needed no call.
+        """
 
     async def finish(self, waiting: Sequence[Any], outcome: TransactionOutcome | None) -> None:
         """Tell the waiting calls how the transaction has ended. Raises nothing. Safe to cancel.
@@ -126,6 +133,10 @@ def unknown_type_failure(on_result: Dispatcher | None, event: Event) -> HandlerF
 
 class HandlerCalls:
     """Runs one transaction with calls of the handler, until `deadline` on the loop's clock.
+
+    The caller passes its function `work` to `transact`, which begins the transaction. `work` runs the caller's own
+    statements, and calls `handle` for the events that the handler must get. `transact` then commits, and tells the
+    calls that have asked for it how the transaction has ended.
 
     `grouped` says that the transaction has several events. In a short try, `short_s` gives the time that the handler
     has for an event. `returned_calls` and `handled_events` count what has succeeded, and `took_s` is the time for that.
@@ -156,6 +167,7 @@ class HandlerCalls:
         # The calls that must learn how the transaction ends, as for their `on_commit` callbacks.
         self._waiting: list[Any] = []
         self._undoable = False
+        """Whether each call begins with a savepoint. This is only set for the second try, after NeedsSavepoint."""
         self.current: Sequence[Event] = ()
         self.returned_calls = self.handled_events = 0
         self.took_s = 0.0
@@ -169,7 +181,8 @@ class HandlerCalls:
     ) -> T:
         """Like `Lane.run`, for a `work` that calls `handle`. Afterwards, pass the outcome to the waiting calls.
 
-        `wait_sql` provides `TransactionOutcome.wait_sql`. Raises HandlerFailed if a call has used up its time.
+        `wait_sql` returns the query for `TransactionOutcome.wait_sql`; the default, `str`, returns "" for no query.
+        Raises HandlerFailed if a call has used up its time.
         """
         with suppress(NeedsSavepoint):
             return await self._try_transaction(lane, work, wait_sql)
@@ -184,7 +197,7 @@ class HandlerCalls:
             value = await self._run_transaction(lane, work)
             outcome = TransactionOutcome(committed=True)
         except CommitUnconfirmed as error:
-            outcome = TransactionOutcome(None, wait_sql())
+            outcome = TransactionOutcome(committed=None, wait_sql=wait_sql())
             if self._waiting:
                 # If the next try finds the events stored, it cannot tell whether this transaction or another process
                 # has stored them. So the callbacks are not run later either.
@@ -205,21 +218,27 @@ class HandlerCalls:
         return value
 
     async def _run_transaction(self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]]) -> T:
-        """Run and commit the transaction. After a timeout, raise an error that blames the handler or the database."""
+        """Run and commit the transaction. If a call runs out of time, the error says who is to blame:
+
+        - the database or the network has failed: NotCommitted with RECONNECT, to try again on a new connection;
+        - the call had less than MIN_HANDLER_TIME_S: NotCommitted with RETRY, to try again;
+        - the call had enough time, and the database was answering: HandlerFailed.
+        """
         try:
             return await lane.run(work, budget_s=self._deadline - self._now())
         except Exception as error:
             # Any error but a call's timeout is raised as it is.
             if self.overrun is None or not self.current:
                 if isinstance(error, HandlerFailed):
-                    await self._kill_abandoned_session(lane)  # it may have cancelled a statement itself
+                    # The handler itself may have cancelled one of its statements, which MySQL then still runs.
+                    await self._kill_abandoned_session(lane)
                 raise
-        # A call has run out of time. That is only the handler's fault if the database was answering, and the call had a
-        # fair amount of time. Otherwise, NotCommitted makes the caller try the transaction again.
-        if not await self._kill_abandoned_session(lane):
-            raise NotCommitted(None, Kind.RECONNECT, Stage.WORKING, "no answer in time")
+        # Only a call that has run out of time gets here. WORKING says that the transaction had begun.
+        was_database_answering = await self._kill_abandoned_session(lane)
+        if not was_database_answering:
+            raise NotCommitted(errno=None, kind=Kind.RECONNECT, stage=Stage.WORKING, reason="no answer in time")
         if self._allowed_s < MIN_HANDLER_TIME_S:
-            raise NotCommitted(None, Kind.RETRY, Stage.WORKING, BUDGET_SPENT)
+            raise NotCommitted(errno=None, kind=Kind.RETRY, stage=Stage.WORKING, reason=BUDGET_SPENT)
         reason = f"it did not end within {self._allowed_s:.1f} s"
         raise HandlerFailed(self.current[0].event_id, "TimeoutError", line_of(self.overrun), None, reason, self.overrun)
 
@@ -255,7 +274,8 @@ class HandlerCalls:
         finally:
             took_s = self._now() - started_at
             self.durations.append((events[0], took_s))
-        if limit.expired() or took_s > self._allowed_s:  # it has caught its cancellation, or blocked the event loop
+        # A handler can return too late if it has caught its cancellation, or has blocked the event loop.
+        if limit.expired() or took_s > self._allowed_s:
             self.overrun = TimeoutError()
             raise self.overrun
         self.current = ()
@@ -272,13 +292,14 @@ class HandlerCalls:
         if not self.current or self._short_s is not None:
             return False
         if self.overrun is not None:
-            return self._allowed_s > self.took_s
+            return self._allowed_s > self.took_s  # it had more time than all earlier calls have taken together
         return isinstance(error, NotCommitted) and error.errno == LOCK_WAIT_TIMEOUT
 
     async def _kill_abandoned_session(self, lane: Lane | LanePool) -> bool:
         """Kill the session of a statement that got no answer, if there is one.
 
-        Return false if the database or the network was at fault, and not the handler.
+        The return value does not say whether a session was killed. It is false if there is a sign that the database or
+        the network has failed, and true otherwise, in which case a timeout can be blamed on the handler.
         """
         failure = None if self._transaction is None else self._transaction.failure
         # Only a statement that was cancelled or lost its connection can still be running. Such a failure is transient,
@@ -323,7 +344,8 @@ class GroupSizer:
     def short_try_s(self, event: Event) -> float:
         """Return the time after which the call for an event is unusually long.
 
-        Its own type counts, or quick results of other tasks would make every call of a slow function look blocked.
+        That is four times the recent average, or four times the last time for this event's type if that is longer. With
+        the average alone, quick results of other tasks would make every call of a slow function look blocked.
         """
         return max(SHORT_TRY_S, 4 * max(self._s_per_event, self._last_s_by_type.get(event.handler, 0.0)))
 

@@ -74,14 +74,19 @@ class Store:
 
     With a lane, which is one MySQL connection, it allows one call at a time. With a pool, it allows many.
 
-    `on_result`, the user's handler, is called for each event that updates its task's view, after the update. Its rows
-    are committed or rolled back together with the event. It is not called for an event that was applied under one of
-    the `earlier_names`, which this consumer had before an operator renamed it. Nor is it called if the view had a
-    success: only an Orbit that was restored to an older state ends such a task again, and the success has already taken
-    effect.
+    `on_result` is the user's handler, wrapped in a `Dispatcher`, which chooses the user's function for each event. The
+    methods' parameter `calls` is a `HandlerCalls`, which calls that same dispatcher for one transaction, with a time
+    limit. Both are None if the user has no handler.
 
-    `admit` runs at the end of each transaction. It returns errors for events that must not be stored, by their ids, and
-    can refuse the whole transaction with NotCommitted.
+    The handler is called for each event that updates its task's view, after the update. Its rows are committed or
+    rolled back together with the event. It is not called for an event that was applied under one of the
+    `earlier_names`, which this consumer (the receiver) had before an operator renamed it. Nor is it called if the view
+    had a success: only an Orbit that was restored to an older state ends such a task again, and the success has already
+    taken effect.
+
+    `admit` is the check of `receiver.setup.admission` that storing is still safe. It runs at the end of each
+    transaction. It can refuse the whole transaction with NotCommitted, as while a backup is being restored. It can also
+    return errors for single events, by their ids, as for one so old that pruning may have deleted its inbox row.
     """
 
     def __init__(
@@ -155,8 +160,16 @@ class Store:
     ) -> dict[str, Verdict]:
         """Write the events as if all were new, which is fastest, and start again with more checks if they are not.
 
-        After a duplicate key, `lookup` first finds the events that are already stored. After NOT_NEWER, `compare` reads
-        the views before it writes them. Events that have got their verdict are left out of the next round.
+        Each round runs `write` in a new transaction. If that fails, it is rolled back, and the error decides what the
+        next round does:
+
+            DuplicateKey   An event is already in the inbox, but the error does not say which. With `lookup`, the next
+                           round first queries the inbox, and gives the stored events their verdicts.
+            NOT_NEWER      A view has refused its event. With `compare`, the next round reads the views before it writes
+                           them. It needs no `lookup`, because the INSERT has just found no duplicate.
+            _Conflicts     Some events are refused, and their errors become their verdicts.
+
+        Events that have got their verdict are left out of the next round. Any other error is raised.
         """
         lookup, compare = self._groups_to_look_up > 0, self._groups_to_compare > 0
         if lookup:
@@ -216,6 +229,7 @@ class Store:
             lambda tx: tx.fetch_last(SELECT_MANY, parameters), budget_s=self._seconds_left(deadline)
         )
         if rows:
+            # Expect more duplicates: one later group for each event of this one begins with a lookup.
             self._groups_to_look_up = min(len(records), LOOKAHEAD_GROUPS)
         return {
             event_id: _DUPLICATE[bool(applied)]
@@ -228,6 +242,10 @@ class Store:
         self, records: Sequence[Record], calls: HandlerCalls | None, transaction: Transaction, *, compare: bool
     ) -> dict[str, Verdict]:
         """Run the statements of the transaction, and return the verdict of each event.
+
+        The order is: insert the events into the inbox, update the views, call the handler, and run `admit`. If an event
+        is already in the inbox, the INSERT violates the primary key, which `report_duplicate` turns into the exception
+        DuplicateKey. So the handler never gets a duplicate.
 
         With `compare`, the views are locked and read before they are written. Without it, this fails with NOT_NEWER if
         an event is not newer than its view, or if the handler would get an event of a task that has already succeeded.
@@ -247,6 +265,8 @@ class Store:
                 transaction, records, SELECT_VERSIONS, self.scope
             )
         if not_newer or succeeded_tasks:
+            # Expect more such events: one later group for each event of this one, except the first, begins with
+            # `compare`. So a group of a single event does not switch that on.
             self._groups_to_compare = max(self._groups_to_compare, min(len(records) - 1, LOOKAHEAD_GROUPS))
         newer = sorted((record for record in records if record.event_id not in not_newer), key=attrgetter("task_id"))
 
@@ -260,12 +280,15 @@ class Store:
             succeeded_tasks |= succeeded_earlier
             newer = [record for record in newer if handled_earlier.get(record.event_id) is not _STALE]
 
-        # Update the views.
+        # Update the views. ADVANCE_MANY fails with NOT_NEWER unless each event is newer than its view. For events that
+        # the handler is to get, ADVANCE_UNLESS_SUCCEEDED also fails if a view has a success. The next round then finds
+        # that task in `succeeded_tasks`, and updates its view without calling the handler.
         writes = [] if reads_views else [insert_events]
         if views := [record.view for record in newer if record.task_id not in succeeded_tasks]:
             writes.append((ADVANCE_MANY if calls is None else ADVANCE_UNLESS_SUCCEEDED).of(views))
         if views := [record.view for record in newer if record.task_id in succeeded_tasks]:
             writes.append(ADVANCE_MANY.of(views))
+        # One round trip. `report_duplicate` applies to the first statement, which is the INSERT unless that was sent.
         await transaction.together(*((write, {}) for write in writes), report_duplicate=not reads_views)
 
         events = [record.event for record in newer if record.event_id not in handled_earlier]
@@ -278,7 +301,10 @@ class Store:
         return not_newer | handled_earlier | {event.event_id: _APPLIED for event in events}
 
     async def _call_handler(self, calls: HandlerCalls, transaction: Transaction, events: Sequence[Event]) -> None:
-        """Call the handler, and write its follow-up rows. Raises _Conflicts if it does not know a type of task."""
+        """Call the handler, and let `conclude` write the rows that follow from the results, as a chain's next steps.
+
+        Raises _Conflicts if the handler has no function for an event's type of task.
+        """
         # The types are checked this late because a duplicate or stale event needs no function, and must not fail for
         # lack of one. They are checked before the first call, because the rollback would undo that call's work.
         unknown = {event.event_id: error for event in events if (error := unknown_type_failure(self.on_result, event))}

@@ -62,12 +62,24 @@ COUNT_INTERVAL_S: Final = 10.0
 _DEFAULT_OUTAGE_REASON: Final = (
     "the database is tested until they can. It refuses them or confirms no COMMIT; the log has the reason"
 )
+"""This continues the words "events cannot be stored; " in `Monitor.checks`."""
 
 
 class Monitor:
     """Builds metrics and health checks from a receiver's parts.
 
     It only reads them, with one exception: the database check marks events in doubt as stored if it finds them.
+
+    consumer        the connection on which Orbit delivers events (the results of tasks)
+    store           writes events into the inbox table
+    quarantine      the dead-letter table for refused events
+    keeper          writes refused events into the quarantine, and counts how often that has failed
+    lanes           the pool of MySQL connections
+    database        knows whether storing has an outage, and which events are in doubt; kept as `self.health`
+    tally           counts the events by their outcomes, and knows whether the user's handler keeps failing
+    mistakes        counts the handler's writes outside of their event's transaction
+    draining        is set when the receiver has been told to stop
+    count_waiting   counts the due tasks of each queue name
     """
 
     def __init__(
@@ -108,13 +120,13 @@ class Monitor:
         self.relay = relay
         self._extra_checks: dict[str, Callable[[], str | None]] = {}
         self.restart_reason: Callable[[], str | None] = lambda: None
-        """Returns why another part of the process needs a restart, or None."""
+        """Returns why the process needs a restart, or None. `receiver work` sets this, to report a stalled worker."""
         self._outbox_state = Recent(self._read_outbox_state, every_s=COUNT_INTERVAL_S)
         self._beat_lease = Recent(self._read_lease, every_s=COUNT_INTERVAL_S)
 
     @property
     def pages(self) -> Pages:
-        """The pages by path."""
+        """The functions that answer the HTTP requests, by path. Each returns a `Page`, which is an HTTP response."""
         return {"/metrics": self.metrics, "/livez": self.alive, "/readyz": self.ready}
 
     async def close(self) -> None:
@@ -132,8 +144,12 @@ class Monitor:
     async def checks(self) -> dict[str, str | None]:
         """Return the readiness checks by name, each with its problem, or with None if it passes.
 
-        If all pass, events can be stored and acknowledged now. `as_typed` rewrites the commands in a message into the
-        form that works in this project, such as with `manage.py`.
+        If all pass, events can be stored and acknowledged now. The check "database" sends a query of its own, whereas
+        "outage" reports that storing has failed, and is paused until a test of the database passes. So a database that
+        answers queries but confirms no COMMIT only fails the second.
+
+        `as_typed` rewrites the commands in a message into the form that works in this project, such as with
+        `manage.py`.
         """
         database = await self._database_problem.get()
         failure = self.tally.handler_failure
@@ -174,7 +190,7 @@ class Monitor:
         if self.health.in_doubt:
             await self._database_problem.get()
         quarantined = await self.quarantined()
-        # None means that the database has just failed. The further queries are then skipped.
+        # None means that the database has an outage, or that the query has failed. The further ones are then skipped.
         outbox_state = None if quarantined is None else await self._outbox_state.get()
         lease = None if outbox_state is None else await self._beat_lease.get()
         return chain(self._event_metrics(quarantined), self._outbox_metrics(outbox_state), self._beat_metrics(lease))
@@ -206,6 +222,7 @@ class Monitor:
             return None
 
     async def _read_outbox_state(self) -> tuple[OutboxSummary, FlowOverview] | None:
+        """Count the outbox's tasks and the flows, or return None if a query fails."""
         queue_id = self._store.scope["queue_id"]
         try:
             summary = await Outbox(self.lanes, queue_id, budget_s=DATABASE_TIMEOUT_S).summary()

@@ -6,9 +6,14 @@ each with a title, advice and usually a command. A problem that is only a conseq
 The *quarantine* is the dead-letter table for events that the receiver has refused. A *replay* reads events from Orbit
 again, after a restore of the database has lost them.
 
-The *handler* is the user's function that runs when an event (a task's result) is stored. A delivery's *cause* is the
-text by which Orbit groups failures. In a `Problem`, `command` is printed after the `advice`, `section` is a heading in
-docs/operations.md, and `tasks` lets the dashboard leave the problem out if it lists those tasks anyway.
+The *handler* is the user's function that runs when an event (a task's result) is stored. A *delivery* is Orbit's record
+of sending one event to the receiver. Orbit repeats it until it is acknowledged, or until it has no attempts left and
+has *expired*. Its *cause* is the text with which a receiver has reported its last failure. There are two special
+causes: None for a delivery that expired without a report, and DISCARDED for one that an operator has discarded in the
+quarantine, but not yet in Orbit.
+
+In a `Problem`, `command` is printed after the `advice`, and `section` is a heading in docs/operations.md.
+`tasks="result"` lets the dashboard leave the problem out, because it lists the tasks with unstored results anyway.
 """
 
 from __future__ import annotations
@@ -105,16 +110,19 @@ def find_problems(
 ) -> list[Problem]:
     """Return the problems, the urgent ones first. One cause gives one problem.
 
-    checks        the problem of each check of /readyz, or None
+    checks        the problem of each check of /readyz ("database", "orbit", "handler" and so on), or None if it passes
     database      why the database does not answer, or None
-    backlog       the deliveries that wait in Orbit, or why they could not be read
+    backlog       the deliveries that wait in Orbit, or an `Unanswered` with the reason why they could not be read
     quarantined   the number of events that wait in the quarantine
     missing       the number of acknowledged events that the database does not have
     gone          the number of lost events that Orbit has removed too, so that they cannot be replayed
     doubt_s       the age of the oldest unconfirmed COMMIT
     storing       whether an event was stored a moment ago
+    mistakes      recorded misuses that can double or lose rows, such as a handler's write outside of its transaction
     paused        whether a receiver waits for the end of a restore
+    outbox        a summary of the table of tasks that the application has committed for Orbit
     lost_tasks    tasks that were submitted, but that Orbit does not have
+    flows         a summary of the chords and other tasks that wait for tasks
     beat          the lease by which the workers with `--beat` elect a leader
     """
     problems = [_PAUSED] if paused else []
@@ -122,6 +130,7 @@ def find_problems(
     problems += [_mistake_problem(mistake) for mistake in mistakes]
     problems += outbox_problems(outbox, late_s=MAX_UNSENT_S)
 
+    # The number of failed deliveries for each cause.
     failing = {} if isinstance(backlog, Unanswered) else backlog.failing
     handler_failure = checks.get("handler")
     # A failing handler gets its own problem, unless the problem of Orbit's failed deliveries below covers it. It gets
@@ -158,7 +167,8 @@ def find_problems(
         problems += [
             _failed_deliveries_problem(backlog, cause, handler_keeps_failing=bool(handler_failure)) for cause in causes
         ]
-        # The check "worker" is about running tasks, so its failure does not explain why results are not stored.
+        # Old waiting deliveries are only reported if no problem above explains why results are not stored. The check
+        # "worker" is about running tasks, so its failure does not. `stopped` does: Orbit then sends nothing at all.
         is_unready = any(text for name, text in checks.items() if name != "worker")
         is_explained = paused or bool(database) or is_unready or backlog.stopped
         problems += _waiting_deliveries_problems(
@@ -242,6 +252,7 @@ def _readiness_problems(checks: Mapping[str, str | None], database: str | None) 
             urgent=True,
         )
     if "orbit" in failed:
+        # An embedded Orbit runs in the receiver's own database, and any other is a separate service.
         hint = (
             "Orbit's node is a child of this process, which starts it again if it ends. It needs the database."
             if runtime_advice.embedded
@@ -307,11 +318,16 @@ def _quarantine_problem(count: int, uncounted: str | None, *, restored: bool) ->
 
 
 def _failed_deliveries_problem(backlog: Backlog, cause: str | None, *, handler_keeps_failing: bool) -> Problem:
-    """Describe the failed deliveries of one cause."""
+    """Describe the failed deliveries of one cause: `count` in all, of which `expired` have no attempts left.
+
+    Orbit allows only so many unacknowledged deliveries at a time, the subscription's *window*. `backlog.stopped` says
+    that expired ones fill it, so that Orbit sends nothing more. `backlog.uncounted` is set if `count` may be too low.
+    """
     count, expired = backlog.failing[cause], backlog.given_up[cause]
     results = "1 result" if count == 1 else f"{count:,} results"
     command = "receiver quarantine redeliver" + ("" if cause is None else f" {option('--cause', cause)}")
     permission = "" if runtime_advice.embedded else ", with a credential with the permission events:manage"
+    # The words between the advice and the command.
     lead_in = (
         f"Then run this{permission} for the {expired:,} without attempts:" if expired and permission else "Then run:"
     )
@@ -368,7 +384,8 @@ def _waiting_deliveries_problems(
     `refused` quarantined events account for as many redeliveries. With `is_explained`, another problem already says why
     no event is stored, so the deliveries' age is not reported.
     """
-    # `again` are the events that were sent several times although no receiver has reported a failure.
+    # `backlog.again` has the events that were sent several times although no receiver has reported a failure.
+    # `backlog.overdue_s` is the longest time that a delivery has waited for a receiver.
     if len(backlog.again) > refused:
         yield Problem(
             source="Orbit",

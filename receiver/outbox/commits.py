@@ -60,7 +60,7 @@ class GtidPosition(NamedTuple):
             first, _, last = intervals.partition(":")[0].partition("-")
             if server == self.server and first == "1":
                 return int(last or first) + 1
-        return 1
+        return 1  # the server has not used its number 1 yet
 
     def follows(self, before: GtidPosition) -> bool:
         """Whether the same server has committed the transaction that `before` has predicted."""
@@ -68,7 +68,10 @@ class GtidPosition(NamedTuple):
 
 
 async def find_obstacle(lane: Lane | LanePool, allowance: Allowance) -> str | None:
-    """Return why a relay cannot watch this server's commits, or None if it can. Raises NotCommitted. Safe to cancel."""
+    """Return why a relay cannot watch this server's commits, or None if it can. Raises NotCommitted. Safe to cancel.
+
+    `receiver doctor` reports this. `allowance` is the process's budget of MySQL connections, and `most` is its limit.
+    """
     return find_connection_shortage(allowance) or await _find_unsuitable_setting(lane)
 
 
@@ -89,7 +92,12 @@ async def _find_unsuitable_setting(lane: Lane | LanePool) -> str | None:
 
 
 class CommitWatch:
-    """Watches the server's commits for one relay. Its async methods raise NotCommitted, and are safe to cancel."""
+    """Watches the server's commits for one relay. Its async methods raise NotCommitted, and are safe to cancel.
+
+    The leader calls `start`, which reads the server's position, and then calls `wait` again and again. Whenever that
+    returns true, the leader wakes the relay, which polls the outbox. After `stop` or `give_up`, there is no position,
+    and `poll_timer`, which decides when the relay polls, is told that it cannot rely on the watch.
+    """
 
     def __init__(self, poll_timer: PollTimer) -> None:
         self._poll_timer = poll_timer
@@ -97,7 +105,9 @@ class CommitWatch:
         self._fallback_reason: str | None = None
         """Why the relay polls on a timer, as it was last logged."""
         self._retry_at = 0.0
+        """After `give_up`, `start` does nothing until this monotonic time."""
         self._check_settings_at = 0.0
+        """Until this monotonic time, `start` does not query the server's settings again, because they were suitable."""
 
     @property
     def is_watching(self) -> bool:
@@ -117,7 +127,14 @@ class CommitWatch:
         )
 
     async def wait(self, lane: Lane) -> bool:
-        """Wait for the next COMMIT, and return whether it has come. Give up unless it has the predicted number."""
+        """Wait up to WAIT_TIMEOUT_S for the next COMMIT, and return whether it has come.
+
+        The server's position after the wait decides:
+
+        - It has passed the predicted number: return true.
+        - It is unchanged, so the server was idle: return false, and go on watching.
+        - It has changed in any other way, so the prediction was wrong: give up, and return false.
+        """
         before = self._position
         assert before is not None, "`start` has found it"
         parameters = {"next": f"{before.server}:{before.number}"}

@@ -4,6 +4,11 @@ The outbox is the table of tasks that the application has committed, and the rel
 
 If the worker of this process has a free slot for each task of a batch, the tasks are *offered* to it: it submits them
 through its own connection to Orbit, so that it can start them at once. All others are submitted in one HTTP request.
+
+Each row has an idempotency *key*. Orbit makes only one task for a key, so a row can safely be sent twice, as when an
+offer is answered too late. That holds until Orbit's retention removes the task, and with it the key.
+
+A *queue* is Orbit's, and the credential determines it. *Queue names* divide its tasks among workers, as Celery's do.
 """
 
 from __future__ import annotations
@@ -75,7 +80,10 @@ class Sender:
         self._queue_id = client.credentials.queue_id
 
     def are_for_other_workers(self, rows: list[DueTask], worker: OwnWorker | None) -> bool:
-        """Whether there are rows, and all of them are for workers with other queue names than `worker` has."""
+        """Whether there are rows, and all of them are for workers with other queue names than `worker` has.
+
+        The relay of such a worker's process should then send them, so this relay can hand over its leadership.
+        """
         if worker is None or not rows:
             return False
         try:
@@ -90,7 +98,8 @@ class Sender:
 
         `is_ambiguous` says that the rows name no queue, although receivers of several queues use this database. Such
         rows are refused (set aside for an operator) without being sent, unless a relay has chosen their queue before.
-        So are damaged rows, and those older than Orbit's retention.
+        So are damaged rows, and those older than Orbit's retention: if a restore has brought such a row back, its task
+        may have run already, and Orbit would run it again.
         """
         outcomes = {row: AMBIGUOUS_QUEUE for row in rows if is_ambiguous and not row.has_chosen_queue}
         rows = [row for row in rows if row not in outcomes]
@@ -98,6 +107,7 @@ class Sender:
             # `old_since` is a row's creation time, and is only set if that is over a day ago. No retention is shorter.
             removed_until = await self._removed_until() if any(row.old_since for row in rows) else None
         except OrbitError as error:
+            # The rows' age cannot be judged, so send none. They keep waiting, with this error as their reason.
             try_later = classify_answer(error, is_only_task=False)._replace(state=RowState.WAITING)
             return outcomes | dict.fromkeys(rows, try_later)
         tasks: _Tasks = {}
@@ -105,6 +115,7 @@ class Sender:
             if _is_older_than_retention(row, removed_until):
                 outcomes[row] = OLDER_THAN_RETENTION
                 continue
+            # `row.trace` is the tracing context of the code that has written the row, in up to two parts.
             trace = TraceContext.read(*(row.trace or b"").decode(errors="replace").split(" ", 1))  # None if invalid
             try:
                 tasks[row] = _Submission(row.key, decode_request(row.request, self._queue_id), trace)
@@ -132,6 +143,12 @@ class Sender:
         return {row: SendResult(RowState.SUBMITTED, task_id=task_id) for row, task_id in task_ids.items() if task_id}
 
     async def _submit_by_http(self, tasks: _Tasks) -> dict[DueTask, SendResult]:
+        """Submit the tasks in one request. `classify_answer` makes each row SUBMITTED, WAITING or REFUSED.
+
+        If Orbit already has a task with a row's key, the row still counts as submitted if the payload, or the `digest`
+        of its arguments, is the same. So it does with a *derived* key, which was computed from the result for which the
+        user's result handler has submitted the task. If the payload differs then, the outcome has `other_payload`.
+        """
         outcomes = {}
         for row, result in zip(tasks, await self._client.submit_many(tasks.values()), strict=True):
             task = tasks[row].task

@@ -4,6 +4,14 @@ A receipt is the row by which a later attempt of the task knows that the functio
 
 The transaction is Django's own `atomic`. But `call.py` must tell an error of the function from one of the COMMIT, so
 `atomic` is entered and left by separate methods instead of a `with` statement.
+`call.py` uses them in this order:
+
+1. `begin`, and an INSERT of the receipt. If a committed receipt exists already, the function is skipped.
+2. `call` runs the user's function.
+3. `prepare_commit`, and an `execute` that stores the function's return value in the receipt.
+4. `commit`, and once that is known to have succeeded, `run_commit_hooks`.
+
+After a failure, it calls `roll_back`.
 """
 
 from __future__ import annotations
@@ -84,26 +92,30 @@ class AtomicTransaction:
 
         def record_rollback(rollback: bool) -> None:
             set_rollback(rollback)
-            if not any(connection.savepoint_ids):  # otherwise, it only concerns an inner block
+            # Within an inner `atomic` that has a savepoint, `set_rollback` only concerns that block.
+            if not any(connection.savepoint_ids):
                 self.wants_rollback = rollback
 
         self.wants_rollback, connection.set_rollback = False, record_rollback
         try:
             return function(*args, **kwargs)
         finally:
-            del connection.set_rollback
+            del connection.set_rollback  # removes the wrapper, so that the class's own method applies again
 
     def is_part_of(self, outer: object) -> bool:
         """Whether an outer call of `once` has the same connection. Each thread has its own."""
         return isinstance(outer, AtomicTransaction) and outer.connection is self.connection
 
     def call_without_receipt(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Call a function in an ordinary transaction, or in a savepoint."""
+        """Call a function in an ordinary transaction, or in a savepoint if one is open.
+
+        `once` does this outside of a task of our worker, and inside another `once`, whose receipt covers this call too.
+        """
         with transaction.atomic(self.connection.alias):
             return function(*args, **kwargs)
 
     def begin(self) -> None:
-        """Open the transaction."""
+        """Open the transaction, and clear `rollback_exc`, so that `caught_error` cannot return an older error."""
         atomic = transaction.atomic(self.connection.alias)
         atomic.__enter__()
         self._atomic, self.connection.rollback_exc = atomic, None
@@ -119,10 +131,13 @@ class AtomicTransaction:
             return list(cursor.fetchall())
 
     def prepare_commit(self) -> None:
-        """Take the callbacks of `on_commit` from Django, which would drop them if only the COMMIT's answer were lost.
+        """Take the callbacks of `on_commit` from Django, and keep them for `run_commit_hooks`.
 
-        A task of `delay_on_commit` is sent now, so that it commits with the receipt. After a crash just behind the
-        COMMIT, nobody would send it.
+        Django drops them when a COMMIT raises an error, even if it has succeeded and only its answer was lost.
+
+        The callback of Celery's `delay_on_commit` is called at once instead. It writes its task into the outbox table
+        in this transaction, so the task commits with the receipt. If it ran after the COMMIT, a crash in between would
+        lose the task, because the next attempt finds the receipt and skips the function.
         """
         hooks, self.connection.run_on_commit, self._hooks = self.connection.run_on_commit, [], []
         for savepoints, callback, robust in hooks:
@@ -144,7 +159,10 @@ class AtomicTransaction:
         self.connection.run_and_clear_commit_hooks()
 
     def roll_back(self, *, reconnect: bool = False) -> None:
-        """End the transaction if it is open. This raises no error of the database, which would hide the cause."""
+        """End the transaction if it is open. This raises no error of the database, which would hide the cause.
+
+        With `reconnect`, the connection is closed, and Django opens a new one at its next use.
+        """
         atomic, self._atomic = self._atomic, None
         if reconnect:
             self._disconnect()  # first, because a ROLLBACK would wait behind an interrupted statement
@@ -161,7 +179,10 @@ class AtomicTransaction:
 
     @contextmanager
     def separate_connection(self) -> Iterator[AtomicTransaction]:
-        """Yield a new connection whose settings can be changed."""
+        """Yield a new connection whose settings can be changed.
+
+        `stale_sessions` uses it to find and kill an earlier attempt's session that still has the receipt locked.
+        """
         with closing(connections.create_connection(self.connection.alias)) as connection:
             yield AtomicTransaction(connection)
 
@@ -179,5 +200,9 @@ class AtomicTransaction:
 
     @cached_property
     def _database(self) -> str:
-        """The configured database, escaped for SQL. Receipts stay in it, even if the task changes to a tenant's."""
+        """The database from Django's settings, with `%` doubled, because the driver would take it for a placeholder.
+
+        An application with a database for each tenant can switch the connection to another one. Our statements name
+        this database in front of their tables, so that the receipts stay in it.
+        """
         return configured_database_name(self.connection).replace("%", "%%")

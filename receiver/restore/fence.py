@@ -1,14 +1,23 @@
 """Detect that a backup (an SQL dump) is being loaded into the database of a running receiver.
 
 A dump replaces one table after the other. So a result that is stored meanwhile can end up twice or not at all. To
-prevent that, the table that a dump replaces first has one row for each receiver, the *fence*. It holds a time,
-`raised_at`, which receivers keep moving forward ("raising the fence"). Each transaction that stores events reads the
-fence at its end. If the row exists, and is not lower than this process has seen it before, the restore had not begun
-when the transaction wrote. The restore will then replace either all of the transaction's rows or none.
+prevent that, there is the table `0_receiver_fence`, which a dump replaces first because its name sorts first. It has
+one row for each receiver, the *fence*. That holds a time, `raised_at`, which receivers keep moving forward ("raising
+the fence"). Each transaction that stores events reads the fence at its end. If the row exists, and is not lower than
+this process has seen it before, the restore had not begun when the transaction wrote. The restore will then replace
+either all of the transaction's rows or none.
 
 Nothing in the database shows when a restore is over. An operator declares that, by starting a receiver or running a
 replay. Until then the process pauses, whatever happens to the row or the server. `receiver.restore.fence_state` has the
 rules for both the beginning and the end.
+
+An example, for a receiver with a handler:
+
+1. `advance` has raised the fence to 12:00. Then a dump from 09:00 begins to load, and puts its own row there.
+2. `check` reads 09:00, sets `restoring` in this process's memory, and raises `Refusal`. Its transaction rolls back.
+3. `advance` marks the row as `paused`, so that other processes pause too, and puts its time back up to 12:00.
+4. When the dump is loaded, the operator runs a replay. Its `resume` clears the mark, and raises the fence.
+5. The next `advance` finds the row unmarked and above 12:00. It forgets `restoring`, and the receiver stores again.
 
 If Orbit is embedded in the same database, the process ends instead of pausing, and the Orbit node of the next process
 waits for the restore.
@@ -75,9 +84,13 @@ _log: Final = get_logger(__name__)
 class Fence:
     """One process's view of the fence. The methods raise DatabaseError, and are safe to cancel and to repeat.
 
-    Without a handler, a restore endangers none of the user's rows. It then only sets `went_back`, and nothing pauses.
-    `halt` is for an embedded Orbit: a restore calls that function, which ends the process. All transactions must then
-    begin with `guard`.
+    There are three reactions to a restore:
+
+    - With `halt`, which is for an embedded Orbit, that function is called, and ends the process. All transactions must
+      then begin with `guard`.
+    - Otherwise, with a handler, the receiver pauses. Only in this case is `_can_pause` true.
+    - Without a handler, a restore endangers none of the user's rows. Nothing pauses, and only `went_back` is set, which
+      `receiver.restore.recovery` reads before an automatic replay.
     """
 
     def __init__(self, settings: ConsumeSettings, halt: Callable[[], NoReturn] | None = None) -> None:
@@ -108,6 +121,7 @@ class Fence:
                 await state.write(transaction, self._scope, _RESUMED_NAME, msgspec.json.encode(reading).decode())
             return reading
 
+        # `if_migrated` gives None if the fence's table is missing, or the account may not use it.
         reading = await if_migrated(lanes.run(work, budget_s=CALL_TIMEOUT_S))
         self._state = None if reading is None else FenceState(reading)
         if reading is None and not self._warned:
@@ -166,6 +180,7 @@ class Fence:
             before = fence_state.seen
             reading, is_over = await lanes.run(partial(self._advance, fence_state), budget_s=CALL_TIMEOUT_S)
             # Note the new time only after the COMMIT. Before it, other transactions would find the fence too low.
+            # If the restore is over, begin a new state, unless another call has done that meanwhile.
             fence_state.note(before, reading)
             if is_over and reading is not None and self._state is fence_state:
                 self._state = FenceState(reading)
@@ -202,7 +217,15 @@ class Fence:
                     await self.advance(lanes)
 
     async def _advance(self, fence_state: FenceState, transaction: Transaction) -> tuple[FenceReading | None, bool]:
-        """Raise the fence or mark it as paused. Return it as it is then, and whether this has ended a restore."""
+        """Raise the fence or mark it as paused. Return it as it is then, and whether this has ended a restore.
+
+        There are three cases:
+
+        - No restore was noticed: RAISE the row, if it is still as high as this process has seen it.
+        - A restore was noticed, and a start or a replay has followed it (`is_over`): RAISE the row from the time that
+          was just read, which may be lower than this process has seen before.
+        - A restore is still running: PAUSE the row if this process can pause, and otherwise leave it alone.
+        """
         lowest_allowed = fence_state.seen.raised_at
         # A missing row is not inserted, because the dump would then fail to insert its own.
         if (reading := await self._read_and_note(transaction, fence_state)) is None:
@@ -243,6 +266,11 @@ class Fence:
                 self._halt()
 
     async def _read_and_note(self, transaction: Transaction, fence_state: FenceState) -> FenceReading | None:
+        """Read the fence, and let `fence_state.note` judge the reading.
+
+        That sets `restoring` if the row is missing or marked as paused, or is lower without a failover to explain it.
+        Otherwise, the reading usually becomes the new `seen`.
+        """
         # The reading is compared with what was known before the query. Another transaction can raise the fence during
         # the query, and the answer would look too low against that newer time.
         before = fence_state.seen

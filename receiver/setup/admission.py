@@ -51,14 +51,24 @@ class Refusal(NotCommitted):
     """The database works, but this receiver must not store anything in it. `reason` says what to do."""
 
     def __init__(self, reason: str) -> None:
-        # Stage.OPENING says that the transaction never began, so the refusal does not count as a failed attempt of its
-        # events.
-        super().__init__(None, Kind.CONFIGURATION, Stage.OPENING, reason)
-        self.args = (reason,)
+        # A refusal can come at the very end of a transaction. It still has Stage.OPENING, which stands for one that
+        # never began, so that it does not count as a failed attempt of the transaction's events.
+        super().__init__(errno=None, kind=Kind.CONFIGURATION, stage=Stage.OPENING, reason=reason)
+        self.args = (reason,)  # `copy` and `pickle` pass these to this constructor
 
 
 class Admission:
-    """The checks of one process. Until `prepare`, they admit everything, so that the start can test the database."""
+    """The checks of one process. Until `prepare`, they admit everything, so that the start can test the database.
+
+    They run at two points:
+
+    - Each new connection runs `admit_connection`: is this still the right database?
+    - Each transaction of a `Store` that was made with `for_store` runs `_admit_events` at its end. That calls `check`
+      for the fence and the notes, and then refuses single events that are too old.
+
+    An *instance* is one of the processes that run under the same receiver name. The *handler* is the user's function
+    that writes its own rows for each event (a task's result).
+    """
 
     def __init__(self, settings: ConsumeSettings, check_fence: Check, check_server: Check | None = None) -> None:
         """Take the fence's checks for a restore: one for each storing transaction, and one for each new connection."""
@@ -66,9 +76,12 @@ class Admission:
         self._check_fence = check_fence
         self._check_server = check_server
         self._has_state = False
+        """Whether the table `receiver_state` can be used. If not, there are no notes to check."""
         self._binding: Binding | None = None
         self._requested: set[str | None] = set()
+        """The ids of the events that are admitted however old they are; see `requested`."""
         self.earlier_names: Sequence[str] = ()
+        """The names that this receiver had before it was renamed, as `prepare` has read them."""
 
     @property
     def for_store(self) -> dict[str, Any]:
@@ -143,6 +156,9 @@ class Admission:
         if settings.handler is None and notes.get((name, HANDLER_NOTE)) == "true":
             raise Refusal("another instance has a handler, so your rows would not be written: set RECEIVER_HANDLER")
         if text := notes.get((SHARED_OWNER, names_note)):
+            # This note has the subscription's current receiver name and its earlier ones. An earlier name that this
+            # process does not know shows a rename since its start, even if the name was then changed back. The store
+            # would not look under that name for events that the handler has already had.
             recorded_names = msgspec.json.decode(text, type=names.ReceiverNames)
             knows_all_earlier_names = set(recorded_names.others) <= set(self.earlier_names)
             if recorded_names.current != name or not knows_all_earlier_names:

@@ -8,6 +8,9 @@ copy of the entries, for `receiver status` and the dashboard.
 
 The application can edit those rows at any time. Waiting for one of its locks would stop every entry, so the scheduler
 checks for a lock before it writes a row, and postpones only that entry.
+
+An *entry* is one periodic task in the scheduler's memory, and `entry.model` is its `PeriodicTask`. `beat_schedule` is
+Celery's setting with entries that are defined in code, which django-celery-beat copies into its table.
 """
 
 from __future__ import annotations
@@ -50,7 +53,7 @@ def find_database_problem(model: Any) -> str | None:
 
 
 class _DjangoWriter:
-    """A `BeatWriter` on Django's connection."""
+    """A `BeatWriter` on Django's connection: it runs our SQL, and inserts tasks into the outbox."""
 
     def __init__(self, connection: Any) -> None:
         self._connection = connection
@@ -98,7 +101,17 @@ class NonBlockingEntry:
 
 
 class DjangoTableScheduler(CommittingScheduler):
-    """The mixin for `django_celery_beat.schedulers.DatabaseScheduler` and its subclasses."""
+    """The mixin for `django_celery_beat.schedulers.DatabaseScheduler` and its subclasses.
+
+    The public methods override those of `DatabaseScheduler`, which is "the base class" in the comments below. For a due
+    entry, `CommittingScheduler` calls these private methods, in this order:
+
+    1. `_is_entry_row_locked`: if it is, the entry is postponed.
+    2. `_transaction_of` opens the transaction. In it, the task is sent, with `_is_sending` set, and goes to the outbox.
+    3. `_save_run` saves the entry's new run count and time. The lease is then checked, and the transaction commits.
+
+    It calls `_load_rows` whenever it builds its heap of upcoming runs, to refresh the copy in `receiver_beat`.
+    """
 
     keep_removed_s = 0
     """The row of a removed entry in `receiver_beat` can go at once, because here it is only a copy."""
@@ -107,6 +120,7 @@ class DjangoTableScheduler(CommittingScheduler):
         self._entries_alias = router.db_for_write(self.Model)
         self._postponed_entries: dict[str, Any] = {}
         """The entries of `beat_schedule` that could not be written into the table yet."""
+        # Replace the scheduler's class of entries with a subclass that has the mixin `NonBlockingEntry`.
         self.Entry: Any = type(self.Entry.__name__, (NonBlockingEntry, self.Entry), {"can_save": self._can_save})
         connection_created.connect(self._set_idle_timeouts)
         super().__init__(*arguments, **options)
@@ -227,6 +241,9 @@ class DjangoTableScheduler(CommittingScheduler):
         """Open the transaction of a run, and lock the entry's row.
 
         It begins before the task is sent, so that the rows which a subclass writes for the run commit with it.
+
+        `run.entry_after` is the entry with this run already counted. If the row's count is not the one from before the
+        run, the entry in memory is out of date, and `_require_run_count` ends the scheduler's process.
         """
         with self._atomic() as writer:
             locked = self._periodic_tasks().select_for_update().filter(pk=run.entry_after.model.pk)
@@ -243,7 +260,10 @@ class DjangoTableScheduler(CommittingScheduler):
         return _make_row(run.entry_after.model)
 
     def _load_rows(self, _stored: Mapping[str, EntryRow]) -> Iterator[EntryRow]:
-        """Yield a row for each enabled entry. The scheduler itself only loads those that can be due within hours."""
+        """Yield a row of `receiver_beat` for each enabled `PeriodicTask`.
+
+        This queries the table, because the scheduler itself only loads the entries that can be due within hours.
+        """
         related = [field.name for field in self.Model._meta.fields if field.many_to_one]  # noqa: SLF001 - it is public
         for model in (
             self._periodic_tasks().filter(enabled=True).select_related(*related).order_by("name")[:MAX_ENTRIES]
@@ -272,5 +292,5 @@ def _make_row(model: Any) -> EntryRow:
         schedule = model.schedule
     except Exception:  # noqa: BLE001 - the scheduler itself deals with an entry that has no valid schedule
         schedule = None
-    counts_from = model.last_run_at or model.date_changed
+    counts_from = model.last_run_at or model.date_changed  # the time from which the next run is calculated
     return entries.make_row(model.name, model.task, schedule, counts_from, model.total_run_count)

@@ -1,8 +1,13 @@
 """The worker's side of Celery's remote control: poll the table `receiver_control` for commands, and write the replies.
 
-`node.ControlNode` executes each command, in a thread of its own. A *lane* is a connection to MySQL. Polls use the pool
-of the receiver, which is the part of this process that stores results, and replies use a lane of their own. Both count
-towards the receiver's connection limit, the `allowance`.
+A client, such as `celery inspect ping`, writes its command as a row of that table. Each worker reads the row, executes
+the command, and writes its reply as another row, for which the client polls. Every row is addressed to a *mailbox*. For
+a command, that is the name of Celery's control exchange. For a reply, it is the command's *ticket*, the id that the
+client has given it. Reading does not remove a row. It expires after a minute, and can then be overwritten.
+
+`node.ControlNode` executes the commands, one at a time, in a separate thread. A *lane* is a connection to MySQL. Polls
+use the pool of the receiver, which is the part of this process that stores results, and replies use a lane of their
+own. Both count towards the receiver's connection limit, the `allowance`.
 """
 
 from __future__ import annotations
@@ -72,7 +77,7 @@ class Listener:
 
     @asynccontextmanager
     async def listening(self) -> AsyncIterator[None]:
-        """Answer commands within this context. Safe to cancel; a handler that has begun runs on in its thread."""
+        """Answer commands within this context. Safe to cancel; a command that has begun runs on in its thread."""
         async with self._writer:
             polling = asyncio.create_task(self._run(), name="receiver-control")
             try:
@@ -118,7 +123,9 @@ class Listener:
         self._seen_at = {message_id: seen_at for message_id, seen_at in self._seen_at.items() if seen_at > oldest}
 
     async def _read_new_commands(self, transaction: Transaction) -> list[tuple[str, ...]]:
-        # An age instead of a time, so that this host's clock need not agree with the database's.
+        """Return the id, the queue id and the text of the next commands that this listener has not read yet."""
+        # Skip the commands from before this listener's start. The query gets an age instead of a time, so that this
+        # host's clock need not agree with the database's.
         age_s = time.monotonic() - self._started_at
         parameters = table.read_parameters(self._queue_id, self._node.mailbox.exchange.name, self._seen_at, age_s)
         return await transaction.fetch(table.READ, parameters)
@@ -141,7 +148,7 @@ class Listener:
 async def _write_row(row: dict[str, Parameter], transaction: Transaction) -> None:
     """Overwrite an expired row of the table if there is one, and add a row otherwise. So nothing needs a DELETE."""
     if expired := await transaction.fetch_one(table.LOCK_EXPIRED):
-        (slot,) = expired
+        (slot,) = expired  # the row's primary key
         await transaction.execute(table.OVERWRITE, row | {"slot": slot})
     else:
         await transaction.execute(table.ADD, row)

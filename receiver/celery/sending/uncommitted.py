@@ -1,8 +1,8 @@
 """Warn when a Celery task is lost because its session or connection was closed without a commit or a rollback.
 
 A task that is sent inside `with joining(session):` is a row in that session's transaction, so `close()` drops it
-silently. `deferred` calls `watch` for each task that it writes, and the listeners here follow the transaction to its
-end. An explicit rollback is intended, and gets no warning.
+silently. The module `deferred`, which writes these rows, calls `watch` for each task. The SQLAlchemy listeners
+here follow the transaction to its end. An explicit rollback is intended, and gets no warning.
 
 A connection sends the event `rollback` both for `rollback()` and for `close()`. What follows tells the two apart:
 
@@ -61,7 +61,12 @@ def warn_of(tasks: Iterable[SentTask]) -> None:
 
 
 class _UncommittedTasks:
-    """The tasks in the transaction of one connection."""
+    """The tasks in the transaction of one connection.
+
+    `sent` is emptied by a commit or a new transaction, and the rollback of a savepoint removes the tasks sent in it.
+    The event `rollback` leaves `sent` alone, and only sets `saw_rollback_event`, because it is not known yet whether
+    `rollback()` or `close()` has caused it. The listeners at the end of this module then call `forget` or `warn`.
+    """
 
     def __init__(self, connection: Connection) -> None:
         self.sent: list[SentTask] = []
@@ -114,20 +119,31 @@ def watch(joined: Session | Connection, connection: Connection, task: SentTask) 
 
 @event.listens_for(Session, "after_rollback")
 def _after_explicit_rollback(session: Session) -> None:
+    """Forget the tasks after `session.rollback()`.
+
+    The rollback of a savepoint also sends `after_rollback`. It does not set `saw_rollback_event`, so the tasks stay.
+    """
     if (tasks := session.info.get(_INFO_KEY)) and tasks.saw_rollback_event:
         tasks.forget()
 
 
 @event.listens_for(Session, "after_transaction_end")
 def _after_transaction(session: Session, transaction: SessionTransaction) -> None:
-    # A session that was bound to a connection can leave the transaction open for the owner of that connection.
+    """Warn if the session's outermost transaction was rolled back, but not by `session.rollback()`."""
+    # A session that was bound to a connection can leave the transaction open for the owner of that connection. There
+    # was no rollback then, and the tasks can still be committed.
     if transaction.parent is None and (tasks := session.info.pop(_INFO_KEY, None)) and tasks.saw_rollback_event:
         tasks.warn()
 
 
 @event.listens_for(Pool, "reset")
 def _on_return_to_pool(_driver: object, entry: ConnectionPoolEntry | None, state: PoolResetState) -> None:
-    """Warn if `Connection.close()` has ended the transaction, or if it is open and the connection is garbage."""
+    """Warn of the tasks that a connection still has when it returns to the pool, unless `rollback()` was called.
+
+    - `close()` has ended the transaction: SQLAlchemy sets `transaction_was_reset`. Warn.
+    - The connection was garbage-collected with its transaction open: there was no event `rollback`. Warn.
+    - The application has called `rollback()` before `close()`: neither holds.
+    """
     tasks = entry.info.pop(_INFO_KEY, None) if entry else None
     if tasks and (state.transaction_was_reset or not tasks.saw_rollback_event):
         tasks.warn()

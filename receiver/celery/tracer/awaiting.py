@@ -7,6 +7,9 @@ Celery itself would take a task's coroutine for its return value, and would drop
 Only Celery's own call of a task is awaited. Any other caller, such as `await my_task()` in another task, gets the
 coroutine. The wrapper goes directly around the task's function, so that the wrappers of `autoretry_for` and `pydantic`
 see its real outcome. A base class with a custom `__call__` gets the coroutine, and must await or run it.
+
+A *hook* is a method such as `on_success`, which Celery calls around a task. A *request* is Celery's `task.request`, the
+context of one execution. A *runner* is a blocking function that runs a coroutine on an event loop.
 """
 
 from __future__ import annotations
@@ -39,16 +42,20 @@ task a base class with an `async def __call__`, or move the work of `__call__` i
             ..."""
 
 _INLINE_CALLER_MODULES: Final = ("celery.app.builtins", "celery.backends.base")
-"""These modules call a map's item and an errback, which have no request of their own."""
+"""These modules of Celery call a task as a plain function, without a request of its own: the first for each item of
+`task.map()`, and the second for an error callback. These calls are Celery's too, and must be awaited."""
 _WRAPPER_MODULES: Final = ("celery.", "sentry_sdk.", __name__)
 _HOOKS: Final = ("before_start", "on_success", "on_failure", "on_retry", "after_return")
 _HOOK_CALLER_MODULES: Final = ("celery.", "receiver.celery.")
 
 EAGER_TASK_NAME: Final[ContextVar[str | None]] = ContextVar("receiver_celery_eager", default=None)
-"""The name of the task that is called eagerly."""
+"""The name of the task that is called eagerly, or None. `receiver.celery.running.eager` sets it."""
 _WAITING_THREAD: Final[ContextVar[list[object] | None]] = ContextVar("receiver_celery_caller", default=None)
-"""Celery's id of the thread that waits for the running coroutine, in a list. That is emptied once the coroutine has
-ended, so that copies of the context lose the id too."""
+"""Celery's id of the thread that waits for the running coroutine, as the only item of a list.
+
+An asyncio task that the coroutine starts gets a copy of the context, which `reset` does not reach. But the copy shares
+the list, so emptying that when the coroutine has ended takes the id from all copies.
+"""
 _prepared_tasks: Final[WeakSet[Any]] = WeakSet()
 
 
@@ -65,8 +72,9 @@ def prepare_task(task: Any) -> None:
     function, cls = getattr(task, name), task.__class__
     if not (_may_be_async(function, set()) or inspect.iscoroutinefunction(cls.__call__)):
         return
-    # Test for a custom `__call__` by its module. Celery's `task_has_custom` would also count the one that Celery's own
-    # worker patches in.
+    # Wrap one of three things: a custom `__call__` of the task's class; or else the function inside the wrapper of
+    # `pydantic=True`; or else the task's function itself. A custom `__call__` is recognised by its module, because
+    # Celery's `task_has_custom` would also count the one that Celery's own worker patches in.
     if not cls.__call__.__module__.startswith("celery."):
         cls.__call__ = _wrap_custom_call(cls.__call__)
     elif (cell := _find_pydantic_cell(function)) is not None:
@@ -95,13 +103,13 @@ def share_request(task: Any) -> None:
 
 def _wrap_hook(task: Any, name: str) -> None:
     """Let Celery's calls of a hook await it, so that its exception reaches Celery as that of a plain hook does."""
-    instance_hook = vars(task).get(name)
+    instance_hook = vars(task).get(name)  # None if the hook is defined by the task's class
 
     class Awaiting(partial[object]):
         """Inherits from `partial`, which `iscoroutinefunction` looks through, so the hook still counts as async."""
 
         def __call__(self, /, *args: object, **kwargs: object) -> object:
-            caller = sys._getframe(1).f_globals.get("__name__", "")  # noqa: SLF001 - documented
+            caller = sys._getframe(1).f_globals.get("__name__", "")  # noqa: SLF001 - it is a documented API
             value = (instance_hook or _bound_class_attribute(task, name))(*args, **kwargs)
             return await_if_coroutine(value) if caller.startswith(_HOOK_CALLER_MODULES) else value
 
@@ -167,7 +175,9 @@ def _claim_call(task: Any) -> bool:
     # `called_directly` is Celery's mark for a plain function call. `receiver_was_called` is our own.
     if not (request.called_directly or request.get("receiver_was_called")):
         request.receiver_was_called = True
-        return request.is_eager or not is_exactly_once(task)  # a worker refuses an async exactly_once task
+        # A task with the option `exactly_once` must not be async. In a worker, its coroutine is left unawaited, so that
+        # `receiver.celery.exactly_once.body` finds it and raises an error.
+        return request.is_eager or not is_exactly_once(task)
     # Find the real caller, by skipping the frames of wrappers.
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
         module = frame.f_globals.get("__name__", "")

@@ -4,6 +4,11 @@ A caller starts with runs (tasks in Orbit; a retry by Celery or an operator is a
 (tasks that Orbit does not have yet), or with entries of the quarantine (the dead-letter table for results).
 `TaskReader` fetches what the other places know about them, with a few queries for the whole list.
 `receiver.observe.tasks.state` then decides each state.
+
+In Orbit's terms, a task's `handler` is the name under which workers know its function, and its `key` is the idempotency
+key with which it was submitted. A Celery task is recognised by its `payload_version`, which is PAYLOAD_VERSION. A
+run's *delivery* is Orbit's record of sending its result (an *event*) to the receiver, which stores it in the *inbox*. A
+*revocation* is a stored order to drop a task instead of running it. *Lanes* are MySQL connections.
 """
 
 from __future__ import annotations
@@ -177,7 +182,7 @@ class TaskReader:
             task_id for task_id, delivery in deliveries.items() if delivery.state is not DeliveryState.ACKED
         ]
         entries = await self.quarantine.find_unstored([delivery.delivery_id for delivery in deliveries.values()])
-        refusals = {entry.task_id: entry for entry in entries}
+        refusals = {entry.task_id: entry for entry in entries}  # the results that the receiver has refused to store
         # A result can be stored although Orbit has no acknowledgement yet. The task's view, the row with its latest
         # stored state, then has the same version as the run.
         views = await self._rows.fetch(view_sql.DIGESTS, task_ids=unacknowledged)
@@ -205,6 +210,7 @@ class TaskReader:
 
     async def tasks_from_outbox(self, rows: Sequence[UnsentTask]) -> list[Task]:
         """Return the tasks of rows in the outbox, in the same order."""
+        # A BLOCKED row waits for other tasks, as a chord's callback does. Its flow describes what it waits for.
         blocked = [row.entry.key for row in rows if row.entry.state == RowState.BLOCKED]
         flows = {(flow.join.key, flow.join.queue_id): flow for flow in await self.flows.of_keys(blocked)}
         submissions = [_submission_from_outbox(row) for row in rows]
@@ -244,18 +250,27 @@ class TaskReader:
     def task_from_inbox(self, event: EventSummary) -> Task:
         """Return a task that Orbit has removed, from the event that the inbox has stored for it."""
         submission = _Submission(
-            f"{RUN_PREFIX}{event.task_id}", event.key, TaskKind(event.handler, "", ""), event.labels, None
+            ref=f"{RUN_PREFIX}{event.task_id}",
+            key=event.key,
+            kind=TaskKind(event.handler, handler_version="", payload_version=""),  # an event has no versions
+            labels=event.labels,
+            call=None,
         )
         return self._build_task(submission, TaskFacts(stored=event, now=self.now))
 
     def _build_task(self, submission: _Submission, facts: TaskFacts) -> Task:
+        """Find the task's queue, decide its status, and choose the id and the name that are shown."""
         # An announcement is our internal task that tells Celery of an outcome. It is shown as the task that it is
-        # about, such as a chord's callback, in that task's queue. "v1" is the usual version of a task.
+        # about, such as a chord's callback, in that task's queue. "v1" is the usual version of a task. The function
+        # `name_of` turns a Celery name into Orbit's, whereas `queues.name_of` finds the queue for a kind of task.
         announced_name = submission.call.name if submission.call and submission.kind.handler in ANNOUNCEMENTS else ""
         queue = self.queues.name_of(
             TaskKind(name_of(announced_name), "v1", PAYLOAD_VERSION) if announced_name else submission.kind
         )
+        # An obstacle is a sentence on why such a task cannot start, such as a paused queue, or one without a worker.
         facts = replace(facts, obstacle=self.queues.obstacle_for(submission.kind, queue))
+        # The id is Celery's, or else the key, or else the id in `ref`. A task from the inbox (`facts.stored`) never has
+        # a `call`, so only its label shows whether it has a Celery id.
         may_have_celery_id = submission.call is not None or facts.stored is not None
         return Task(
             ref=submission.ref,
@@ -330,6 +345,6 @@ def _submission_from_event(ref: str, text: str) -> _Submission:
     try:
         call = call_in(bytes(msgspec.json.decode(text, type=_Event).result.payload).decode())
     except (msgspec.MsgspecError, RecursionError):
-        call = call_in("")
+        call = call_in("")  # a call without a name, which stands for "no Celery task" below
     kind = TaskKind(event.handler, "v1", PAYLOAD_VERSION if call.name else "v1")
     return _Submission(ref, event.key, kind, event.labels, call if call.name else None)

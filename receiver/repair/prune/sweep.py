@@ -74,7 +74,19 @@ async def _event_ids_of_task(rows: RowReader, task_id: str) -> list[str]:
 
 
 class Sweep(Cleanup):
-    """One pass. `removed_views` counts the deleted views, of which each task has one."""
+    """One pass. `removed_views` counts the deleted views, of which each task has one.
+
+    Each public method deletes one kind of rows. The largest, `remove_from_inbox`, goes through these steps:
+
+        _remove_between        reads the old events (results) of a period, page by page
+        _remove_due_tasks      picks those of a page that are due, and that Orbit no longer has
+        _with_originals        adds the events of the tasks that these have retried
+        _remove_task_batches   leaves out what other tasks still need, and splits the rest into transactions
+        _remove_tasks          locks and deletes the rows of one batch
+
+    From `Cleanup` come `_commit`, which runs a transaction with an account that may delete, and the readers `_rows` and
+    `_outbox`. `run_paced` pauses after a piece of work for half as long as it took, to spare a busy database.
+    """
 
     def __init__(
         self, client: OrbitClient, lanes: LanePool, commit: Commit, settings: ConsumeSettings, cutoffs: Cutoffs
@@ -92,14 +104,15 @@ class Sweep(Cleanup):
     async def remove_from_inbox(self, name: str, *, thorough: bool) -> None:
         """Delete the events, views and outbox rows of old tasks that are stored under this name of the receiver.
 
-        The inbox is read in two periods. Before `cutoffs.failed`, even failed tasks are due, so few events remain
-        there, and each pass reads them all.
+        The inbox is read in two periods. If failed tasks are kept for 30 days and others for 7, these are "over 30 days
+        ago" and "30 to 7 days ago". Before `cutoffs.failed`, even failed tasks are due, so few events remain there, and
+        each pass reads them all.
 
         Between the two cutoffs, the events of all failed tasks remain, which are too many to read each time. So the
         pass starts at a stored position: the first event that an earlier pass found due, but had to leave. This
         position can be weeks behind, because the earlier runs of a failed task are kept for as long as that task is. If
-        it is more than `LOOK_BACK` behind, only a `thorough` pass starts there. The others read only the events that
-        have recently become due, and do not move the position.
+        it is more than `LOOK_BACK` behind, only a `thorough` pass, which runs once an hour, starts there. The others
+        read only the events that have recently become due, and do not move the position.
         """
         scope, cutoffs = {**self._scope, "consumer_name": name}, self._cutoffs
         await self._remove_between(scope, LONG_AGO, cutoffs.failed)
@@ -179,7 +192,9 @@ class Sweep(Cleanup):
         all_events = list(chain.from_iterable(events_by_task.values()))
         retry_of = {event.task_id: event.retry_of for event in all_events if event.retry_of}
         keys = {event.task_id: event.key for event in all_events if event.key}
+        # A task stays from the start if another task still depends on it.
         remaining = {event.task_id for event in await self._dependencies.needed_events(all_events)}
+        # A batch is limited in bytes too. A task's size includes the request in its outbox row, which has its key.
         request_sizes = await outbox.read_request_sizes(rows, keys.values())
         sizes = (
             (task_id, sum(event.size for event in events_by_task[task_id]) + request_sizes[keys.get(task_id, "")])
@@ -204,13 +219,16 @@ class Sweep(Cleanup):
         tx: Transaction,
     ) -> tuple[int, set[str]]:
         """Delete one batch in `tx`. Return the number of deleted views, and the ids of the tasks that stay."""
+        # `locked.removal` lists the events and views that may go; its `views` are task ids. A task is not among them if
+        # it has changed since the cutoff, has an open entry in the quarantine, or is locked by another transaction.
         locked = await tasks.lock_removable(tx, scope, event_ids, self._cutoffs.finished, has_quarantine=True)
         # The outbox rows are deleted in the same transaction as the views. `receiver outbox resubmit` would take a row
         # without a view for a task that has not run, and submit it again.
         outbox_rows = await outbox.lock_submitted(tx, self._queue_id, locked.keys, locked.removal.views)
         related = [*task_ids, *(retry_of[task_id] for task_id in task_ids if task_id in retry_of)]
         with_view = {task_id for task_id, *_ in await tx.fetch(view_sql.STATES, {**scope, "task_ids": related})}
-        # A task stays if its view cannot be deleted now, or if another transaction has locked its outbox row.
+        # A task stays if its view cannot be deleted now, or if another transaction has locked its outbox row (`busy`).
+        # Its retries then stay too, because no retry is deleted before its original.
         not_removable = with_view.difference(locked.removal.views) | outbox_rows.busy
         staying = with_their_retries(not_removable, task_ids, retry_of)
         removal = locked.without(staying)
@@ -254,6 +272,7 @@ class Sweep(Cleanup):
     async def _remove_discarded(
         self, scope: Mapping[str, str], entries: Sequence[QuarantineEntry], tx: Transaction
     ) -> None:
+        """Delete these quarantine entries with their outbox rows, unless another transaction has locked such a row."""
         keys = [entry.key for entry in entries if entry.key]
         task_ids = [entry.task_id for entry in entries if entry.task_id]
         outbox_rows = await outbox.lock_submitted(tx, self._queue_id, keys, task_ids)
@@ -301,8 +320,9 @@ class Sweep(Cleanup):
         async def work(tx: Transaction) -> T:
             result = await remove(tx)
             if status.removed_until is not UNSET:
-                # The first time tells the check for lost events how far Orbit had deleted. The second, which can be
-                # earlier, makes a receiver refuse older events, because it cannot recognise them as duplicates now.
+                # Two times are stored. "Removed until" tells the check for lost events how far Orbit had deleted.
+                # "Pruned until", which can be earlier, makes a receiver refuse older events, because it cannot
+                # recognise them as duplicates now.
                 await state.advance_removed_until(tx, self._scope, parse_time(status.removed_until, "removed_until"))
                 await state.advance_pruned_until(tx, self._scope, settled_until(status))
             return result

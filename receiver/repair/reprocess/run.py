@@ -1,5 +1,8 @@
 """The transactions of `receiver reprocess`, which calls a user's function for the events that are already stored.
 
+An *event* is a task's result, and the *inbox* is the table that keeps them. With this command, the user can write rows
+for results that were stored earlier, for example before there was a handler.
+
 Events are grouped by *subject*, which is a task together with its manual retries; see the module `index`. Each
 transaction locks the run's stored position, calls the function for the next subjects, and moves the position. So after
 an unconfirmed COMMIT, the next transaction simply continues at the right place, and several processes can share a run.
@@ -71,7 +74,11 @@ class _Superseded(Exception):
 
 
 class _InboxRow(NamedTuple):
-    """A row of the inbox. `applied` is false for a stale event, and `pruned` is true if its result was stripped."""
+    """A row of the inbox, which was stored at `accepted_at`.
+
+    `applied` is false for a stale event, which arrived after a newer one of its task. `pruned` is true if the row still
+    exists, but pruning has removed the task's result from it.
+    """
 
     event: Event
     applied: bool
@@ -124,8 +131,8 @@ class ReprocessRun:
         self._extra_margin = timedelta()
 
     async def begin(self) -> Position:
-        """Create the run unless it exists."""
-        earlier = (await self._with_retries(partial(read_names, self._lane, self._scope, None))).others
+        """Create the run unless it exists under the receiver's name or an earlier one. Return its position."""
+        earlier = (await self._with_retries(partial(read_names, self._lane, self._scope, subscription=None))).others
         self._scopes = [*({**self._scope, "consumer_name": name} for name in earlier), self._scope]
 
         async def work(tx: Transaction) -> Position:
@@ -143,11 +150,12 @@ class ReprocessRun:
 
     async def read_inbox(self, position: Position, progress: Callable[[int], object]) -> None:
         """Fill the index, with the events of the receiver's earlier names first."""
-        if not position.by_time:
+        if not position.by_time:  # a run of release 0.2.0 only covers the name under which it was begun
             self._scopes = [self._position_scope]
         for scope in self._scopes:
             async for rows in RowReader(self._lane, scope, BUDGET_S, _READ_TRIES).pages(event_sql.PAGE, _PAGE_SIZE):
                 for stored in (_parse_row(*row) for row in rows):
+                    # The index takes the time of storing for a due event, to sort by it, and None for any other.
                     self._index.add(
                         stored.event, due=stored.accepted_at if stored.accepted_at <= position.begun else None
                     )
@@ -174,20 +182,23 @@ class ReprocessRun:
         ((now,),) = await tx.fetch(NOW)
         await self._index_new_events(tx, event_sql.IDS_SINCE_LOCKING)
         self._since = max(self._started_at, now - _MAX_INSERT_TIME)
+        # `batch` has an item for each of the next subjects: {turn: {event id: whether that event is due}}.
         batch = self._index.batch(position.after, self._subjects_per_batch, _BATCH_CHARACTERS)
         rows = await self._read_rows(tx, [event_id for event_ids in batch.values() for event_id in event_ids])
         called: list[Event] = []
         subjects_done = 0
         for turn, is_due_by_id in batch.items():
             history = [rows[event_id] for event_id in is_due_by_id if event_id in rows]
-            # Rows are gone if `prune --tasks` runs meanwhile, and the newest may be among them.
+            # Rows are gone if `prune --tasks` runs meanwhile. The newest may be among them, so skip the whole subject.
             deleted = len(is_due_by_id) - len(history)
             candidates = [] if deleted else _events_to_process(history)
-            # Older versions of Orbit send no key, so a newer result of the same task can be under another subject.
+            # The index finds an event's subject by the task's idempotency key. Older versions of Orbit put no key into
+            # their events, so a newer result of the same task can be under another subject. Skip the older one then.
             events = [event for event in candidates if not self._index.has_newer_result_elsewhere(event)]
             for event in events:
                 await calls.handle(tx, [event])  # one by one even for a batch function, because the order matters
             called += events
+            # Count each event of the subject once: as processed, as pruned, or else as stale.
             pruned = deleted + sum(row.pruned for row in history)
             position.processed += len(events)
             position.twice += sum(not is_due_by_id[event.event_id] for event in events)
@@ -207,7 +218,10 @@ class ReprocessRun:
         return position
 
     async def _index_new_events(self, tx: Transaction, recent: Statement) -> list[Event]:
-        """Find the stored events that the index does not have yet, add them to it, and return them."""
+        """Find the stored events that the index does not have yet, add them to it as not due, and return them.
+
+        `recent` is the query for the ids of the inbox's rows since a given time, with or without a lock.
+        """
         rows = await tx.fetch(recent, {**self._scope, "since": self._since - self._extra_margin})
         event_ids, events = self._index.unknown(event_id for (event_id,) in rows), []
         for start in range(0, len(event_ids), _PAGE_SIZE):
@@ -274,7 +288,8 @@ def _events_to_process(history: Iterable[_InboxRow]) -> list[Event]:
 
 
 def _parse_row(event_id: str, text: str, sha256: str, applied: int, accepted_at: datetime) -> _InboxRow:
-    body = classify_body(text, sha256)
+    """Parse the columns of an inbox row. Raises RepairRefused if somebody has changed the event's text."""
+    body = classify_body(text, sha256)  # tells whether the text is intact, pruned or changed
     try:
         event = Event.parse(text.encode())
     except ValueError:
