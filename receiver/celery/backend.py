@@ -4,6 +4,10 @@ Celery's tracer, the function that runs a task, calls `mark_as_done` or a simila
 on, the states that it stores are not written. They are gathered in an `OutcomeCollector`, and commit later in one
 transaction with the task's result and its next steps; see `sending.collecting`.
 
+So a running task has a collector from its start (`current_collector`), but its states only go there once a `mark_as_*`
+method has called `_note_task_ended` (`collector_if_task_ended`). The *hooks*, which are the application's `on_success`,
+`on_failure`, signal listeners and the like, run after that, so the states that they store are collected too.
+
 Every other write, such as `update_state`, commits at once on a separate connection, as it would with Redis. Reads use
 such a connection too, so they see what is committed now, whatever the caller's transaction has seen.
 
@@ -75,6 +79,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         super().__init__(*arguments, **options)
         self._open_chords: dict[str, Callable[[int], None]] = LRUCache(_MAX_OPEN_CHORDS)
         """By the id of its group, the function that writes the size of each chord that is being sent."""
+        # Celery calls some errbacks as plain functions. Those with an option such as `once` must be sent as tasks.
         errbacks.intercept_inline_errbacks(self)
         bulk.install()  # lets a GroupResult read its members' states in batches
 
@@ -85,7 +90,8 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
     def mark_as_done(self, task_id: str, result: Any, request: Any = None, *arguments: Any, **options: Any) -> None:
         """Store a success. From this call on, what the running task stores is collected as part of its outcome.
 
-        Raises EncodeError for an eager async task that has not run. No other exception makes the tracer fail a task.
+        Raises EncodeError for an eager async task that has not run. That class is used because it is the only one that
+        the tracer, at this point, turns into a failure of the task.
         """
         # Our hook for `apply()` awaits an async task. Without it, `result` is a coroutine that has never started.
         is_unhooked_eager_call = getattr(request, "is_eager", False) and awaiting.EAGER_TASK_NAME.get() is None
@@ -106,10 +112,14 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         *arguments: Any,
         **options: Any,
     ) -> None:
-        """Like `mark_as_done`, for a failure. Without a request, this only stores a state, and cancels no step.
+        """Like `mark_as_done`, for a failure.
 
-        A failure normally drops all that was collected for the task. But as with Redis, a hook cannot take back its
-        task's success. The worker still can, as for a time limit.
+        The tracer sends a task's next steps before it stores the success, and can still fail the task then. So a
+        failure (`failed=True` below) drops the states and steps that were collected so far, except in two cases:
+
+        - The call has no `request`. It then only stores a state.
+        - A hook makes the call after the task has succeeded. As with Redis, it cannot take that success back. The
+          worker still can, as for a time limit.
         """
         collector = collecting.current_collector()
         # Celery has a `current_task` during a hook, but not when the worker reports a failure afterwards.
@@ -118,6 +128,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         super().mark_as_failure(task_id, exc, traceback, request, *arguments, **options)
         if collector is not None and collector.celery_id == task_id and isinstance(exc, BaseException):
             collector.error = exc
+        # The rest of the task's chain will never run. Chords that wait for those steps must count them as failed.
         members.fail_unreached_steps(self.app, getattr(request, "chain", None))
 
     def mark_as_retry(self, task_id: str, *arguments: Any, **options: Any) -> Any:
@@ -149,10 +160,12 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         row = self._build_state(task_id, result, state, traceback, request)
         if (collector := collecting.collector_if_task_ended()) is None:
             running_collector = collecting.current_collector()
-            # With the age of this run, the write is skipped if an outcome other than RETRY was stored since the run
-            # began. The run was then given up, and must not replace that outcome with its progress.
+            # A run that was given up can still be going, and call `update_state` after the task's final state has been
+            # stored. The task would then look unfinished for good. So the SQL gets the age of this run, and skips the
+            # write if an outcome other than RETRY was stored since the run began.
             age_s = running_collector.age_s if running_collector else None
-            own_connection.commit(None, results.write_state(row.id, row.state, row.content, row.expires_s, age_s))
+            statements = results.write_state(row.id, row.state, row.content, row.expires_s, age_s)
+            own_connection.commit(None, statements)  # None means that no task is sent with them
         elif row.id not in collector.states or collector.states[row.id].state != states.SUCCESS:
             collector.states[row.id] = row
         return result
@@ -163,7 +176,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         """Serialize a state. An exception that is too large is truncated, and such a value raises EncodeError."""
         meta = self._get_result_meta(result, state, traceback, request) | {"task_id": task_id}
         if getattr(request, "chord", None):
-            meta["root_id"] = getattr(request, "root_id", None)  # for the chord's body
+            meta["root_id"] = getattr(request, "root_id", None)  # the chord's body inherits it from a member
         collector = collecting.current_collector()
         raised = collector.error if collector is not None and collector.celery_id == task_id else None
         if raised is not None and state in states.EXCEPTION_STATES and not self._is_exception(result):
@@ -181,8 +194,9 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
                 f"the value of task {task_id} has {size} bytes, but at most {MAX_MESSAGE_BYTES} are allowed; store the"
                 " data elsewhere, and return its key"
             )
-        # A secondhand state never replaces a success. The failure of an operator's retry is marked so too, because the
-        # operator can resolve the original task as succeeded while the retry runs.
+        # When the outcome commits, a state with the flag `secondhand` does not replace a stored success. One state of
+        # the task's own run needs that flag too: if an operator has retried a task (`is_retry`), they can still declare
+        # the original as succeeded while the retry runs, and a failure of the retry must not undo that.
         is_own_state = collector is not None and not collector.secondhand and task_id == collector.celery_id
         is_unsuccessful_retry = collector is not None and collector.is_retry and state != states.SUCCESS
         secondhand = not is_own_state or is_unsuccessful_retry
@@ -323,7 +337,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
 
         With another transport, as in tests, Celery polls with its task `chord_unlock` instead.
         """
-        if self.app in celery_apps():
+        if self.app in celery_apps():  # the apps that use our transport
             group_id, header = header_result_args[:2]
             self._open_chords[group_id] = chords.begin_chord(self.app, group_id, header, body)
         else:
@@ -355,8 +369,9 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         member_id, succeeded = stored_id(request.id), state == states.SUCCESS
         with members.collector_for(self.app, request) as collector:
             stored = collector.states.get(member_id)
-            # A failure gets such a row only in the running task's own collector. One that another process has marked is
-            # already stored, and the expired row would replace it.
+            # `collector` is either the running task's, or a new, empty one for a report from outside of a task's
+            # outcome. In the second case, `stored is None` says nothing: a failure has then been committed at once, and
+            # an expired row would replace it. So a failure only gets such a row in the running task's collector.
             lacks_failure = stored is None and collector is collecting.current_collector()
             lacks_value = stored is None or stored.state != states.SUCCESS
             if (succeeded and lacks_value) or lacks_failure:

@@ -79,7 +79,7 @@ def _prepare_orbit_variables(*, as_json: bool) -> Mapping[str, str]:
         _print_check(Check(CheckState.FAILED, "embedded Orbit", explain_error(error)), as_json=as_json)
         raise SystemExit(EXIT_FAILURE) from None
     except SETTINGS_ERRORS as error:
-        if has_embedded_app():
+        if has_embedded_app():  # Django has "receiver.django.embedded" in INSTALLED_APPS
             _print_check(Check(CheckState.FAILED, "settings", str(error)), as_json=as_json)
             raise SystemExit(EXIT_FAILURE) from None
         # Go on with the plain environment, so that `diagnose` reports this wrong setting together with all others.
@@ -105,12 +105,14 @@ def _print_check(check: Check, *, as_json: bool) -> None:
 
 async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     """Yield the result of each check. Checks that need a setting that is wrong are left out."""
+    # Checking the settings imports the user's handler, whose module must be able to configure logging.
     with importing_application():
         problems = find_wrong_settings(variables)
     for problem, remedy in problems.items():
         yield Check(CheckState.FAILED, "settings", problem, remedy)
     settings = None if problems else load_consume_settings(variables)
     subscribed = False
+    # These are warnings about settings that have no effect, or else the line which says that the settings are OK.
     for check in check_ignored_settings(settings):
         yield check
     if settings is not None:
@@ -120,7 +122,7 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     try:
         dsn = load_dsn(variables)
     except SETTINGS_ERRORS:
-        return
+        return  # the wrong DSN is among the problems above, and all remaining checks need the database
     can_start = subscribed
     async for check in diagnose_database(dsn, settings, subscribed=subscribed):
         can_start &= check.state is not CheckState.FAILED

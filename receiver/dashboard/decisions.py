@@ -9,6 +9,17 @@ their state when the confirmation page was shown. So a retry that fails meanwhil
 Forms name a task by its *ref*, such as "run:<id>". A ref means exactly one run, so that an old page cannot change a
 later retry. *Conditions* are the fields that filter a list. *Cursors* say where a list continues: None is its start,
 and an empty mapping its end.
+
+A view returns either a `Content`, which is a template with its values, or a `Page`, which is a finished HTTP response
+such as a redirect. The forms of `change_tasks` have these fields, besides the conditions:
+
+    do                  the action: retry, resolve, start or cancel
+    <ref>               one for each ticked task. The confirmation page sets its value to the state that it has shown
+    all                 instead of refs, asks for a bulk change of all tasks that meet the conditions
+    first, last         the range of time of a bulk change, which the confirmation page fixes
+    total               the number of tasks on the confirmation page, if it could count them all
+    from                the cursors at which a bulk change continues
+    changed, stopping   how many tasks it has affected so far
 """
 
 from __future__ import annotations
@@ -128,7 +139,9 @@ async def _confirmation_page(
         "form_error": form_error,
         "count": len(tasks),
         "is_complete": is_complete,
+        # The tasks that were not found, or whose state does not allow the action.
         "left_out": max(len(refs), len(selected)) - len(tasks),
+        # For a task whose result is not stored, the action applies to that result, so the page explains it differently.
         "has_results": any(task.status.place is Location.RESULT for task in tasks),
         "has_others": any(task.status.place is not Location.RESULT for task in tasks),
         # An effect is a warning that a task may already have done some of its work. Such tasks are listed first.
@@ -152,6 +165,11 @@ async def _collect_tasks(reader: TaskReader, task_filter: TaskFilter) -> tuple[l
 
 
 def _parse_decision(fields: Mapping[str, str], action: Action) -> Decision:
+    """Return the action with its arguments. Raises InvalidValue.
+
+    Only RESOLVE has any. With it, the operator declares the outcome of a task that needs review, with a note, and for a
+    success with a value in JSON. The JSON `null` counts as no value.
+    """
     if action is not Action.RESOLVE:
         return Decision(action)
     outcomes = {resolution.value.lower(): resolution for resolution in Resolution}
@@ -168,7 +186,9 @@ def _parse_decision(fields: Mapping[str, str], action: Action) -> Decision:
 async def _continue_bulk_change(reader: TaskReader, request: PageRequest, decision: Decision) -> Content | Page:
     """Change batches of tasks until the request's time is used up. Then show the progress, or redirect when done.
 
-    The fields `first` and `last` are the time range that the confirmation page has fixed.
+    The progress page posts its form again by itself, which calls this for the next batches. After an error of Orbit or
+    the database, it shows the `interruption` instead, and waits for the operator. The cursors have not moved then, so
+    the next request begins with the batch that has failed.
     """
     fields = request.fields
     if not fields.get("last"):
@@ -196,6 +216,7 @@ async def _continue_bulk_change(reader: TaskReader, request: PageRequest, decisi
         "changed": counts.total(),
         "total": parse_count(fields, "total"),
         "interruption": interruption,
+        # `csrf[0]` is the name of the CSRF token's field, which every form adds by itself.
         "hidden_fields": {name: value for name, value in {**fields, **progress}.items() if name != request.csrf[0]},
         "back": _back_link(fields, []),
     }
@@ -247,7 +268,8 @@ async def change_queue(reader: TaskReader, request: PageRequest) -> Content | Pa
     if name not in reader.queues.names:
         raise InvalidValue("The queue", "is not known to any worker")
     if not (request.is_post and "confirmed" in request.fields):
-        old_workers = [worker for worker in reader.queues.workers if not worker.name]  # older releases send no name
+        # The page warns of workers of older releases, which do not obey a pause. They are the ones that send no name.
+        old_workers = [worker for worker in reader.queues.workers if not worker.name]
         return Content("pause.html", {"name": name, "pauses": is_pause, "old_workers": len(old_workers)})
     change = reader.client.pause_queue if is_pause else reader.client.resume_queue
     await change(reader.settings.credentials.queue_id, queue_name=name)

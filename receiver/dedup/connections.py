@@ -56,6 +56,7 @@ def wrap_connection(candidate: Any) -> Connection:
     if _is_instance(candidate, "sqlalchemy.orm", "Session"):
         from receiver.receipts.default_bind import bind_of
 
+        # A session can have several engines. `bind_of` returns its default engine, or else its only one.
         candidate = candidate.connection(bind_arguments={"bind": bind_of(candidate)})
     if _is_instance(candidate, "sqlalchemy.engine", "Connection"):
         return _SQLAlchemyConnection(candidate)
@@ -157,7 +158,7 @@ def _qualify_tables(sql: str, database: str | None) -> str:
     """Prefix our table names with the configured database.
 
     An application with a database for each tenant switches its connection with `USE`, but the keys must stay in one
-    place.
+    place. A `%` in the name is doubled, because the driver would take it for a placeholder.
     """
     return qualify_tables(sql, database.replace("%", "%%")) if database else sql
 
@@ -169,4 +170,5 @@ def _is_duplicate(error: BaseException | None) -> bool:
 
 
 def _advice_for(error: BaseException | None) -> str | None:
+    """Return the hint for MySQL's error number, which is the first argument of the driver's and of Django's errors."""
     return _ADVICE.get(error.args[0]) if error is not None and error.args else None

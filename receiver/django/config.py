@@ -67,10 +67,15 @@ def set_up_django_and_read_variables(
 ) -> dict[str, str]:
     """Set Django up for a command if the project has our Django app. Return the result of `from_running_django`.
 
-    If the command `stores_results` and no handler is named or found, raise SettingsError, because the results would be
-    stored without the user's rows. A project that wants no handler says so with `RECEIVER_HANDLER = None`. Settings
-    that cannot be imported are only an error if the command has no DSN without them, or if they are `required`.
+    A command that `stores_results` takes its handler from the variable RECEIVER_HANDLER, or else from the setting of
+    that name, or else it is the project's App if that has tasks. If there is none, raise SettingsError, because the
+    results would be stored without the user's rows. A project that wants no handler says so with
+    `RECEIVER_HANDLER = None`.
+
+    Settings that cannot be imported are only an error if the command has no DSN without them, or if they are
+    `required`.
     """
+    # MODULE_VARIABLE is DJANGO_SETTINGS_MODULE. "Ready" means that Django is set up, and has our Django app.
     if variables.get(MODULE_VARIABLE) and not is_django_app_ready():
         _set_up_django(variables, stores_results=stores_results, required=required)
     django_variables = from_running_django(variables, needs_handler=stores_results)
@@ -98,11 +103,14 @@ def _set_up_django(variables: Mapping[str, str], *, stores_results: bool, requir
         if is_installed:
             import_module("django").setup()
     except Exception as error:  # noqa: BLE001 - the project's modules can do anything
+        # `is_installed` is true here if `django.setup` has failed. If already the import of the settings has failed, a
+        # command that has a DSN of its own can go on without Django.
         if is_installed or required or Environment(variables).optional_secret(DSN_VARIABLE) is None:
             problem = f"Django cannot be set up: {class_name(error)} at {line_of(error)}; run: manage.py check"
             raise SettingsError(MODULE_VARIABLE, str(NotFound(problem, error))) from None
     if is_installed:
-        # Commands that a message suggests must set the variable, because the reader may be in a shell that lacks it.
+        # Our messages suggest commands, which begin with `advice.program`. These must set DJANGO_SETTINGS_MODULE,
+        # because the user may type them into a shell that lacks it.
         advice.program = f"{MODULE_VARIABLE}={variables[MODULE_VARIABLE]} receiver"
     if stores_results and names_handler and not is_installed and not variables.get(HANDLER_VARIABLE):
         raise SettingsError(HANDLER_VARIABLE, f'is a setting of Django, which needs "{RECEIVER_APP}" in INSTALLED_APPS')
@@ -113,9 +121,12 @@ def from_running_django(
 ) -> dict[str, str]:
     """Return values from Django's settings for the variables that are not set. Raises SettingsError and InvalidDSN.
 
-    `dsn` is a DSN that the caller got as an argument instead of from ORBIT_RECEIVER_DSN. With `needs_handler`, an empty
-    RECEIVER_HANDLER setting is refused, because it usually comes from a forgotten environment variable. Without that
-    setting, the handler is then the project's App, if the App has tasks.
+    `dsn` is a DSN that the caller got as an argument instead of from ORBIT_RECEIVER_DSN. Either must name the same
+    database as Django's settings.
+
+    `needs_handler` has two effects. An empty RECEIVER_HANDLER setting is refused, because it usually comes from a
+    forgotten environment variable. And if there is neither such a setting nor such a variable, the project's App
+    becomes the handler, provided that it has tasks.
     """
     if not is_django_app_ready():
         return {}

@@ -1,15 +1,20 @@
 """Read the tasks that wait for other tasks, with their progress, for the dashboard and for commands such as `status`.
 
 A task with `after`, or the body of a Celery chord, waits as a `blocked` row of the outbox. Its *join* is the row that
-counts the tasks it waits for, its *members*. A *flow* is one join together with its blocked row. A flow is *held* if a
-member has failed or is missing, so that an operator must act. A chord is *lost* if members have finished, but the chord
-itself was never written.
+counts the tasks it waits for, its *members*. A *flow* is one join together with its blocked row. These states of a join
+matter here:
 
-Nothing here writes. Every statement has a bound that does not depend on the number of joins.
+    WAITING   its members have not all finished, and none of them holds it
+    HELD      a member has failed or is missing, so that an operator must act. A chord is shown as failed already
+    FAILED    all members of a chord have finished, but not all have succeeded
+    UNKNOWN   members of a chord have finished, but the chord itself was never written. It is shown as *lost*
+
+Nothing here writes. However many joins there are, a statement reads a bounded number of rows: flows are counted up to
+MAX_ROWS, and a report normally gives details for only the first MAX_NAMED.
 
 The join of a task with `after` does not exist from the start. The receiver *checks* blocked rows periodically, and the
-first check creates it. A lost chord has a join in the state UNKNOWN, and no blocked row. A row or join with the queue
-`NO_QUEUE` names none, and belongs to the only queue that has a receiver in the database.
+first check creates it. A lost chord has a join, but no blocked row. A row or join with the queue `NO_QUEUE` names none,
+and belongs to the only queue that has a receiver in the database.
 """
 
 from __future__ import annotations
@@ -51,6 +56,7 @@ if TYPE_CHECKING:
 
 
 _TASK_RAISED: Final = "TASK_RAISED"
+"""The error code of a task whose own function has raised an exception."""
 _NO_RUN: Final = 0
 """The `run` of a placeholder for a join that is not stored. A stored join counts in `run` how often its id was used."""
 
@@ -194,8 +200,9 @@ class FlowReader:
         """Return the flows of the blocked rows with these keys, with their names, but without their members."""
         rows = (await self._fetch_names(keys)).values()
         ids = [row.join_id for row in rows]
-        # A chord's row has the handler of our internal Celery tasks, and normally names its chord. But if the callback
-        # is large, the message is stored elsewhere, so the join must be searched by the row's key.
+        # A chord's blocked row is an internal task that sends the callback, so its handler is one of ANNOUNCEMENTS. Its
+        # message normally has the chord's id, which gives `join_id`. But a large message is stored outside of the row.
+        # `row.chord` is then None, and the join must be searched by the row's key.
         large_chord_keys = [row.key for row in rows if row.handler in ANNOUNCEMENTS and row.chord is None]
         states = (JoinState.WAITING, JoinState.HELD, JoinState.FAILED)
         joins = await if_migrated(lookups.fetch_by_ids_or_keys(self._rows, ids, large_chord_keys, *states))
@@ -205,7 +212,7 @@ class FlowReader:
     async def find(self, text: str) -> Flow | None:
         """Return a flow with its members, by its task's key, or by the id of a chord's group or of its callback."""
         flows = await self.of_keys([text]) if text.isascii() else []
-        ids = spellings_of(text)
+        ids = spellings_of(text)  # a person may type a UUID in capitals, or without its hyphens
         if not flows:
             join_ids = [chord_join_id(stored_id(spelling)) for spelling in ids]
             chords = await if_migrated(lookups.fetch_by_ids(self._rows, join_ids)) or ()
@@ -255,12 +262,21 @@ class FlowReader:
         return flow._replace(held_by=holders)
 
     async def _with_failure_details(self, members: Sequence[FlowMember]) -> tuple[FlowMember, ...]:
-        """Add to each failed member of a chord which task of it has failed, and if that was discarded or cancelled.
+        """Give each failed member of a chord the id of the task to retry, and a more exact state than FAILED.
 
-        A member can be a chain of several tasks. `FAILED_STEPS` finds the task whose outcome has written the member's
-        state. That can be an *announcement*: an internal task that reports another task's end to Celery, or that sends
-        the callback of an inner chord. The error code that matters is then the one that it has announced.
+        A member can be a chain, which has the id of its last step, although an earlier step may have failed. So
+        `FAILED_STEPS` finds the task whose outcome has written the member's state. It returns the member's id and
+        Celery state, and that task's id, key and error code.
+
+        That task can be an *announcement*: an internal task that tells Celery of an end that Celery has not seen
+        itself, such as a crash, or that sends the callback of an inner chord. The error code that matters is then the
+        one that it has announced. The member's state becomes
+
+        - DISCARDED if the task's function has raised an exception while its result was being stored, and was given up;
+        - CANCELLED if the task was revoked or has expired, or if the member is a cancelled inner chord;
+        - FAILED otherwise.
         """
+        # The query needs all receiver names and queues, because the primary keys of its tables begin with these.
         scopes = await self._fetch(SELECT_SCOPES)
         names, queues = [name for name, _ in scopes], [queue_id for _, queue_id in scopes]
         rows = await self._fetch(FAILED_STEPS, ids=[member.id for member in members], names=names, queues=queues)
@@ -270,8 +286,8 @@ class FlowReader:
         described = {}
         for member_id, state, task_id, key, code in rows:
             is_cancelled_callback = key in chord_keys and state == REVOKED
-            # An ordinary task reports its own exception. So an announced one is that of an `exactly_once` task, whose
-            # function runs while its result is stored, and whose result was discarded after it had failed there.
+            # An ordinary task tells Celery of its exception itself. Only that of an `exactly_once` task is announced:
+            # its function runs in the transaction that stores its result, and that result has then been discarded.
             if announced_codes.get(key) == _TASK_RAISED:
                 described[member_id] = FlowMember(member_id, "DISCARDED", task_id)
             elif is_cancelled_callback or (code or announced_codes.get(key)) in {REVOKED, "EXPIRED"}:

@@ -15,6 +15,9 @@ and the event is delivered again later.
 
 The function may run several times before one of its transactions is committed. So it must not do anything outside of
 the database, such as sending an e-mail. Make that a task, with `receiver.outbox`.
+
+The handler can also be a *Router*, which has a function for each type of task. An *App* is a Router that also defines
+the tasks. A *batch function* gets several events in one call.
 """
 
 from __future__ import annotations
@@ -98,7 +101,15 @@ def load_handler(name: str) -> OnResult:
 
 
 class Handler:
-    """A user's function or Router, in the form that the store calls. See `receiver.inbox.calls.Dispatcher`."""
+    """A user's function or Router, in the form that the inbox calls. See `receiver.inbox.calls.Dispatcher`.
+
+    One transaction can store several events. For each transaction, the inbox calls these methods in this order:
+
+    1. `split` groups the events into calls of the user's functions.
+    2. `invoke` makes one of these calls. Its state is a `CallScope`, named `call` below.
+    3. `conclude` writes what follows from the events, after all calls and before the COMMIT.
+    4. `finish` runs the calls' callbacks, such as those of `on_commit`, after the COMMIT or the rollback.
+    """
 
     def __init__(self, handler: OnResult, mistakes: Mistakes | None = None, reader: str = "") -> None:
         """`mistakes` collects the handler's misuses that are only reported, and do not fail its event.
@@ -146,6 +157,7 @@ class Handler:
         """
         function = self.function_for(events[0])
         assert function is not None
+        # This records whether the call has seen decrypted data, because the tasks that it sends are then encrypted too.
         encryption = EncryptionScope()
         if isinstance(self._target, Router):
             try:
@@ -153,7 +165,9 @@ class Handler:
                     events = prepare_events(self._target, events)
             except ValueError as error:  # the result is encrypted, and waits for a process that has its key
                 raise _to_handler_failed(function, events[0], error) from None
-        install_hooks()
+        install_hooks()  # they detect mistakes, such as a write through another connection or a forgotten `await`
+        # The functions that must run in the other place. The value is the error of the awaitable that the function has
+        # returned in its first place, or None if the function itself has failed there.
         moved: dict[UserFunction, Exception | None] = {}
         while True:
             call = await begin_call(transaction, events[0], self._mistakes)
@@ -170,8 +184,10 @@ class Handler:
             if call.misplaced is None or transaction.failure is not None or len(moved) == _MAX_MOVES:
                 break
             # Repeat the call with that function on the event loop instead of in a thread, or the reverse.
-            await call.dbapi.undo()
+            await call.dbapi.undo()  # raises NeedsSavepoint if the call has sent SQL, and is not `undoable`
             moved[call.misplaced.function] = call.misplaced.awaitable_error
+        # A call can fail in three ways: the function has `raised`, we have recorded a failure that it may have caught,
+        # such as a forbidden statement, or the database has failed. If several apply, the loop below reports the first.
         database_failure = transaction.failure
         # A temporary failure of the database is not the function's fault, unless a statement of it was cancelled.
         if database_failure is not None and database_failure.kind.is_transient and database_failure.reason != CANCELLED:
@@ -179,7 +195,7 @@ class Handler:
         for failure in (raised, recorded_failure, database_failure):
             if failure is not None:
                 raise _to_handler_failed(function, events[0], failure)
-        await call.dbapi.clean_up()
+        await call.dbapi.clean_up()  # or the next event would inherit this call's @variables and named locks
 
     async def conclude(self, transaction: mysql.Transaction, events: Sequence[Event]) -> None:
         """Let an App write the rows that follow from these results, such as the next steps of a chain.
@@ -194,7 +210,11 @@ class Handler:
         return False
 
     async def finish(self, waiting: Sequence[CallScope], ending: TransactionOutcome | None) -> None:
-        """Tell the calls of a transaction how it has ended, and let their threads end. Safe to cancel."""
+        """Tell the calls of a transaction how it has ended, and let their threads end. Safe to cancel.
+
+        `ending` is None after a cancellation, and no callback runs then. `ending.committed` is False after a rollback,
+        and None if the COMMIT got no answer.
+        """
         try:
             if ending is not None:
                 for call in waiting:
@@ -234,11 +254,12 @@ async def _run_in_own_task(
         CURRENT_CALL.set(call)
         ORIGIN.set(call.origin)
         try:
+            # With Django, such a hook makes the ORM use the event's transaction.
             for prepare in BEFORE_CALL_HOOKS:
                 await prepare(call, waiting)
             with tracing.within_storage(events[0]):
                 await running.run(function, call, list(events))
-                await call.prepare()
+                await call.prepare()  # runs the `before_commit` listeners of the call's SQLAlchemy session
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:  # noqa: BLE001 - SystemExit would end the event loop

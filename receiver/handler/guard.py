@@ -8,6 +8,14 @@ Only statements that are known not to commit pass. DDL, CALL, LOCK TABLES, SET a
 "Statements That Cause an Implicit Commit"), and the event would then be stored without the rest of the handler's rows.
 Functions and triggers need no check, because MySQL does not let them end a transaction.
 
+The handler may use savepoints, but a ROLLBACK TO must not undo more than it means to. So it is refused in three cases:
+
+- The savepoint was not set in this call of the handler. Rolling back could then undo the rows of an earlier event.
+- Another asyncio task or thread of the handler has written since. For example, task A sets a savepoint, task B inserts
+  a row on the same connection, and A's rollback would remove that row without B's knowledge.
+- The handler has bypassed its SQLAlchemy session, whose pending changes differ from those at the savepoint. For
+  example, it executes SAVEPOINT, calls `session.add(order)`, and rolls back. The session would still insert the order.
+
 In this module, `sql` is a statement as it is sent. `code` is that statement in upper case, with its strings and
 comments masked, so that a search only finds real SQL.
 """
@@ -41,6 +49,7 @@ _SAVEPOINT: Final = re.compile(
     re.ASCII,
 )
 _WRITES: Final = frozenset({*_DML, "CALL", "LOAD", "TRUNCATE"})
+"""The first words of statements that can change rows. `check` refuses the last three, but `is_write` can meet them."""
 _WITH_WRITES: Final = re.compile(r"\)\s*(?:UPDATE|DELETE)\b")
 """Finds the UPDATE or DELETE that follows the common table expressions of a WITH."""
 _INTO_FILE: Final = re.compile(r"\bINTO\s+(?:OUT|DUMP)FILE\b")
@@ -80,14 +89,12 @@ class Savepoint:
 
 
 class StatementGuard:
-    """Checks the statements of one call of a handler, for a session with `sql_mode`.
+    """Checks the statements of one call of a handler. The connection's `sql_mode` decides how strings are quoted.
 
-    `unflushed` returns the ids of the objects that the ORM session has yet to write, or None while the session itself
-    sets a savepoint.
-
-    The code that creates the handler's SQLAlchemy session replaces that function. It exposes a handler that rolls back
-    to a savepoint behind the session's back: if the pending objects differ from those at the savepoint, the session no
-    longer agrees with the database.
+    `unflushed` is a function that returns the ids of the objects which the handler's SQLAlchemy session has yet to
+    write. It returns None while that session itself sets a savepoint, as in `begin_nested()`. A rollback to such a
+    savepoint needs no comparison, because the session knows of it. Until the handler uses a session, the function
+    returns an empty set; the module `transaction` then replaces it.
     """
 
     def __init__(self, sql_mode: str) -> None:
@@ -102,8 +109,9 @@ class StatementGuard:
     def check(self, sql: str, inside: Collection[Savepoint] = ()) -> Savepoint | None:
         """Raise NotAllowed unless `sql` is one statement that can neither end the transaction nor affect other events.
 
-        `inside` are the savepoints that the sending task or thread has set or inherited. Return the new savepoint if
-        the statement sets one, and otherwise None.
+        `inside` are the savepoints that the sending asyncio task or thread has set, or has inherited from the one that
+        started it. For all other savepoints, a write is an outside write. Return the new savepoint if the statement
+        sets one, so that the caller can add it to `inside`, and otherwise None.
         """
         code = self.quoted_or_comment.sub(_mask_quoted_or_comment, sql).upper().strip().rstrip("; \t\r\n")
         if ";" in code:
@@ -142,7 +150,7 @@ class StatementGuard:
         if (savepoint := self._savepoints.get(name)) is None:
             # Events share a transaction, so this could undo the rows of an earlier one.
             raise NotAllowed("the savepoint was not set for this event")
-        if not statement["back"]:
+        if not statement["back"]:  # RELEASE; the other branches are for ROLLBACK TO
             self._savepoints.pop(name).released = True
         elif savepoint.has_outside_write:
             raise NotAllowed("a savepoint would undo the write of another task or thread: run them one after the other")
@@ -198,7 +206,10 @@ def _quoted_or_comment_regex(*, backslashes: bool, ansi: bool) -> re.Pattern[str
 
 
 def _mask_quoted_or_comment(match: re.Match[str]) -> str:
-    """Return a placeholder for a string, a quoted name or a comment, so that its text is not taken for SQL."""
+    """Return a placeholder for a string, a quoted name or a comment, so that its text is not taken for SQL.
+
+    A string becomes "?", and a comment a space. A simple name in backticks stays, because it can name a savepoint.
+    """
     text = match[0]
     if text[0] in "'\"`":
         return text if _PLAIN_NAME.fullmatch(text) else "?"

@@ -6,16 +6,28 @@ There are two triggers:
 - Otherwise a timer ends the pause. Each pause is a quarter of the time since a row was last found, or was written in
   this process, so polling slows down while the outbox is idle.
 
-Notifications are only a hint. If a timed poll finds a row first, the relay goes back to the timer until a notified poll
-finds one.
+Notifications are only a hint. If a poll that the timer has started finds a row, no notification came in time for that
+row. The relay then uses the timer's short pauses, until a poll that a notification has started finds a row again.
+
+The watch and the relay are two asyncio tasks that take turns, because most commits on a server are not about the
+outbox. After a COMMIT, the watch calls `notify_commit`, which does not return until the relay lets it. Meanwhile, the
+watch is *held*, and reports no further COMMIT. For one new task, that goes like this:
+
+1. The application commits. The watch calls `notify_commit`, and is held. The relay's `pause` returns.
+2. The relay polls, finds the row, starts to send it, and calls `pause` again.
+3. `pause` sleeps for the short *debounce* time, and returns with the watch still held. Sending causes commits of our
+   own, so a released watch would only notify again at once. The poll that comes now is called a *follow-up*.
+4. The follow-up finds nothing. The next `pause` releases the watch, and sleeps until step 1 or the timer.
+
+If the poll in step 2 finds nothing, `pause` sleeps for the debounce time, and then releases the watch as in step 4.
 
 Each worker process has a relay, and they elect a *leader*, which sends most rows. Any other relay is on *standby*. It
 only polls for rows that the leader has left, and for those that its own process has written.
 
 While the worker of this process has a backlog, a new task would only wait in Orbit, so it is cheaper to send more rows
 at a time. Each pause then has a minimum length, which grows with the time that the backlog has lasted (`Load` computes
-it). No COMMIT ends a pause sooner, because an Orbit in the same database commits all the time. This does not starve an
-idle worker in another process, which has a relay of its own.
+it). No COMMIT shortens that minimum, because an Orbit in the same database commits all the time. This does not starve
+an idle worker in another process, which has a relay of its own.
 """
 
 from __future__ import annotations
@@ -36,14 +48,16 @@ MIN_PAUSE_S: Final = 0.003
 MAX_PAUSE_S: Final = 0.8
 """The limits of a pause that is computed from the idle time."""
 DEBOUNCE_S: Final = 0.03
-"""After a poll, the watch waits this long before it waits for a COMMIT, so that a busy server cannot make it spin."""
+"""How long the watch usually stays held after a poll. Without it, the relay would poll nonstop on a busy server."""
 BACKLOG_PAUSE_S: Final = 0.25
 """The upper limit of the minimum pause while the worker of this process has a backlog."""
 STANDBY_PAUSE_S: Final = 2 * GROUP_S
 """The pause on standby. The leader marks its rows as submitted in batches, every GROUP_S, and this leaves it the time.
 """
 WATCHING_PAUSE_S: Final = 5.0
-"""The pause while the commit watch works. A row can also become due without a COMMIT, when its claim expires."""
+"""The pause while the commit watch works. The timer is still needed, because a row can become due without a COMMIT:
+when the lease (the *claim*) of a relay that has failed to send it expires.
+"""
 
 _BACKLOG_CHECK_S: Final = 0.02
 
@@ -68,22 +82,23 @@ class PollTimer:
         """Whether another relay is the leader."""
         self._load = Load(BACKLOG_PAUSE_S)
         self._found_at = self._written_at = 0.0
+        """The monotonic times of the last `note_rows_found` and `note_activity`, or 0 before the first."""
         self._changed = asyncio.Event()
         """Wakes a pause, so that it computes its length again."""
         self._watch_released: asyncio.Future[None] | None = None
-        """After a notification, the watch waits for this future before it may wait for the next COMMIT."""
+        """While the watch is held, the future on which `notify_commit` waits. None while it is not held."""
         self._has_new_commit = False
-        """Whether the watch has reported a COMMIT since the last poll began."""
+        """Whether a notification still needs its poll. `notify_commit` sets this, and `pause` clears it at its end."""
         self._has_found_rows = False
-        """Whether the last poll found rows."""
+        """Whether rows were found since the last pause. `note_rows_found` sets this, and `pause` clears it."""
         self._is_follow_up = False
-        """Whether the last poll was only made because the poll before it had found rows."""
+        """Whether the last pause has ended with the watch still held, so that the poll after it is a follow-up."""
         self._is_watching = False
-        """Whether notifications can be expected."""
+        """Whether notifications can be expected. True from the first one until `note_watch_stopped`."""
         self._woke_by_timer = False
-        """Whether the last pause ended without a notification."""
+        """Whether the last pause ended without a notification. The pause before a follow-up leaves this as it is."""
         self._watch_missed_rows = False
-        """Whether the last rows were found by a timed poll, so that the watch cannot be trusted now."""
+        """The value of `_woke_by_timer` when rows were last found. While it is true, the watch is not relied on."""
 
     def note_activity(self) -> None:
         """Record that a new row is likely, as after a write of this process. This shortens the current pause too."""
@@ -113,7 +128,7 @@ class PollTimer:
         return self._watch_released is not None
 
     def release_watch(self) -> None:
-        """Let a pending `notify_commit` return now."""
+        """Let a pending `notify_commit` return now. Besides `pause`, a leader calls this when it resigns."""
         if self._watch_released is not None:
             self._watch_released.set_result(None)
             self._watch_released = None
@@ -134,23 +149,29 @@ class PollTimer:
             _listeners.discard(listener)
 
     async def pause(self) -> None:
-        """Wait until the next poll. Safe to cancel.
+        """Return when the relay should poll again. Safe to cancel.
 
-        After a notified poll, the watch is still *held*: `notify_commit` has not returned, so no new notification can
-        come. This first lets a short debounce time pass, and then either makes a *follow-up* poll or releases the
-        watch.
+        If the watch is held, and the relay has already polled for its notification, that last poll decides:
+
+        | the last poll                          | debounce | then                                          |
+        | -------------------------------------- | -------- | --------------------------------------------- |
+        | found rows                             | yes      | return for a follow-up, with the watch held   |
+        | found rows, but `_watch_missed_rows`   | yes      | release the watch, and sleep for `_pause_s`   |
+        | found none                             | yes      | release the watch, and sleep for `_pause_s`   |
+        | found none, and was a follow-up        | no       | release the watch, and sleep for `_pause_s`   |
+
+        In all other cases, this just sleeps for `_pause_s`, which a notification cuts to 0.
         """
         started_at = time.monotonic()
         await self._wait_during_backlog(started_at)
         has_found_rows, self._has_found_rows = self._has_found_rows, False
         was_follow_up, self._is_follow_up = self._is_follow_up, False
-        if self._watch_released is not None and not self._has_new_commit:
-            # The poll for the last notification is done. An empty follow-up poll needs no debounce time, because one
-            # has passed just before it.
+        has_polled_for_notification = self._watch_released is not None and not self._has_new_commit
+        if has_polled_for_notification:
+            # The relay has slept for the debounce time just before a follow-up. If that found nothing, once is enough.
             if has_found_rows or not was_follow_up:
                 await self._wait(started_at, self._debounce_s)
             if has_found_rows and not self._watch_missed_rows:
-                # Sending these rows causes commits of our own, so the watch would return at once. Just poll again.
                 self._is_follow_up = True
                 return
             self.release_watch()
@@ -175,11 +196,13 @@ class PollTimer:
         self._load.note(time.monotonic(), loaded=loaded)
 
     def _debounce_s(self, started_at: float) -> float:
-        """Return how long to hold the watch back. All commits during that time then cause a single poll."""
+        """Return how long the watch stays held after a poll. All commits during that time then cause a single poll."""
         if self._watch_missed_rows:
-            # Far shorter than the timer's pause, so that a notified poll can find the next row.
+            # Release the watch well before the timer ends the pause. Otherwise, the timer would find every row first,
+            # and the relay would never rely on the watch again.
             return min(DEBOUNCE_S, _idle_pause_s(started_at - max(self._found_at, self._written_at)) / 4)
-        # A relay that has never had a row may have no use for the outbox, so it does not keep up with a busy server.
+        # If this relay has never found a row, the application may not use the outbox at all. The server's other commits
+        # should then cause only one poll in MAX_PAUSE_S, instead of one in DEBOUNCE_S.
         debounce_s = DEBOUNCE_S if self._found_at else MAX_PAUSE_S
         # If this process has written a row that no poll has found yet, its COMMIT is near, so the time is shorter.
         was_write_found = self._written_at < self._found_at

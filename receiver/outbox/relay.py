@@ -1,7 +1,8 @@
 """The relay: a loop that finds the committed rows of the outbox, submits them to Orbit, and records the answers.
 
-Every receiver runs one. Before it sends rows, a relay can *claim* them: it commits a short lease, which keeps other
-relays away from them (`receiver.records.outbox.claims`).
+Every receiver runs one. Each round (`_step`) polls the table, starts an asyncio task that sends the rows and records
+their outcomes, and pauses (`poll_timer`). Before it sends rows, a relay can *claim* them: it commits a short lease,
+which keeps other relays away from them (`receiver.records.outbox.claims`).
 
 Usually, one relay of a queue is the leader (`leadership`). It sends what its poll has read without a claim, which saves
 a COMMIT (`unclaimed`). Whenever several relays may work on the same rows, or the outcomes cannot be recorded, the rows
@@ -60,7 +61,9 @@ MAX_ERROR_PAUSE_S: Final = 5.0
 FINISH_TIMEOUT_S: Final = 1.0
 """How long a shutdown waits for the batches that are being sent."""
 BLOCKED_CHECK_INTERVAL_S: Final = 1.0
-"""While rows are blocked, the checks also run without being due, to notice a cancellation, but at most this often."""
+"""Each blocked row has a time for its next check. To notice a cancellation sooner, a poll that sees blocked rows also
+starts the checks before that time, but at most this often.
+"""
 
 _log: Final = get_logger(__name__)
 
@@ -72,8 +75,9 @@ class Relay:
       Orbit may have forgotten its idempotency key, and would run the task a second time.
     - Once `draining` is set, at a shutdown, no more rows are taken.
     - `check_blocked` checks the blocked rows that are due, and returns their number. Only an App's receiver has it.
-    - `is_awaited` gets a task's handler name, and says whether its row must be marked as submitted at once. Rows that
-      were sent without a claim are otherwise marked in batches, every GROUP_S seconds.
+    - `is_awaited` gets a task's handler name, and says whether its row must be marked as submitted at once, because the
+      application may soon look up the result by the task id in that row. Rows that were sent without a claim are
+      otherwise marked in batches, every GROUP_S seconds.
 
     The caller also runs `leadership.run`. Without that, each batch is claimed.
     """
@@ -104,15 +108,15 @@ class Relay:
         self._worker: OwnWorker | None = None
         self._unclaimed = UnclaimedRows(partial(self._record_outcomes, is_claimed=False))
         self._can_record = True
-        """Whether the last attempt to record outcomes has succeeded."""
+        """Whether the last attempt to record outcomes has succeeded. If not, no row is sent without a claim."""
         self._policy = DispatchPolicy()
         self._receiver_queues: Sequence[str] = []
-        """A cached list of the queue of each receiver name in this database."""
+        """Receivers can share a database under different names. This caches the queue id of each name."""
         self._receiver_queues_expire_at = 0.0
         self._send_tasks: set[asyncio.Task[None]] = set()
         self._batch_size = SUBMIT_MAX
         self._was_batch_full = False
-        """Whether the last batch was as large as it could be."""
+        """Whether the last batch was as large as it could be. More rows are then likely to be due."""
         self._failed_batches = 0
         """How many batches in a row Orbit has not accepted."""
         self._resend_at: dict[str, float] = {}
@@ -163,7 +167,7 @@ class Relay:
             await asyncio.wait(self._send_tasks, return_when=asyncio.FIRST_COMPLETED)
         for task in [task for task in self._send_tasks if task.done()]:
             self._send_tasks.remove(task)
-            task.result()
+            task.result()  # raises an unexpected error of the batch, which ends the relay
         await self._back_off()
         try:
             row_count = 0 if self._draining.is_set() else await self._poll()
@@ -184,13 +188,24 @@ class Relay:
             await asyncio.sleep(min(MAX_ERROR_PAUSE_S, reconnect_delay(self._failed_batches, random.random())))  # noqa: S311
 
     async def _poll(self) -> int:
-        """Start sending the rows that are due, if they are this relay's to send. Return their number."""
+        """Start sending the rows that are due, if they are this relay's to send. Return their number.
+
+        `DispatchPolicy` chooses one of these actions:
+
+        - SKIP: there are no rows, or they are left to the leader.
+        - SEND_UNCLAIMED: the leader sends the rows as it has read them. It still claims them if a receiver of another
+          name could send them too.
+        - CLAIM: claim a batch, and send that.
+        - RESIGN_AND_CLAIM: the same, but first give up the leadership, because a task sent from here could not start.
+        - RESIGN_AND_SKIP: leave the rows to the next leader, because this process's worker can run none of them.
+        """
+        # While this relay believes that it leads, this is the id of the MySQL session in which it took the lock.
         session_id = self.leadership.session_id
         polled = await self._read_due(is_leader=session_id is not None)
         if polled is None:
             await asyncio.sleep(MAX_ERROR_PAUSE_S)
             return 0
-        # `executed` names the commits that this poll has seen, so that the commit watch need not wake us for them.
+        # The leader's *watch* wakes it at each COMMIT on the server. It can skip those that this poll has already seen.
         self.leadership.watch.note_seen(polled.executed)
         self.has_blocked = polled.has_blocked
         if polled.needs_check or (polled.has_blocked and time.monotonic() >= self._next_check_at):
@@ -249,6 +264,9 @@ class Relay:
     async def _queues_with_one_sender(self) -> set[str]:
         """Return the values of `queue_id` whose rows need no claim, because only receivers of one name can send them.
 
+        Receivers of different names may be different applications for Orbit, which would not recognise each other's
+        idempotency keys.
+
         The list of receivers is cached for GROUP_S. That is safe, because a newly started receiver leaves the leader's
         rows alone for longer than that.
         """
@@ -270,7 +288,8 @@ class Relay:
     async def _claim(self, polled: PollResult) -> int:
         """Claim a batch and start sending it, unless other relays have taken the rows. Return the number of rows."""
         for queue_id in polled.queues:
-            # A row that names no queue is only this relay's if no other queue has a receiver in this database.
+            # A row that names no queue is only this relay's if no other queue has a receiver in this database. An
+            # ambiguous row is claimed too, so that the sender can refuse it.
             is_ambiguous = queue_id == NO_QUEUE and bool(await self._outbox.other_queues())
             record_queue = queue_id == NO_QUEUE and not is_ambiguous
             claim = partial(
@@ -293,7 +312,7 @@ class Relay:
         return 0
 
     def _start_blocked_checks(self) -> None:
-        """Start checking the blocked rows in a task of its own, so that a large join does not hold up other tasks."""
+        """Start checking the blocked rows in an asyncio task, so that a long check does not hold up the sending."""
         if self._check_task is not None and self._check_task.done():
             self._check_task.result()
             self._check_task = None
@@ -321,9 +340,10 @@ class Relay:
         """Send the due rows once, while a lock of the application keeps their claims and outcomes from being stored.
 
         An open transaction of the application can hold a gap lock on the outbox's index, which blocks any change of a
-        row's state or `due_at`. So this claims *in place*: it changes neither, and pages through the rows, which stay
-        due. As no row can be marked as submitted, all are sent again every LEASE_S seconds, and only new ones in
-        between. Orbit recognises their idempotency keys, and runs no task twice.
+        row's state or `due_at`. So this claims *in place*: it only writes LOCKED_REASON into the rows, and pages
+        through them, because they stay due. As no row can be marked as submitted, all are sent again every LEASE_S
+        seconds (`repeat`). In between, only new rows are sent, which have no reason yet. Orbit recognises the
+        idempotency keys, and runs no task twice.
         """
         self._log_wait_reason(LOCKED_REASON)
         in_place = claims.InPlaceClaim(repeat=time.monotonic() >= self._resend_at.get(queue_id, 0))
@@ -363,7 +383,7 @@ class Relay:
         After a failure, the relay sends nothing without a claim until this works again. The cause may be a lock of the
         application, and only the path with a claim can work around that; see `_send_in_place`.
         """
-        record_queue = queue_id == NO_QUEUE and not is_claimed
+        record_queue = queue_id == NO_QUEUE and not is_claimed  # a claim has already recorded the queue
         record = partial(
             claims.record_outcomes,
             queue_id=queue_id,
@@ -373,7 +393,7 @@ class Relay:
         )
         try:
             locked_rows = await retry_transient(
-                partial(self._lanes.run, record, budget_s=CALL_TIMEOUT_S), 2, pause_s=0.1, idempotent=True
+                partial(self._lanes.run, record, budget_s=CALL_TIMEOUT_S), tries=2, pause_s=0.1, idempotent=True
             )
         except (NotCommitted, CommitUnconfirmed) as error:
             _log.warning("outbox not updated", reason=str(error), effect="these tasks are sent again with their keys")

@@ -7,7 +7,15 @@ stop the child too, because it has nothing to save.
 
 A *run* is one due execution of a periodic task, and a *tick* is one round of the scheduler's loop. The leader holds a
 *lease* in MySQL. The worker and the child exchange pickled messages over the socket `links.jobs`. The deadlines are in
-`Times`, which is memory that both share with the fork server.
+`Times`, which is memory that both share with the fork server. An *entry* is one periodic task in the schedule.
+
+A turn goes like this:
+
+1. The worker sets a deadline, asks the fork server for a child, and sends it the turn's token (`started`).
+2. The child runs Celery's beat service. At each tick, it moves its deadline ahead (`_Turn.on_tick`).
+3. The worker calls `wait_for_end` again and again, and renews the lease in between.
+4. Either the child sends `TurnEnded` and exits, or the fork server kills it, because it is late or the worker has
+   called `kill`. In both cases, the fork server then sends the worker an `Exit`.
 """
 
 from __future__ import annotations
@@ -37,7 +45,7 @@ if TYPE_CHECKING:
     from receiver.celery.beat.committing import CommittingScheduler
 
 START_TIMEOUT_S: Final = 60
-"""The time that the child has for loading the entries, for `beat_init`, and for its first tick."""
+"""The time that the child has for loading the entries, for Celery's signal `beat_init`, and for its first tick."""
 TICK_TIMEOUT_S: Final = 20
 """The time that it has for each further tick, which sends at most one run."""
 
@@ -54,14 +62,18 @@ class _CaughtUp(NamedTuple):
 
 
 class TurnEnded(NamedTuple):
-    """How a child has ended. If `failure` is None, it has lost the lease, or its entries were out of date."""
+    """How a child has ended.
+
+    If `failure` is None, nothing is wrong with the scheduler. It has lost the lease, or the database has another count
+    of an entry's runs than it has in memory, as after a restore.
+    """
 
     failure: str | None
 
 
 def start_fork_server(celery: Any, scheduler: type[CommittingScheduler]) -> ForkServer:
     """Fork the server for the children. Raises InvalidConfiguration and OSError."""
-    return ForkServer(1, partial(_run_scheduler, celery, scheduler))
+    return ForkServer(slots=1, serve=partial(_run_scheduler, celery, scheduler))
 
 
 class SchedulerProcess:
@@ -71,7 +83,7 @@ class SchedulerProcess:
         self._server = server
         self._server_reader, self._child_reader = Reader(server.link), Reader(links.jobs)
         self.has_caught_up = False
-        """Whether the scheduler has sent all due runs at least once."""
+        """Whether the scheduler has sent all due runs at least once. The worker then clears an earlier failure."""
         self._reported_end: TurnEnded | None = None
         self._exit: Exit | None = None
 
@@ -104,7 +116,9 @@ class SchedulerProcess:
     async def kill(self) -> None:
         """Kill the child, and wait until it is gone. Safe to cancel."""
         while self._exit is None:
-            self._server.times.set(_SLOT, kill_at=0)  # repeated, because the child sets deadlines too
+            # The fork server kills a child whose deadline is in the past. A tick of the child can overwrite this
+            # deadline before the server has seen it, so it is set again until the child is gone.
+            self._server.times.set(_SLOT, kill_at=0)
             self._server.look()  # makes the server read the deadlines now
             await self.wait_for_end(_KILL_RETRY_S)
 

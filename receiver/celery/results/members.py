@@ -6,7 +6,8 @@ With our result backend, a row in MySQL (the chord's *join*) counts these report
 Usually the member's own run makes the report. But a member can also be a step that will never be reached, and any
 process can complete one with `mark_as_done`. Such a report is called *secondhand*.
 
-A *frozen* signature is one whose task ids Celery has already chosen.
+A *request* is Celery's description of one task, as in `self.request`. For a member, its `group` is the id of the
+chord's header, and its `chord` is the callback. A *frozen* signature is one whose task ids Celery has already chosen.
 """
 
 from __future__ import annotations
@@ -32,22 +33,24 @@ _CHORD_OPTIONS: Final = ("chord", "group_id", "group_index")
 def collector_for(celery: Any, request: Any) -> Iterator[OutcomeCollector]:
     """Yield the collector to which the report of this member is added. Raises kombu's OperationalError.
 
-    That is the running task's collector if the report is part of its outcome. Any other report is sent at once, as the
-    member's state is written at once. It is sent in an internal task of its own, because only the transaction that
-    stores a result counts members.
+    That is the running task's collector if the report is part of its outcome, and nothing is written here.
+
+    Otherwise, as when a web process calls `mark_as_done`, the member's state has been committed at once, and its report
+    must follow. But only the transaction that stores a task's result counts members. So this yields a new collector,
+    and after the block sends an internal task, the *carrier*, which has what was collected as its outcome.
     """
     current = collecting.current_collector()
-    # The report is part of the outcome if it is made while the running task finishes, if that task only exists to
-    # report an outcome, or if it is the member itself.
+    # The report is part of the outcome if it is made while the running task finishes (`has_ended`), if that task only
+    # exists to report another one's outcome (`secondhand`), or if it is the member itself.
     if current is not None and (current.has_ended or current.secondhand or current.celery_id == request.id):
         yield current
         return
     collector = OutcomeCollector(task_id="", celery_id=request.id, secondhand=True)
     yield collector
-    if celery in celery_apps():  # with another transport, Celery polls its chords
+    if celery in celery_apps():  # these use our transport; with another one, Celery polls its chords
         headers = {"task": getattr(request, "task", None) or "celery.chord", "id": request.id}
-        # What is too large for the internal task (the carrier) is written first. `with_delayed_pruning` keeps those
-        # rows from being deleted as unused before the task exists.
+        # What is too large for the carrier is written first, by `transactions`. `with_delayed_pruning` keeps those rows
+        # from being deleted as unused before the carrier exists.
         outcome, transactions = packing.pack(collector, headers, packing.AVAILABLE_BYTES)
         for writes in transactions:
             own_connection.commit(None, large.with_delayed_pruning(writes))
@@ -104,7 +107,9 @@ def requests_for_last_tasks(
 
 
 def requests_for_all_tasks(canvas: Mapping[str, Any] | Iterable[Any] | None) -> Iterator[Any]:
-    """Yield a Celery request for each task in one or more frozen signatures, except links.
+    """Yield a Celery request for each task in one or more frozen signatures, except their callbacks and errbacks.
+
+    `chords` uses this to mark all tasks in the callback of a cancelled chord as revoked.
 
     Unlike those of `requests_for_last_tasks`, these requests have only an id and a name, and belong to no chord.
     """

@@ -11,6 +11,13 @@ the caller has:
 4. the transaction of a result function, which the receiver calls while it stores a task's result;
 5. a separate connection of our own, which commits at once.
 
+A task with the option `transactional=False` goes straight to the last of these. Whatever that option says, two context
+managers here can hold a task back: `defer_successors` until its block ends, and `capture_writes` for its caller.
+
+A task is written as its `row` for the outbox, and the statements to execute `before` that row's INSERT, such as those
+that store a large message. `CURRENT_CALL` is set while a result function runs. If that function is async, it runs on
+the receiver's event loop (`on_loop`), and must not send a task there, because sending blocks.
+
 The modules that write are imported late: a sender with Django loads no SQLAlchemy, and one without it has no Django.
 """
 
@@ -48,6 +55,7 @@ _DEFERRED_SUCCESSORS: Final[ContextVar[tuple[Mapping[str, Any], list[Any]] | Non
 _CAPTURED_WRITES: Final[ContextVar[list[tuple[dict[str, Any] | None, Sequence[CompanionWrite]]] | None]] = ContextVar(
     "receiver_celery_kept", default=None
 )
+"""Inside `capture_writes`: the `row` and `before` of each write that was kept back."""
 _BLOCKS_LOOP_MESSAGE: Final = (
     "in an async result function, send a task with `await asyncio.to_thread(task.delay, ...)`, or use a plain def"
 )
@@ -57,7 +65,9 @@ _BLOCKS_LOOP_MESSAGE: Final = (
 def defer_successors(headers: Mapping[str, Any]) -> Iterator[Sequence[Submission]]:
     """Keep back the *successors* of a running task, which are its retry or replacement, and write them after the block.
 
-    Celery sends one, and then raises an exception. That would roll it back if it had joined the task's transaction.
+    `self.retry()` and `self.replace()` send a message, and then raise an exception. If the task calls them inside its
+    own transaction, that exception would roll the message back. If an exception leaves this block itself, the
+    successors are dropped. With our result backend, an ordinary task's successors go to its collector instead.
     """
     successors: list[Submission] = []
     token = _DEFERRED_SUCCESSORS.set((headers, successors))
@@ -93,9 +103,11 @@ def publish(celery: Any, message: Message) -> None:
     transactional = is_transactional(celery, headers["task"], message["properties"].get("transactional"))
     with unsupported.add_test_advice_to_errors(celery):
         if (collector := collector_for(headers, transactional=transactional)) is not None:
+            # It commits later, with the running task's result.
             task = build_submission(celery, message)
             collector.add(task, build_rows(task), headers)
         elif transactional or _successor_list_for(headers) is not None or _CAPTURED_WRITES.get() is not None:
+            # It joins the sender's transaction. `defer_successors` and `capture_writes` also get tasks that would not.
             send(headers, build_submission(celery, message))
         else:
             _commit_at_once(celery, message)
@@ -114,6 +126,7 @@ def collector_for(headers: Mapping[str, Any], *, transactional: bool) -> Outcome
 
 
 def _has_transaction() -> bool:
+    """Whether the caller is in a `joining` block, `@once(session=...)`, a result function or a Django transaction."""
     if blocks.current_block() is not None or is_deferring_tasks() or CURRENT_CALL.get() is not None:
         return True
     if not is_django_app_configured():
@@ -164,7 +177,8 @@ def configured_queue() -> str:
 def build_rows(task: Submission, *, by_reference: bool = False) -> OutboxRows:
     """Return the task's row for the outbox, and the statements that store its message if that is large.
 
-    `by_reference` stores the message like a large one, whatever its size.
+    The row of a large task only refers to its message. `by_reference` does the same for a message of any size, for rows
+    that must fit into the limited size of a task's result.
 
     `with_payload_comparison` makes the INSERT accept an existing row with the same key and payload as the same task,
     even if its options differ.
@@ -199,6 +213,7 @@ def write_row(
     if (captured := _CAPTURED_WRITES.get()) is not None:
         captured.append((row, before))
         return
+    # `find_session` returns the session of the `joining` block, and is None once that block has ended.
     if transactional and (block := blocks.current_block()) and (find_session := block.find_session):
         from receiver.celery.sending import deferred
 

@@ -4,7 +4,12 @@
 or retry skips it. For that, it must know which tasks are tries of the same work, and whether the task has already
 failed. An *attempt* is one execution of a task by Orbit's runner, which keeps it in `ATTEMPT`.
 
-The *tracer* is Celery's function that calls a task, and then stores its state and calls its hooks.
+The *tracer* is Celery's function that calls a task, and then stores its state and calls its *hooks*, such as
+`on_failure`. In each attempt, this module is called at three points:
+
+1. Before the tracer, `begin_run` puts a `CeleryRun` into the attempt, where `once` finds it.
+2. The tracer calls the task's function through `_call_in_attempt`, which `enforce_attempt_stops` has installed.
+3. If the function has raised an exception or reached its hard time limit, `note_failure` forbids `once` from then on.
 """
 
 from __future__ import annotations
@@ -44,6 +49,7 @@ class CeleryRun(runs.Run):
 
     def __init__(self, attempt: RunningAttempt, task: Any, message: Message, lineage: steps.Lineage) -> None:
         super().__init__(attempt)
+        # Whether the task is declared safe to run twice, and whether `@once` decorates its whole function.
         self.is_idempotent = is_idempotent(task)
         self.is_wholly_in_once = is_wrapped_in_once(task)
         self.is_retry = self.is_retry or bool(message["headers"].get("retries"))
@@ -113,6 +119,7 @@ def begin_run(task: Any, message: Message, lineage: steps.Lineage, kwargs: dict[
     if (attempt := ATTEMPT.get()) is None:
         return kwargs
     run = attempt.state[runs.Run] = CeleryRun(attempt, task, message, lineage)
+    # Celery's built-in tasks `celery.map` and `celery.starmap` call another task for each item of their argument `it`.
     is_map = task.name in MAP_TASKS and isinstance(kwargs.get("it"), list | tuple)
     return kwargs | {"it": _MapItems(kwargs["it"], run)} if is_map else kwargs
 
@@ -120,9 +127,12 @@ def begin_run(task: Any, message: Message, lineage: steps.Lineage, kwargs: dict[
 def enforce_attempt_stops(tracer: Callable[..., object]) -> None:
     """Make a tracer see the exception that has stopped the attempt, even if the task has caught it.
 
-    Such a stop, as for a cancellation or a shutdown, must replace the task's outcome before the tracer stores that, or
-    sends the next steps. If a library has hidden the tracer's closure, the runner still raises the stop, but only after
-    Celery has seen the task's own outcome.
+    Orbit's runner *stops* an attempt, as for a cancellation or a shutdown, with an exception inside the task, which it
+    also records. If the task catches that and returns, the tracer would store a success and send the next steps. So the
+    tracer's call of the task's function is wrapped, to raise the recorded exception again.
+
+    If a library has wrapped the tracer so that this call cannot be found, nothing is changed. The runner then still
+    raises the stop, but only after Celery has seen the task's own outcome.
     """
     wrap_task_function(tracer, _call_in_attempt)
 

@@ -7,6 +7,10 @@ next steps. There are three subclasses:
 - `exactly_once.body` calls an `exactly_once` task in the transaction that stores its result.
 - `running.announcement` does not call the task, and only tells Celery how it has ended. Such an *announcement* follows
   an outcome that the tracer has not seen, as after a crash.
+
+`TracedRun` itself runs nothing. Its constructor turns the message into Celery's `Request`, and its underscored methods
+are building blocks for these subclasses. A task's *next steps* are its callbacks, its errbacks and the rest of its
+chain.
 """
 
 from __future__ import annotations
@@ -63,9 +67,11 @@ class TracedRun:
     def __init__(self, task: Any, message: Message, *, redelivered: bool = False) -> None:
         self._task, self._message = task, message
         self._should_requeue = False
+        """Whether Celery's request has rejected the message and wants it back in its queue; see `_on_reject`."""
         try:
             # A copy, because Celery changes the headers, and the message may be sent again.
             message_copy = envelope.with_defaults(message)
+            # REQUEUES_FIELD counts how often we have sent this message again, where a broker would have redelivered it.
             redelivered = redelivered or bool(message.get(steps.REQUEUES_FIELD))
             kombu_message = to_kombu_message(message_copy, task.app.conf.accept_content, redelivered=redelivered)
             self._request = symbol_by_name(task.Request)(
@@ -76,7 +82,7 @@ class TracedRun:
             if "end" not in message and not task.ignore_result:
                 task.backend.mark_as_failure(message["headers"]["id"], error)
             raise WorkerFailure("INVALID_PAYLOAD", details={"exception": class_name(error)}) from error
-        rename_task(task.name, self._request.id)
+        rename_task(task.name, self._request.id)  # so that log lines have Celery's name and id of the task
         # The third item of a message's body has the task's canvas: its callbacks, errbacks, chain and chord.
         self._request_dict = self._request.request_dict | {"is_eager": False} | (kombu_message.payload[2] or {})
         self._hard_limit_s = parse_time_limit(
@@ -128,7 +134,7 @@ class TracedRun:
         """Report a failure as Celery's worker does for one that its tracer has not handled."""
         task, request = self._task, self._request
         try:
-            raise error
+            raise error  # `ExceptionInfo()` describes the exception that is being handled, so there must be one
         except type(error):
             info, context = ExceptionInfo(), Context(self._request_dict)
             task.backend.mark_as_failure(request.id, error, request=context, store_result=request.store_errors)
@@ -136,7 +142,7 @@ class TracedRun:
 
     def _time_out(self) -> None:
         """Report that the hard time limit has ended the task."""
-        self._request.on_timeout(False, self._hard_limit_s)
+        self._request.on_timeout(False, self._hard_limit_s)  # False stands for Celery's parameter `soft`
         if VERSION < (5, 7):  # these versions leave the signal to their pool
             try:
                 raise TimeLimitExceeded(self._hard_limit_s)
@@ -165,7 +171,11 @@ class TracedRun:
         return self._stores_result or any(self._request_dict.get(field) for field in ("callbacks", "chain", "chord"))
 
     def _trace(self, function: Callable[..., object], *, eager: bool = False, propagate: bool = True) -> None:
-        """Run the tracer with the task's signals and hooks, but with `function` in the place of the task's own."""
+        """Run the tracer with the task's signals and hooks, but with `function` in the place of the task's own.
+
+        The options are those of Celery's `build_tracer`. An `eager` tracer normally stores no state. With `propagate`,
+        an exception of `function` reaches the caller, instead of being handled as the task's failure.
+        """
         task = TaskProxy(self._task, function)
         tracer = trace.build_tracer(
             task.name, task, hostname=TracedRun.hostname, app=task.app, eager=eager, propagate=propagate
@@ -181,8 +191,12 @@ def parse_time_limit(limit: float | str | None) -> float | None:
 def continuation_fields(stop: WorkerFailure | WorkerCancelled) -> dict[str, object]:
     """Return the fields of a result that reports one of `NON_FINAL_CODES` to Orbit as a success.
 
-    `continued_as` keeps the code for the task's history. REQUEUED without `stop.details` means that the task has paused
-    for a worker's shutdown. With details, it has raised `Reject(requeue=True)`, or has lacked its concurrency key. A
-    success has no details, so those cases are reported as a retry, or they would look like such a pause.
+    Callers need this if an earlier attempt may have had an effect. Orbit would then ask an operator to review any
+    outcome but a success, although the task has only retried, requeued or ignored itself.
+
+    `continued_as` keeps the code for the task's history. There, REQUEUED has two meanings, which `stop.details` tells
+    apart. Without details, the task has paused for a worker's shutdown. With details, it has raised
+    `Reject(requeue=True)`, or has lacked its concurrency key. A success cannot carry details, so the second meaning is
+    reported as RETRIED, or it would look like such a pause.
     """
     return {"continued": True, "continued_as": RETRIED if stop.code == REQUEUED and stop.details else stop.code}

@@ -62,12 +62,13 @@ _UNREADABLE: Final = (
 class StalledFlow(NamedTuple):
     """A flow that no live task leads to.
 
-    `member` is the culprit, if it is known: Celery's id of a task that has raised Ignore, or the key of a task whose
-    result will not come.
+    `member` is the culprit, if it is known. For a chord, it is Celery's id of a task that has raised Celery's exception
+    Ignore, and so has ended without reporting to the chord. Otherwise, it is the key of a task whose result will not
+    come.
 
     Outside of a transaction, a chord's members are sent one by one, and no row says whether the sender is still alive.
-    So `may_be_sending` is true for a chord unless its size is recorded, and either its last member has ended or a
-    member has raised Ignore.
+    `may_be_sending` says that the chord may only look stalled because its remaining members are yet to be sent; see
+    `_explain_chords`.
     """
 
     flow: Flow
@@ -118,8 +119,9 @@ class StallCheck:
     async def _read_open_joins(self) -> dict[Join, datetime]:
         """Return the joins to check, each with the time at which its flow was sent.
 
-        A join is *held* if one of its members has not succeeded. A held task with `after` is left out, because it is
-        reported anyway. A held chord is checked, because its errback is only called when the other members have ended.
+        A join is *held* if one of its members has failed or is missing. A held task with `after` is left out, because
+        `receiver status` already reports it as held. A held chord is checked, because its errback is only called when
+        the other members have ended.
         """
         # A row that names no queue (NO_QUEUE) is ours if ours is the only queue in this database. Otherwise, it can
         # belong to any, and is left out.
@@ -131,6 +133,7 @@ class StallCheck:
                 self._unchecked_reason = f"more than {self._limit:,} flows are unfinished"
             for *columns, created_at in rows:
                 join = Join._make(columns)
+                # `created_at` is that of the waiting task's row in the outbox, and None if there is no such row.
                 if created_at and join.queue_id in queues and (join.is_chord or state is JoinState.WAITING):
                     sent_at[join] = valid_time(created_at)
         return sent_at
@@ -141,14 +144,15 @@ class StallCheck:
             return []
         # A member is pending until a receiver with one of these names has stored its result. The first pending member
         # of each join is enough: either it is live, or the task can never start.
-        names = await self._outbox.receiver_names() or [""]
+        names = await self._outbox.receiver_names() or [""]  # SQL does not allow an empty list after IN
         dead_member_by_join: dict[str, str] = {}
         for start in range(0, len(waiting), FOUND_MAX):
             ids = [join.id for join in waiting[start : start + FOUND_MAX]]
             pending_members = await self._rows.fetch(lookups.FIRST_PENDING_MEMBERS, ids=ids, names=names)
             task_ids = {task_id for _join_id, _key, task_id in pending_members if task_id}
             if without_result := await self._find_tasks_without_result(task_ids):
-                # A result is stored before it is acknowledged, so this read has those that arrived meanwhile.
+                # Orbit also delivers no further result for a task whose result was acknowledged just now. A receiver
+                # stores a result before it acknowledges it, so a second read no longer finds such a member pending.
                 pending_members = await self._rows.fetch(lookups.FIRST_PENDING_MEMBERS, ids=ids, names=names)
                 dead_member_by_join |= {
                     join_id: key for join_id, key, task_id in pending_members if task_id in without_result
@@ -169,8 +173,8 @@ class StallCheck:
         suspects = {join.id.removeprefix(CHORD_PREFIX): join for join in sent_at}
         has_messages = has_unreadable = False
         live = LiveTaskScan(self._client, self._subscription_id, self._rows, self._limit)
-        # Tasks that were created after the oldest remaining suspect are the most likely to mention one, so they come
-        # first.
+        # Each chord is a suspect until a live task's message mentions it. The lambda tells the scan when the oldest
+        # remaining suspect was sent. Later tasks are the most likely to mention one, so the scan yields them first.
         async with aclosing(live.keys(lambda: min(sent_at[join] for join in suspects.values()))) as pages:
             async for keys in pages:
                 async for _, message in read_messages(self._rows, keys):
@@ -183,7 +187,7 @@ class StallCheck:
         flows = []
         for flow in await self._keep_unchanged(list(suspects.values())):
             # Not finding the id proves nothing if a message could not be decoded completely, or if the id has
-            # characters that a serializer may write differently.
+            # characters that a serializer may write differently. The latter does not matter if there was no message.
             if has_unreadable or (has_messages and not is_searchable(flow.chord or "")):
                 self._unchecked_reason = _UNREADABLE
             else:
@@ -223,6 +227,8 @@ class StallCheck:
             for key, member in celery_ids.items():
                 for chord in chords_by_key.get(key, set()) & remaining.keys():
                     join, member_id = remaining[chord], stored_id(member)
+                    # A member that has reported to the chord after all is not the cause. `join.run` tells this use of
+                    # the chord's id from earlier ones.
                     if not await self._rows.fetch(lookups.HAS_ENDED, id=join.id, run=join.run, member=member_id):
                         member_by_join[remaining.pop(chord).id] = member
             if not remaining:
@@ -231,7 +237,7 @@ class StallCheck:
 
 
 def _is_live(run: FoundTask) -> bool:
-    """Whether a task is unfinished, was retried, or has a result that Orbit can still deliver."""
+    """Whether a task is unfinished, was replaced by an operator's retry, or has a result that Orbit can deliver."""
     if run.task.state not in OVER or run.task.retried is True:
         return True
     delivery = run.delivery or None

@@ -10,8 +10,21 @@ stops once all sources together have filled the page. A page also has a time lim
 
 A *run* is one task in Orbit; a retry by Celery or an operator makes a new one. A *refusal* is a task's entry in the
 quarantine. An *urgent* task does not end without an operator. So a result that cannot be stored is urgent, and one that
-was discarded is not. The sources "orbit" and "results" are both searches in Orbit: one by Orbit's own state, and one
-for tasks that have ended there while their result is not stored.
+was discarded is not.
+
+These are the sources, by the names that they have in the cursors. Most names also end with a number, because such a
+source can exist more than once.
+
+    orbit         a search in Orbit, by Orbit's own state
+    results       a search in Orbit, for tasks that have ended there while their result is not stored
+    quarantined   the open entries of the quarantine, which wait for an operator
+    given-up      the discarded entries of the quarantine
+    waiting, ...  the rows of the outbox in one `RowState`
+    held          the rows of the outbox that wait for a task which has not succeeded
+
+A source only finds candidates. For each, `TaskReader` makes a `Task`, whose `facts` are what Orbit and the tables say,
+and whose `status` is the state that the user sees. The filter is applied to that. `status.place` says which record has
+decided the state: the task in ORBIT, its row in the OUTBOX, or its RESULT that is not stored.
 """
 
 from __future__ import annotations
@@ -71,7 +84,8 @@ _OUTBOX_STATES: Final[Mapping[DisplayState | None, tuple[RowState, ...]]] = {
 }
 """The states of the outbox rows that can hold tasks in each state. None stands for any state."""
 _UNFINISHED_RESULTS: Final[Mapping[str, Any]] = {"unstored": True, "only_cause": RETRYING}
-"""The search for tasks whose result is not stored yet, but has not failed. RETRYING is a retry that the task asked for.
+"""The search for tasks whose result is not stored yet, but has not failed. When the receiver does not store a result,
+Orbit records a cause. This allows only RETRYING, which says that the task's function has asked to be called again.
 """
 _RESULT_CONDITIONS: Final[Mapping[DisplayState, Mapping[str, Any]]] = {
     DisplayState.SCHEDULED: _UNFINISHED_RESULTS,
@@ -84,7 +98,10 @@ _RESULT_CONDITIONS: Final[Mapping[DisplayState, Mapping[str, Any]]] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskFilter:
-    """The conditions of a list. `flows` says whether the tasks must wait for others, or must not.
+    """The conditions of a list. None and "" match any task.
+
+    With `flows=True`, only tasks that wait for other tasks are wanted, and with False only the rest. A `cause` is the
+    text by which tasks with the same problem are grouped, such as an exception's class and line.
 
     `since` and `until` limit the time at which a task has last changed. With a `place`, only the tasks whose state was
     decided there are wanted.
@@ -109,7 +126,7 @@ class TaskFilter:
             and self.is_urgent in {None, task.status.is_urgent}
             and self.queue in {"", task.queue}
             and self.cause in {"", task.status.cause}
-            # Orbit counts tasks by the form that their names have there.
+            # Orbit allows fewer characters in a name than Celery, so the filter may have the form that `name_of` gives.
             and (self.name in {"", task.name} or name_of(self.name) == name_of(task.name))
             and (self.since or at) <= at <= (self.until or at)
         )
@@ -155,12 +172,18 @@ async def read_page(
     cursors: Cursors | None = None,
     within_s: float = SEARCH_TIMEOUT_S,
 ) -> TaskPage:
-    """Return the first page, or the one at `cursors`. Raises InvalidValue, and what `TaskReader` raises."""
+    """Return the first page, or the one at `cursors`. Raises InvalidValue, and what `TaskReader` raises.
+
+    This first reads a full batch from Orbit, and a small one from each other source. A source whose small batch belongs
+    on the page entirely then gets a full one too. If the filter has left too few tasks, all sources are read further,
+    until the page is full, they are exhausted, or the time is up.
+    """
     sources = _choose_sources(reader, task_filter)
     if cursors is None:
         start_cursors = dict.fromkeys(sources, "")
     else:
         start_cursors = {name: cursor for name, cursor in cursors.items() if name in sources}
+    # For each source, the matching tasks that were read so far, and where to go on.
     batches = {name: _Batch([], cursor) for name, cursor in start_cursors.items()}
 
     async def read_more(names: Iterable[str], batch_size: int) -> None:
@@ -224,6 +247,7 @@ def merge_batches(batches: Mapping[str, _Batch], start_cursors: Cursors, limit: 
         tasks.append(entry.task)
         next_cursors[name] = entry.cursor
     for name, batch in batches.items():
+        # If the page has taken all of a batch, its cursor also moves past the tasks that the filter has left out.
         is_used_up = not batch.entries or next_cursors[name] == batch.entries[-1].cursor
         if not is_used_up:
             continue
@@ -282,7 +306,7 @@ def _orbit_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _So
     state, place = task_filter.state, task_filter.place
     sources: dict[str, _Source] = {}
     for number, conditions in enumerate(_orbit_searches(reader, task_filter)):
-        if state is None:
+        if state is None:  # one search finds all tasks, so none is found twice, and no home source is needed
             sources[f"orbit{number}"] = partial(_read_orbit, reader, conditions, None)
             continue
         if place is not Location.RESULT:
@@ -295,6 +319,11 @@ def _orbit_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _So
 
 
 def _quarantine_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _Source]:
+    """Return the sources in the quarantine. The task of an open entry is failed and urgent.
+
+    That of a discarded entry is not urgent. It is failed if its own function has given up, cancelled if an operator has
+    discarded it, and waiting if an operator has since asked for a retry.
+    """
     state = task_filter.state
     sources: dict[str, _Source] = {}
     if state is DisplayState.FAILED and task_filter.is_urgent is not False:
@@ -309,7 +338,8 @@ def _home_source(task: Task) -> str:
     if task.status.place is not Location.RESULT:
         return "orbit"
     refusal = task.facts.refusal
-    # An open row can be left from an earlier failure of a task that now waits for its own retry.
+    # An open entry in the quarantine is out of date if the task is not failed any more, as when a later try has asked
+    # for a retry. The search "results" lists such a task.
     is_current = refusal is not None and (
         task.status.state is DisplayState.FAILED or refusal.state is QuarantineState.DISCARDED
     )
@@ -319,7 +349,9 @@ def _home_source(task: Task) -> str:
 def _orbit_searches(reader: TaskReader, task_filter: TaskFilter) -> list[dict[str, Any]]:
     """Return the arguments of the searches by which Orbit leaves out most tasks that do not match the filter.
 
-    A name takes two searches, because it is either a task's handler, or a label of a task with a shared handler.
+    A name takes two searches. For some tasks, it is their handler in Orbit. Others, such as Celery's, share one of
+    SHARED_HANDLERS, and have their name in a label. A queue is searched by the *kinds* of its tasks, which are their
+    handlers and versions.
     """
     times = {name: format_time(at) for name, at in (("since", task_filter.since), ("until", task_filter.until)) if at}
     if task_filter.name:
@@ -345,7 +377,10 @@ async def _read_orbit(
 
 
 def _is_listed(run: FoundTask, task: Task, home: str | None) -> bool:
-    """Whether the source `home` should list this run. A replaced run is normally left out for its successor."""
+    """Whether the source `home` should list this run. `home` is None in a list of all states.
+
+    A run is *replaced* if a retry or Celery's `replace` continues it. The list normally has only that next run.
+    """
     if task.status.place is Location.ORBIT and is_replaced(run):
         # Until a worker has stored this run's result, the next run exists nowhere else, so this one stands for it.
         is_unstored = bool(run.delivery and run.delivery.state is not DeliveryState.ACKED) and not task.facts.is_stored

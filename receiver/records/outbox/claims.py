@@ -7,11 +7,13 @@ their idempotency keys. The leading relay needs no claim for the few rows that i
 `receiver.outbox.unclaimed`.
 
 A new `due_at` or state moves the row in the index `by_state`, so it must wait if the application holds a gap lock
-there. An `InPlaceClaim` changes no indexed column, and so never waits for a gap.
+there, as a locking read under REPEATABLE READ can take. An `InPlaceClaim` changes no indexed column, and so never waits
+for a gap.
 
-In the SQL, `$own` is the relay's queue, and `$queue_id` a value of the column, which is NO_QUEUE if the row names none.
-`$sent` has the keys that the leader has sent without a claim and not yet marked, which must not be sent again. A
-request is only read if it has at most `$bytes` bytes. `$lock` is the name of the MySQL lock whose holder is the leader.
+In the SQL, `$own` is the relay's queue, and `$queue_id` a value of the column, which is NO_QUEUE ('') if the row names
+none. `$sent` has the keys that the leader has sent without a claim and not yet marked, which must not be sent again. A
+row's `request` is the task as it is submitted, and is only read if it has at most `$bytes` bytes. `$lock` is the name
+of the MySQL lock whose holder is the leader.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -48,6 +50,8 @@ LOCKED_REASON: Final = (
 )
 """The `reason` of a row that was claimed in place."""
 
+# A row is due if its time has come, it is not in `$sent`, no relay has chosen another queue for it, and its key is not
+# damaged. An empty `$sent` is passed as NULL, for which NOT IN would match no row, but IS NOT TRUE matches all.
 _IS_DUE: Final = (
     "due_at <= UTC_TIMESTAMP(6) AND operation_key IN ($sent) IS NOT TRUE"
     f" AND COALESCE(chosen_queue_id, $own) = $own AND {HAS_VALID_KEY}"
@@ -55,7 +59,9 @@ _IS_DUE: Final = (
 # Texts are read as bytes, because those of an edited row need not be valid UTF-8.
 _KEY_AND_DIGEST: Final = "operation_key, CAST(request_sha256 AS BINARY)"
 _REQUEST: Final = f"LEFT(CAST(request AS BINARY), {MAX_BATCH_BYTES})"
-# The `due_at` of a blocked row is the time of its next check. That is within a day, or for a chord never.
+# A *blocked* row waits for other tasks. If it has the option `after`, the relay checks it periodically, and its
+# `due_at` is the time of the next check, within a day. A chord's row needs no check, so its `due_at` is decades ahead.
+# `_SUMMARY_COLUMNS` completes this fragment with a comparison.
 _ANY_BLOCKED_WITH_DUE_AT: Final = (
     "SELECT 1 FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE state = '{RowState.BLOCKED}' AND queue_id IN ($own, '') AND due_at"
@@ -81,7 +87,11 @@ def _union_due_rows(queue_number: int, queue_sql: str) -> str:
 
 
 # A poll is a single query, whose rows have three parts: a queue number, the columns of `_PollSummary`, and those of
-# `DueTask`. The summary row has only the second part. A due row has the first and the third.
+# `DueTask`. Each row has NULLs in the parts that it does not use:
+#
+#                    queue number      executed, receivers_json, leader, needs_check, has_blocked     DueTask
+#     the summary    NULL              the values (the first two only in some polls)                  9 NULLs
+#     a due row      0 ($own), 1 ('')  5 NULLs                                                        the values
 _SUMMARY_COLUMNS: Final = (
     f"IS_USED_LOCK($lock), EXISTS ({_ANY_BLOCKED_WITH_DUE_AT} <= UTC_TIMESTAMP(6)),"
     f" EXISTS ({_ANY_BLOCKED_WITH_DUE_AT} <= ADDDATE(UTC_TIMESTAMP(6), 1))"
@@ -110,6 +120,8 @@ LOCK_DUE: Final = sql(
     " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $key)"
     " ORDER BY due_at, operation_key LIMIT $most FOR UPDATE SKIP LOCKED"
 )
+"""Lock the rows for a claim. `$repeat`, `$at` and `$key` are the fields of `InPlaceClaim`, whose defaults skip no row.
+"""
 REQUESTS: Final = sql(f"SELECT operation_key, {_REQUEST} FROM receiver_outbox FORCE INDEX (PRIMARY) {WHERE_KEYS}")
 EXISTING: Final = sql(f"SELECT operation_key FROM receiver_outbox FORCE INDEX (PRIMARY) {WHERE_KEYS}")
 LOCK_BY_KEYS: Final = sql(
@@ -119,6 +131,9 @@ LOCK_BY_KEYS: Final = sql(
 
 class DueTask(NamedTuple):
     """A row that is to be submitted, with the columns of `_TASK_COLUMNS`.
+
+    `sha256` is the digest of the request, which tells this task from a later one with the same key. `trace` is the
+    sender's context for distributed tracing.
 
     `request` is empty if the query has left it out because of its `size`. `old_since` is the row's `created_at` if it
     is older than a day, which is Orbit's shortest `retention_days`, and otherwise None. Orbit may have run such a task
@@ -155,7 +170,7 @@ class InPlaceClaim(NamedTuple):
     """The options of a claim that leaves `due_at` unchanged, and so waits for no gap lock of the application.
 
     The rows stay due, so the claim pages through them: it takes the rows after the position (`at`, `key`). Without
-    `repeat`, it skips rows that were tried before.
+    `repeat`, it skips rows that were tried before, which are those that have a `reason`.
     """
 
     repeat: bool = True
@@ -212,7 +227,7 @@ async def poll(
     leads: bool = False,
     with_receivers: bool = False,
 ) -> PollResult:
-    """Return what is due for the relay of a queue, without locking anything.
+    """Return the due rows that name the relay's `queue_id` or no queue, without locking anything.
 
     `lock` is the name of the leader's lock. The rows with the keys in `sent` are skipped. Only the leader (`leads`)
     gets the column `request`, because any other relay must claim a row before it sends it.
@@ -312,19 +327,25 @@ async def record_outcomes(
     """Store the next state of each row. Return the rows that were skipped because somebody has locked them.
 
     With `record_queue`, the rows record the relay's queue, as their claim would have.
+
+    A row can have changed while its task was being sent, so this locks and reads it again. `state` is what it has now:
+
+    - If it is submitted, it stays as it is. Its task id may by now be that of an operator's retry.
+    - Otherwise, a success is always recorded, even if an operator has discarded the row, because Orbit has the task.
+    - A failure is only recorded if the row is still waiting.
     """
     outcome_by_identity = {(row.key, row.sha256): outcome for row, outcome in outcomes.items()}
     submitted: dict[str, str | None] = {}
     failed: dict[SendResult, list[str]] = defaultdict(list)
-    locked = await transaction.fetch(
+    current_rows = await transaction.fetch(
         LOCK_BY_KEYS, {"queue_id": queue_id, "keys": [key for key, _ in outcome_by_identity]}
     )
-    for key, sha256, state in locked:
+    for key, sha256, state in current_rows:
         if (outcome := outcome_by_identity.get((key, sha256))) is None:
-            continue  # it was discarded, and another task has taken its key
+            continue  # the digest differs: the row was discarded, and another task has taken its key
         if state == RowState.SUBMITTED:
-            continue  # by now, the row may name an operator's retry of that task
-        if outcome.state is RowState.SUBMITTED:  # also after a discard, which has come too late
+            continue
+        if outcome.state is RowState.SUBMITTED:
             submitted[key] = outcome.task_id
         elif state == RowState.WAITING:
             failed[outcome].append(key)
@@ -339,7 +360,7 @@ async def record_outcomes(
     await changed_payloads.add_keys(
         transaction, relay_queue_id, [row.key for row, outcome in outcomes.items() if outcome.other_payload]
     )
-    if not (skipped_keys := {key for key, _ in outcome_by_identity} - {key for key, _, _ in locked}):
+    if not (skipped_keys := {key for key, _ in outcome_by_identity} - {key for key, _, _ in current_rows}):
         return []
     # SKIP LOCKED leaves out locked rows and missing ones alike, and only the locked ones may be tried again. A row can
     # be missing because a failover has lost it together with its task. If the application then writes its key again,
