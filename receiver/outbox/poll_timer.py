@@ -85,7 +85,7 @@ class PollTimer:
         """The monotonic times of the last `note_rows_found` and `note_activity`, or 0 before the first."""
         self._changed = asyncio.Event()
         """Wakes a pause, so that it computes its length again."""
-        self._watch_released: asyncio.Future[None] | None = None
+        self._watch_hold: asyncio.Future[None] | None = None
         """While the watch is held, the future on which `notify_commit` waits. None while it is not held."""
         self._has_new_commit = False
         """Whether a notification still needs its poll. `notify_commit` sets this, and `pause` clears it at its end."""
@@ -118,20 +118,20 @@ class PollTimer:
     async def notify_commit(self) -> None:
         """Request a poll because of a COMMIT, and return when the watch may wait for the next one. Safe to cancel."""
         self._is_watching = self._has_new_commit = True
-        self._watch_released = asyncio.get_running_loop().create_future()
+        self._watch_hold = asyncio.get_running_loop().create_future()
         self._changed.set()
-        await asyncio.shield(self._watch_released)
+        await asyncio.shield(self._watch_hold)
 
     @property
     def holds_watch(self) -> bool:
         """Whether `notify_commit` has not returned yet, so that the watch is not waiting for a COMMIT now."""
-        return self._watch_released is not None
+        return self._watch_hold is not None
 
     def release_watch(self) -> None:
         """Let a pending `notify_commit` return now. Besides `pause`, a leader calls this when it resigns."""
-        if self._watch_released is not None:
-            self._watch_released.set_result(None)
-            self._watch_released = None
+        if self._watch_hold is not None:
+            self._watch_hold.set_result(None)
+            self._watch_hold = None
 
     def note_watch_stopped(self) -> None:
         """Expect no more notifications, and go back to the timer."""
@@ -166,7 +166,7 @@ class PollTimer:
         await self._wait_during_backlog(started_at)
         has_found_rows, self._has_found_rows = self._has_found_rows, False
         was_follow_up, self._is_follow_up = self._is_follow_up, False
-        has_polled_for_notification = self._watch_released is not None and not self._has_new_commit
+        has_polled_for_notification = self._watch_hold is not None and not self._has_new_commit
         if has_polled_for_notification:
             # The relay has slept for the debounce time just before a follow-up. If that found nothing, once is enough.
             if has_found_rows or not was_follow_up:
