@@ -1,7 +1,14 @@
 """`Receiver`, which runs a receiver as a library inside an asyncio program.
 
-It does the work of `receiver consume` in a background task. Unlike that command, it leaves signal handling, the logging
-configuration and systemd to the program.
+It does the work of `receiver consume` in a background task: it takes the results of tasks from Orbit, and stores them
+in MySQL. Unlike that command, it leaves signal handling, the logging configuration and systemd to the program.
+
+Two attributes tell a `Receiver`'s state. `_task` is the background task, and `_monitor` runs the health checks.
+
+not started    `_task` is None
+starting       `_task` runs, and `_monitor` is None; `__aenter__` waits for the start-up checks
+running        `_task` runs, and `_monitor` is set; this includes the time in which `__aexit__` lets it finish
+ended          `_task` is done, after the block or after an error; the receiver can then be entered again
 """
 
 from __future__ import annotations
@@ -55,6 +62,7 @@ class Receiver:
     ) -> None:
         """Read what is left out from `variables`, as `receiver consume` does. Raises InvalidConfiguration."""
         try:
+            # In a Django project, its settings supply the variables that are not set.
             variables = {**variables, **from_running_django(variables, dsn, needs_handler=handler is None)}
         except SETTINGS_ERRORS as error:
             raise InvalidConfiguration(str(error)) from None
@@ -105,14 +113,14 @@ class Receiver:
         if self._task is not None and not self._task.done():
             raise RuntimeError("this receiver is already running; create one for each subscription")
         separate_loops()  # only under gevent: keep our event loop from being visible to other greenlets
-        enable_loggers()
+        enable_loggers()  # by default, the program's `dictConfig` disables all loggers that exist before it
         warn_of_weak_tls(self._settings.dsn)
         warn_of_ignored_settings(self._settings.handler)
         self._shutdown, self._monitor, self._is_outcome_unreported = Shutdown(), None, True
         started: asyncio.Future[Monitor] = asyncio.get_running_loop().create_future()
         task = self._task = asyncio.create_task(self._run(started), name="receiver")
         await _wait_or_cancel(task, started)
-        if task.done():
+        if task.done():  # it has ended during the start, so raise its error
             await self.wait()
         else:
             self._monitor = started.result()
@@ -121,7 +129,7 @@ class Receiver:
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """Drain. If this is cancelled, stop at once: deliveries that were not acknowledged come again."""
         assert self._task is not None
-        self._shutdown.drain.set()
+        self._shutdown.drain.set()  # tells `consume` to finish the running transactions, and to return
         await _wait_or_cancel(self._task)
         error = None if self._task.cancelled() else self._task.exception()
         # An exception of the block takes precedence. The receiver's error has been logged.

@@ -7,6 +7,13 @@ ORBIT_URL) or embedded (its tables are in the receiver's database, and its serve
 The *handler* is the application's function that runs in the transaction which stores a task's result event. To *replay*
 events is to fetch them from Orbit and store them again, after a restore from a backup has lost them.
 
+There are three main loaders:
+
+- `load_settings` reads only what leads to the database and to Orbit, as `Settings`.
+- `load_consume_settings` also reads what is needed to store results, as `ConsumeSettings`.
+- `settings_from_arguments` does the same for `Receiver`, the class that runs a receiver inside the user's own program.
+  Its arguments take precedence over the variables.
+
 The functions raise SettingsError, InvalidDSN or InvalidConfiguration. The messages name the variable, but not its
 value.
 """
@@ -108,7 +115,8 @@ class ConsumeSettings(Settings):
     """The settings of a receiver that stores results, as `receiver consume` and `receiver work` do."""
 
     subscription_id: str
-    """Empty if it is not configured, until `subscribe.with_subscription` has asked Orbit."""
+    """The subscription through which Orbit delivers a queue's results to this receiver. If it is not configured, it is
+    empty until `subscribe.with_subscription` has asked Orbit."""
     handler: OnResult | None = None
     """The user's function, Router or App that is called in the transaction that stores a result."""
     handler_name: str = ""
@@ -123,11 +131,12 @@ class ConsumeSettings(Settings):
     """The most calls of the handler at once. It is the App's concurrency if that has `exactly_once` tasks, because the
     function of such a task runs as a call of the handler."""
     slots: int = 0
-    """How many tasks this process runs at once. Each may open a connection."""
+    """How many tasks this process runs at once. Each may open a connection. Only `receiver work` sets this."""
     mistakes: Mistakes = field(default_factory=Mistakes, compare=False, repr=False)
     """Collects misuse that is detected in the handler, such as a write outside of the event's transaction."""
     allowance: Allowance = field(default_factory=Allowance, compare=False, repr=False)
-    """The connection limit that a running receiver shares between storing events, its web page and replays."""
+    """The connection limit that a running receiver shares between storing events, its web page and replays.
+    `allowance.most` is the number, which excludes the connections of an embedded node."""
     max_connections: int | None = None
     """The limit that the user has chosen. It includes the connections of an embedded node."""
 
@@ -290,7 +299,7 @@ def check_handler(handler: OnResult) -> OnResult:
     if problem := why_not_a_handler(handler := as_handler(handler)):
         raise InvalidConfiguration(f"handler: {problem}")
     if isinstance(handler, Router):
-        handler.discover()
+        handler.discover()  # an App imports the modules that define its tasks
     return handler
 
 
@@ -391,6 +400,7 @@ def _find_handler_name(handler: OnResult | None, variables: Mapping[str, str]) -
     if handler is None:
         return ""
     qualified_name = f"{getattr(handler, '__module__', '')}:{getattr(handler, '__qualname__', '')}"
+    # Without its prefix, the name of a function in the main script resolves to nothing, so that handler is unnamed.
     for name in (configured_name, qualified_name.removeprefix("__main__")):
         if name and is_handler_named(handler, name):
             return name
@@ -439,7 +449,8 @@ def load_max_connections(variables: Mapping[str, str]) -> int | None:
 def count_node_connections(limit: int | None) -> int:
     """Return how many connections an embedded node gets of the worker's `limit`, which is None by default. No I/O.
 
-    The receiver gets the larger half, because the application's code runs in its transactions.
+    The receiver gets the larger half, because the application's code runs in its transactions. The node never gets
+    more than it can use (NODE_CONNECTIONS). So of 10 connections it gets 4, and of 100 it gets 7.
     """
     return max(MIN_CONNECTIONS, min(NODE_CONNECTIONS, ((limit or DEFAULT_EMBEDDED_CONNECTIONS) - 1) // 2))
 

@@ -5,9 +5,12 @@ stores them in MySQL and yields a decision for each: `Acknowledge` (it is commit
 again later) or `Pause` (the database is unavailable). This module counts, logs and traces each decision, and passes it
 on to Orbit.
 
-Orbit gives each delivery a limited number of *attempts* (its budget), and leases it to one receiver at a time. "The
-handler" in comments is the user's function that runs in the storing transaction, while `event.handler` is the name of
-the task's type.
+Orbit *leases* a delivery to one receiver at a time, until a deadline. The delivery's `epoch` numbers these leases, from
+1. It also has a limited number of *attempts* (its budget), but a lease that fails only uses one up if the decision says
+`uses_attempt`. An event that has merely waited too long keeps its attempt.
+
+"The handler" in comments is the user's function that runs in the storing transaction, while `event.handler` is the name
+of the task's type. The `Tally` has this process's counters, for its metrics and health checks.
 
 An `exactly_once` task is a special case. Its worker only hands the payload back as the result, and the task's real
 function, its *body*, runs here, in the transaction that stores this result.
@@ -91,13 +94,26 @@ class DeliveryHandler:
     async def __call__(self, deliveries: Sequence[Delivery], end: End) -> None:
         """Store the events, and call `end` for each delivery as soon as its event is decided.
 
-        `end` acknowledges deliveries if it is given None, and otherwise releases them as the given exception says.
+        `end` acknowledges deliveries if it is given None, and otherwise releases them as the given exception says. A
+        decision takes one of three paths:
 
-        Safe to cancel: an event whose transaction had begun is then reported as unconfirmed.
+        1. The event is committed. Its delivery is acknowledged.
+        2. A function with retry rules of its own, such as the body of a Celery task, has failed, and has raised
+           `Retrying` or `GivingUp`. `OwnRetries` chooses the delay, or records the final failure in the quarantine.
+        3. Anything else has kept the event from being stored. It is logged and offered to the quarantine, and its
+           delivery is released.
+
+        In the last two, a task may have given up for good. Its delivery is then released like the others, and
+        *discarded* in Orbit at the end, so that it never comes again.
+
+        Safe to cancel: an undecided event is then counted as unconfirmed if it may be committed, and otherwise as
+        unavailable.
         """
         started_at = time.monotonic()
         spans = self._start_spans(deliveries)
-        clock_offset_s = lease_clock.from_monotonic(0.0)  # the queue's deadlines are times of the lease clock
+        # A delivery's deadline is a monotonic time. The queue uses the lease clock instead, which differs from that by
+        # the time for which the machine was suspended.
+        clock_offset_s = lease_clock.from_monotonic(0.0)
         last_applied_at = self._tally.last_applied_at
         undecided = {
             position: Entry(
@@ -125,7 +141,8 @@ class DeliveryHandler:
                         end(decided, None)
                         continue
                     if (own_decision := _own_retry_decision(decision)) is not None:
-                        (delivery,) = decided  # a call is for one event, and no other event shares its exception
+                        # Such a function is called for one event, so its exception decides about no other.
+                        (delivery,) = decided
                         release = await self._own_retries.prepare_release(delivery, own_decision)
                         if release.cause == DISCARDED:
                             given_up.append(delivery.delivery_id)
@@ -136,8 +153,9 @@ class DeliveryHandler:
                     )
                     if isinstance(decision.error, Discarded):
                         # The event is discarded in the quarantine, but Orbit still delivers it. If it is for the body
-                        # of a Celery task, that task may have given up by itself, in a process that died before it told
-                        # Orbit. No operator would finish that discard, so it is done here.
+                        # of a Celery task, that task may have given up by itself (path 2), in a process that died
+                        # before it told Orbit. No operator would finish that discard, so it is done here.
+                        # `handed_back_versions` reads the tag in the result that tells which kind of body it is for.
                         given_up += [
                             delivery.delivery_id
                             for delivery in decided
@@ -154,7 +172,10 @@ class DeliveryHandler:
             raise
 
     def invalid(self, delivery: InvalidDelivery) -> None:
-        """Report a delivery whose event the SDK could not read, and let it wait like any other that has failed."""
+        """Report a delivery whose event the SDK could not read, and offer its text to the quarantine.
+
+        The SDK calls this. It always raises RetryLater, so that the delivery waits like any other that has failed.
+        """
         self._tally.count(Outcome.INVALID)
         self._count_attempt(delivery.attempt, delivery.attempt_budget)
         _log.error(
@@ -171,6 +192,7 @@ class DeliveryHandler:
     def _report_failures(
         self, deliveries: Sequence[Delivery], entries: Sequence[Entry], decision: Release | Pause, *, none_applied: bool
     ) -> None:
+        """Report events that were not stored. `none_applied`: this process has applied none since the batch began."""
         for delivery, entry in zip(deliveries, entries, strict=True):
             self._report_not_stored(delivery.delivery_id, delivery.attempt_budget, entry, decision)
             if isinstance(decision.error, HandlerFailed) and not decision.error.unknown_type:
@@ -219,7 +241,8 @@ class DeliveryHandler:
     def _is_outage_already_logged(self, outcome: Outcome) -> bool:
         """Whether to keep an UNAVAILABLE event out of the log, because this outage has already logged one.
 
-        The first call in an outage returns false, and remembers the outage.
+        `health.outage` says whether the database is unavailable now, and `health.outages` counts the outages so far.
+        The first call in an outage returns false, and remembers that count as the outage's number.
         """
         if outcome is not Outcome.UNAVAILABLE or not self._queue.health.outage:
             return False
@@ -269,9 +292,9 @@ def _exception_for_sdk(decision: Release | Pause) -> Exception:
         # For the SDK, `started` means that the delivery uses up an attempt.
         return Unavailable(started=decision.uses_attempt)
     if decision.delay_s is None:
-        return decision.error
-    # The two only differ for an older Orbit, which ignores delays. There, `NeverAtOnce` always uses an attempt, so that
-    # an event whose handler fails is not redelivered without end.
+        return decision.error  # an ordinary exception uses an attempt, and the event comes again when its lease ends
+    # `NeverAtOnce` and `RetryLater` only differ for an older Orbit, which ignores delays. There, `NeverAtOnce` always
+    # uses an attempt, so that an event whose handler fails is not redelivered without end.
     retry_class = NeverAtOnce if isinstance(decision.error, HandlerFailed) else RetryLater
     return retry_class(decision.delay_s, started=decision.uses_attempt, cause=_release_cause(decision))
 

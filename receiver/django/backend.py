@@ -123,6 +123,7 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
         if not apps.is_installed(RECEIVER_APP):
             return [checks.Error(f'TASKS[{self.alias!r}] needs "{RECEIVER_APP}" in INSTALLED_APPS', id="receiver.E001")]
         try:
+            # Build the outbox row of a made-up task, only to validate the options. Nothing is written.
             build_row(DJANGO_TASK_HANDLER, None, "key", self._submit_options("task", "queue"))
         except (sdk.InvalidRequest, TypeError) as error:
             return [checks.Error(f"TASKS[{self.alias!r}]['OPTIONS']: {error}", id="receiver.E002")]
@@ -134,7 +135,8 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
             super().validate_task(task)
         else:
             self._api.BaseTaskBackend.validate_task(self, task)
-        app.note_task(task.module_path, _to_app_queue(task.queue_name))  # Django has no list of its tasks
+        # Django has no list of its tasks, but validates each when it is defined. So the App learns their names here.
+        app.note_task(task.module_path, _to_app_queue(task.queue_name))
 
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
         """Write the task into the outbox. Raises InvalidTask, TypeError, and InvalidRequest beyond Orbit's limits."""
@@ -165,10 +167,12 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
         if once.is_wholly_once(task.func):  # `@once` covers the whole function, so repeating the task is safe
             options = {"max_attempts": once.DEFAULT_MAX_ATTEMPTS, **options, "idempotent": True}
         try:
-            # With empty QUEUES, Django allows any name, which no worker could know.
+            # If the setting QUEUES is empty, Django allows any queue name. A worker cannot know such names in advance,
+            # so those tasks go to the default queue.
             self._dispatchers.get(task.queue_name, _DISPATCHERS[DEFAULT_QUEUE]).submit(call, key=key, **options)
         except outbox.NoTransaction as no_transaction:
-            # Unlike `submit`, `enqueue` needs no transaction.
+            # `submit` refuses to write outside of a transaction, but Django's `enqueue` must work there too. The
+            # exception has the validated row, so commit that by itself.
             outages.retry_during_outage(partial(sending.commit, no_transaction.row))
         api.signals.task_enqueued.send(type(self), task_result=result)
         return result
@@ -206,9 +210,12 @@ def _get_dispatcher(queue_name: str) -> AppTask[TaskCall, AttemptOutcome, Any]:
 def _make_key(path: str) -> str:
     """Return the idempotency key of a new task.
 
-    The key is random, except in the application's function for a result. That can be called again after a restore, so
-    its tasks get keys that are derived from the result's event. A function for a batch of results has no single event.
-    It should pass a key, but `enqueue` has no parameter for one, so this only warns, and returns a random key.
+    The key is normally random. But `enqueue` may be called by a result handler, the application's function that
+    processes another task's result. After a restore, that handler can be called again for the same result, and must not
+    submit a second task. So `generate_key` then derives the key from that result's event.
+
+    A handler for a batch of results has no single event, and `generate_key` raises NotDerivable. Such a handler should
+    pass a key, but `enqueue` has no parameter for one. So this only warns, and returns a random key.
     """
     try:
         return generate_key(path)
@@ -223,7 +230,17 @@ def _to_orbit_priority(priority: int) -> int:
 
 
 def _run_attempt(call: TaskCall, context: sdk.TaskContext) -> AttemptOutcome:
-    """Run one attempt of a Django task. An exception of a signal's listener is logged, and does not fail the task."""
+    """Run one attempt of a Django task, in a worker. It ends in one of these ways:
+
+    - The task returns a value, and this returns it in an `AttemptOutcome`, which becomes the task's result.
+    - The task cannot be imported. This raises a retryable WorkerFailure, by which Orbit learns that an attempt failed.
+    - The task raises an exception, or its value cannot be stored. This raises WorkerFailure with the traceback in its
+      `details`. It is retryable if the backend's OPTIONS say `idempotent`, or list the exception in `retry_on`. If the
+      task has itself raised WorkerFailure, its code and its choice about a retry are kept.
+    - The worker stops the task. That exception passes through, and `task_finished` is not sent.
+
+    An exception of a signal's listener is logged, and does not fail the task.
+    """
     now = timezone.now()
     outcome = AttemptOutcome(attempt=context.attempt_number, started_at=now, finished_at=now)
     try:
@@ -236,14 +253,16 @@ def _run_attempt(call: TaskCall, context: sdk.TaskContext) -> AttemptOutcome:
         raise sdk.WorkerFailure("TASK_NOT_LOADED", retryable=True, details=outcome) from error
     backend = result.task.get_backend()
     if (attempt := ATTEMPT.get()) is not None:
-        # All Django tasks share the dispatcher, so `once` cannot see from that whether this one may be repeated.
+        # `attempt` is the worker's record of the running attempt, which `@once` reads. All Django tasks share the
+        # dispatcher, so the dispatcher's own options cannot say whether this task may be repeated.
         attempt.is_idempotent = backend.options.get("idempotent", False)
     api.signals.task_started.send_robust(type(backend), task_result=result)
     try:
         context_args = [api.base.TaskContext(task_result=result)] if result.task.takes_context else []
         # While MySQL is unavailable, an `enqueue` in the task waits for it, until the task is told to stop.
         with outages.waiting_out_outages(outages.OutageWaiter(context.cancelled.wait)):
-            # This also waits for the open transactions of `once` in the task's threads, and lets no new one begin.
+            # `call_to_end` calls the task. It then waits for the transactions of `@once` that are still open in the
+            # task's threads, and lets no new one begin.
             value = call_to_end(attempt, partial(result.task.call, *context_args, *result.args, **result.kwargs))
         if attempt is not None:
             attempt.transactions.reopen()  # listeners of the signal `task_finished` may begin transactions again
@@ -257,9 +276,11 @@ def _run_attempt(call: TaskCall, context: sdk.TaskContext) -> AttemptOutcome:
         # The signal is sent inside the `except` block, so that Django logs the traceback.
         api.signals.task_finished.send_robust(type(backend), task_result=finished_result(api, result, outcome))
         if isinstance(error, sdk.WorkerFailure):
-            raise sdk.WorkerFailure(error.code, error.retryable, outcome, retry_after_s=error.retry_after_s) from error
+            raise sdk.WorkerFailure(
+                error.code, retryable=error.retryable, details=outcome, retry_after_s=error.retry_after_s
+            ) from error
         retryable = backend.options.get("idempotent", False) or may_retry(error, getattr(backend, "retry_on", ()))
-        raise sdk.WorkerFailure(TASK_RAISED, retryable, outcome) from error
+        raise sdk.WorkerFailure(TASK_RAISED, retryable=retryable, details=outcome) from error
     api.signals.task_finished.send_robust(type(backend), task_result=finished_result(api, result, outcome))
     return outcome
 

@@ -5,10 +5,16 @@ event, on the receiver's own connection. So during a call (`CallScope`), `django
 DatabaseWrapper that sends its SQL through that connection, inside a real `atomic` block. Several calls can share one
 transaction. The block is left when the receiver knows whether it has committed, so Django runs `on_commit` itself.
 
-_ConnectionStore              gives the special wrapper to the code of a call, and the usual one to all other code
-_AtomicBlock                  enters and leaves the block
-_make_wrapper_class           builds the class of the wrapper
-_DriverConnection, _Cursor    stand in for the database driver below the wrapper
+One call goes through these steps:
+
+1. Before the handler runs, `_share_transaction` gives the call an `_AtomicBlock`.
+2. The handler uses the ORM. `_ConnectionStore` gives it the block's wrapper, while all other code gets the usual one.
+   The first use enters the block. Below the wrapper, `_DriverConnection` and `_Cursor` stand in for the driver.
+3. The handler ends. `_AtomicBlock.end_call` fails the event if Django wants a rollback, and collects the *hooks*, which
+   are the functions that the handler has passed to `on_commit`.
+4. The receiver commits or rolls back, without Django.
+5. `_AtomicBlock._leave` leaves the block with that outcome. Django then calls `commit` or `rollback` on
+   `_DriverConnection`, which sends nothing. After a commit, it calls the wrapper's `run_and_clear_commit_hooks`.
 
 Some Django plugins, such as query caches, replace the methods of `Atomic`, and keep what they know about the
 transaction in thread-local values. With such a plugin, the calls of one transaction share one block and one thread.
@@ -20,6 +26,8 @@ the oldest and the newest supported version.
 Of a `CallScope`, this module uses:
 
 - `dbapi`, the receiver's connection. Its `fail` keeps the event from being stored, and `refuse` also raises NotAllowed.
+  Its `application` describes the MySQL session, such as the name of its database.
+- `returned`, true if the handler has raised nothing, and `succeeded`, true if nothing else has failed the event either.
 - `thread`, in which the call's blocking code runs. With `keep_alive`, it stays for the work after the COMMIT.
 - `django_state`, in which this module keeps the call's `_AtomicBlock`.
 - `end_callbacks`, which run when the handler has ended, and `outcome_callbacks`, which run when the transaction has.
@@ -86,7 +94,7 @@ _log: Final = get_logger(__name__)
 
 
 def install() -> Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]:
-    """Replace Django's store of connections, once. Return the hook that must be awaited before each call."""
+    """Replace Django's store of connections, once. Return the function that must be awaited before each call."""
     if not isinstance(connections._connections, _ConnectionStore):  # noqa: SLF001
         connections._connections = _ConnectionStore(connections._connections)  # noqa: SLF001
     return _share_transaction
@@ -116,7 +124,11 @@ class _ConnectionStore:
 
 
 async def _share_transaction(call: CallScope, earlier_calls: Sequence[CallScope]) -> None:
-    """Give a call its `atomic` block and its thread. `earlier_calls` have run in the same transaction."""
+    """Give a call its `atomic` block and its thread.
+
+    `earlier_calls` have run in the same transaction, and wait for its outcome. With a plugin, this call takes over
+    their block and their thread. Otherwise, it gets its own.
+    """
     if earlier_calls and earlier_calls[0].django_state.is_shared:
         block = earlier_calls[0].django_state
     else:
@@ -163,7 +175,8 @@ class _AtomicBlock:
     """The `atomic` block that stands for the event's transaction in Django.
 
     `call` is the call that uses the block now. `is_shared` is true if a plugin makes all calls of the transaction use
-    the same block. `hooks` has the `on_commit` functions of each call.
+    the same block. `hooks` has the `on_commit` functions of each call. `is_leaving` becomes true when `_leave` begins,
+    and tells Django's own call of `commit` from one by the handler.
 
     Without a plugin, the block is only entered when the handler first uses Django's connection, and only left if there
     are `on_commit` functions. Nothing can observe the difference, and it saves time.
@@ -196,6 +209,8 @@ class _AtomicBlock:
         call, wrapper = self.call, self._wrapper
         if wrapper is None:
             return
+        # Django sets `needs_rollback` after `set_rollback(True)`, and after a failed write of the ORM, whose error it
+        # keeps in `rollback_exc`. If the handler has returned nevertheless, it has caught that error.
         if wrapper.needs_rollback:
             if (error := wrapper.rollback_exc) is not None and call.returned:
                 error.add_note(_CAUGHT_ERROR_ADVICE)
@@ -212,7 +227,7 @@ class _AtomicBlock:
         without `on_commit`. A cache thus drops what the handler has changed, which is right in either case, and nothing
         announces a commit.
         """
-        if self.is_leaving:
+        if self.is_leaving:  # each call of a shared block has registered this method, but only the first one acts
             return
         self.is_leaving = True
         if outcome.committed is None and self.is_shared:
@@ -235,8 +250,10 @@ class RolledBack(Exception):
 def _wait_for_old_session(alias: str, wait_sql: str) -> None:
     """Block until the session of an unconfirmed COMMIT can no longer commit. Give up on any error but a lock timeout.
 
-    If a plugin invalidated its cache earlier, a web request could cache the old row again just before the COMMIT takes
-    effect.
+    `wait_sql` is a query that blocks until that session has committed or rolled back, or is empty if there is none.
+
+    Leaving the block makes a plugin invalidate its cache. If that happened without this wait, a web request could cache
+    the old row again just before the COMMIT takes effect.
     """
     while wait_sql:
         try:
@@ -294,6 +311,7 @@ def _make_wrapper_class(original_class: type) -> type:
 
         def on_commit(self, func: Any, robust: bool = False) -> None:
             call = self._block.call
+            # `called` unwraps a partial or a callable object, and returns the function that would really run.
             if callable(func) and (iscoroutinefunction(inner := called(func)) or isinstance(inner, SyncToAsync)):
                 call.dbapi.refuse(_ASYNC_HOOK)
             super().on_commit(func, robust)

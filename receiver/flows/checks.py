@@ -13,6 +13,15 @@ these cases, so none is taken on the members' rows.
 
 Two kinds of row are *urgent*, and are checked in every round: one that was cancelled, and one that could not be
 released because the application had locked it.
+
+A member's state is PENDING until its task ends, and then that of its result, such as SUCCEEDED or FAILED. Three more
+states come from the outbox: MISSING (no task has this key), REFUSED and DISCARDED. The join's own state is one of:
+
+UNKNOWN          only just created, and without members yet
+WAITING, HELD    its row is blocked; HELD means that a member has failed or is missing
+READY            its row should be released, but was locked
+RELEASED         its row is not blocked any more
+CLOSED           it is over, as after a cancellation
 """
 
 from __future__ import annotations
@@ -110,11 +119,20 @@ class JoinChecker:
             raise failure
 
     async def _check_batch(self, rows: Sequence[blocked.DueRow], tx: Transaction) -> bool:
-        """Check one batch of `_split_into_batches`, and return whether a task was released."""
+        """Check one batch of `_split_into_batches`, and return whether its members' states have released a task.
+
+        1. If the rows are new, create their joins. A batch has either only new rows, or none.
+        2. Read, without locks, what is known of the members, which rows were cancelled, and the joins themselves.
+        3. Lock only the joins that have something to do: a cancellation, news of a member, or the state READY.
+        4. Release the cancelled rows. For the others, `joins.count_members` records the news, and releases the row if
+           it has nothing left to wait for.
+        """
         queue_id, by_id = rows[0].queue_id, {row.join_id: row for row in rows}
         if rows[0].new_bytes:
             for join in await changes.lock_or_create(tx, by_id, queue_id):
                 await _initialize_join(tx, join, by_id[join.id])
+        # `together` sends the queries in one round trip. `queue_id` is that of the rows, which can be NO_QUEUE, while
+        # `own` is always this receiver's queue.
         members, revoked, stored_joins = await tx.together(
             (lookups.OPEN_MEMBERS, {"ids": list(by_id), "names": list(self._names())}),
             (blocked.CANCELLED, {"keys": [row.key for row in rows], "queue_id": queue_id, "own": self._queue_id}),
@@ -127,13 +145,14 @@ class JoinChecker:
         locked = await changes.lock(tx, cancelled.union(updates, ready))
         for join in locked:
             # A cancelled task is released too. A worker then finds the revocation and does not call the task, which
-            # so gets a result like any other cancelled one.
+            # so gets a result like any other cancelled one. With `may_be_replay=False`, it is never set aside.
             is_cancelled = join.id in cancelled and join.state in OPEN_JOIN_STATES
             if is_cancelled and await joins.release(tx, join, may_be_replay=False):
                 await changes.close(tx, join)
         uncancelled = [join for join in locked if join.id not in cancelled]
-        # `may_be_replay`: if the row was written while an old result was processed again, its task may have run before.
-        # It is then set aside until `compare` has asked Orbit.
+        # After a restore, a *replay* processes old results again, and writes the rows of their follow-up tasks again.
+        # Such a task may have run before. So with `may_be_replay`, the release of a row that a replay has written sets
+        # it aside as refused, until `compare` has asked Orbit.
         released = await joins.count_members(tx, uncancelled, updates, may_be_replay=True)
         if released or cancelled:
             # Wake the relay, which sends the outbox's rows, as soon as this transaction has ended.
@@ -152,7 +171,11 @@ async def _claim_due_rows(queue_id: str, tx: Transaction) -> list[blocked.DueRow
 def _split_into_batches(
     rows: Iterable[blocked.DueRow], sizes: Mapping[str, int | None]
 ) -> Iterator[list[blocked.DueRow]]:
-    """Divide rows among transactions. New ones stay apart, so that each transaction locks all its joins at once."""
+    """Divide rows among transactions. `sizes` has the number of members of each join that exists.
+
+    New rows are never mixed with others. Their joins are locked when they are created, and the others' only later, so a
+    mixed batch would lock in two steps. To avoid deadlocks, all joins must be locked in the order of their ids.
+    """
     rows_by_kind: dict[tuple[str, bool], list[blocked.DueRow]] = defaultdict(list)
     for row in rows:
         rows_by_kind[row.queue_id, bool(row.new_bytes)].append(row)
@@ -170,7 +193,11 @@ def _split_into_batches(
 
 
 async def _initialize_join(tx: Transaction, join: Join, row: blocked.DueRow) -> None:
-    """Move the keys in a row's `after` into its locked join, unless another process has done so or has the row."""
+    """Move the keys in a row's `after` into its locked join, as one PENDING member for each key.
+
+    No keys are read if another process has already moved them, or has locked the row. If they cannot be decoded, the
+    row is refused as damaged.
+    """
     row_id = {"key": row.key, "queue_id": row.queue_id}
     locked_rows = await tx.fetch(blocked.TRY_LOCK_KEYS, row_id)
     try:
@@ -186,6 +213,7 @@ async def _initialize_join(tx: Transaction, join: Join, row: blocked.DueRow) -> 
     # If the join has existed before, the row's key is being used again after a discard. A new `run` number then
     # separates the new members from the old ones.
     run = join.run + (join.state != JoinState.UNKNOWN)
+    # Only the members of Celery's chords use `added` and `position`.
     member = {"join_id": join.id, "run": run, "added": False, "position": None, "state": PENDING}
     keys = sorted(set(after_option.keys))
     join_values: dict[str, Any] = {"id": join.id, "any_end": after_option.any_end, "run": run, "size": len(keys)}
@@ -217,10 +245,15 @@ def _find_member_updates(rows: Iterable[Sequence[Any]]) -> dict[str, dict[str, j
 def _member_state(in_outbox: str | None, reason: str | None, in_view: str | None) -> str:
     """Return a member's state by one row of the outbox, and by the view of that row's task.
 
-    MISSING means that there is no task to wait for. The three reasons are about a result that was refused: an operator
-    has discarded it, or has resubmitted its work as a new task. That task is UNFOLLOWED if it cannot be traced back to
-    the member. A row `is_set_aside` if it is refused or discarded, unless it only waits for a replay to compare it with
-    Orbit.
+    `in_outbox` and `reason` are the row's columns `state` and `reason`, and `in_view` is the state in the view. Each is
+    None if there is none. Three reasons say what an operator has done after the receiver refused the member's result:
+
+    - RESUBMITTED: its work was submitted as a new task, so the member is pending again.
+    - UNFOLLOWED: the same, but the new task cannot be traced back to the member, so there is no task to wait for.
+    - RESULT_DISCARDED: the result was given up.
+
+    Without a view or such a reason, the member is pending, unless its row `is_set_aside`: it is refused or discarded,
+    and does not merely wait for a replay to compare it with Orbit. The member is then REFUSED or DISCARDED.
     """
     if in_outbox is None or reason == successors.UNFOLLOWED:
         return MISSING
@@ -230,4 +263,5 @@ def _member_state(in_outbox: str | None, reason: str | None, in_view: str | None
         return in_view
     if reason == successors.RESULT_DISCARDED:
         return "DISCARDED"
-    return in_outbox.upper() if Progress(in_outbox, reason, None, None, None, None).is_set_aside else PENDING
+    progress = Progress(state=in_outbox, reason=reason, task_id=None, result=None, event_text=None, request=None)
+    return in_outbox.upper() if progress.is_set_aside else PENDING

@@ -7,6 +7,14 @@ made the statement.
 
 The *handler* is the function that the receiver calls for a task's result, an *event*. Several events can share one
 transaction, which only the receiver may commit. An async handler runs on the event loop, and a plain one in a thread.
+
+The DB-API is blocking, but the receiver's connection is async. So `send` has two ways to wait for the coroutine
+`_send`. On the event loop, SQLAlchemy runs the blocking code in a greenlet, which `await_only` suspends. A thread asks
+the event loop to run the coroutine, and blocks until that is done.
+
+When the handler is over, the receiver calls `end`, and the connection refuses all further statements. If the call has
+succeeded, it then calls `clean_up`. If the call is to be repeated, it calls `undo`. After a failure, it rolls the whole
+transaction back.
 """
 
 from __future__ import annotations
@@ -78,10 +86,11 @@ class GuardedConnection(PoolProxiedConnection):
 
     - `application` describes the MySQL session: its database, its SQL mode and its limits.
     - `failure` is the first error that keeps the event from being stored, even if the handler has caught that error.
-    - `on_late` is called for each statement that comes after `end`.
-    - `is_used_by_thread` is true once a plain function has used its SyncTransaction in a thread.
+    - `on_late` is called for each statement that comes after `end`, to report that mistake of the handler.
+    - `is_used_by_thread` is set when a plain function, in its thread, uses its argument `transaction`.
     - If `undoable` is true, a savepoint precedes the first statement, so that the call can be undone and repeated. That
-      is needed if a function turns out to belong on the event loop instead of in a thread, or the reverse.
+      is needed if the receiver has guessed wrong whether a function is async, as for a lambda that wraps another one.
+      It then repeats the call on the event loop instead of in a thread, or the reverse.
     - `is_reporting_outcome` is true once the real transaction has ended, and SQLAlchemy and Django are being told so.
       `commit` is then accepted.
     """
@@ -141,6 +150,8 @@ class GuardedConnection(PoolProxiedConnection):
     def send(self, sql: str) -> Result:
         """Run SQL whose parameters are already filled in, from a thread or from a greenlet on the event loop.
 
+        If the statement sets a savepoint, that is added to the sender's OPEN_SAVEPOINTS.
+
         Raises NotAllowed, the driver's errors, and StatementFailed after an error that has ended the transaction.
         """
         if not self.ended:
@@ -148,8 +159,9 @@ class GuardedConnection(PoolProxiedConnection):
                 try:
                     sent = await_only(self._send(sql))
                 except MissingGreenlet as error:
-                    # Code on the event loop has used a blocking session, which a plain function has passed to it from
-                    # its thread. The statement is not sent. That code may catch the error, so record it too.
+                    # Blocking code has run on the event loop outside of a greenlet, so it cannot wait, and the
+                    # statement is not sent. If a plain function has passed its session from its thread to that code,
+                    # also fail the event, because that code may catch the error.
                     if self.is_used_by_thread:
                         self.fail(error)
                     raise
@@ -177,6 +189,7 @@ class GuardedConnection(PoolProxiedConnection):
             raise futures.CancelledError from None  # an Exception, so that the thread's code cleans up as after others
 
     async def _send_for_thread(self, sql: str) -> _ResultAndSavepoint | None:
+        """Run `_send` for a thread, and register the asyncio task meanwhile, so that `end` can cancel it."""
         task = asyncio.current_task()
         assert task is not None
         self._thread_tasks.add(task)
@@ -200,7 +213,7 @@ class GuardedConnection(PoolProxiedConnection):
                 except NotAllowed as refusal:
                     self.fail(refusal)
                     raise
-                if timestamps.MARK in sql:
+                if timestamps.MARK in sql:  # `escape` has marked a datetime
                     sql = await self._convert_timestamps(sql)
                 data = sql.encode()
                 if len(data) + 1 >= self.application.max_allowed_packet:
@@ -209,6 +222,7 @@ class GuardedConnection(PoolProxiedConnection):
                 if self.undoable and not self._has_sent_sql:
                     await self.transaction.run_as_application(b"SAVEPOINT `before call`")
                 self._has_sent_sql = True
+                # `run_as_application` uses the session settings of the user's application instead of the receiver's.
                 return await self.transaction.run_as_application(data), savepoint
         finally:
             self._pending_statements -= 1

@@ -7,6 +7,9 @@ An *event* is a task's result. The *backlog* are the events that Orbit has yet t
 table of tasks to submit to Orbit, and a *flow* is a task that waits there for other tasks. A restore can lose either
 side's data: events are *missing* if Orbit has them as acknowledged but the database lacks them, and tasks are *lost* if
 the outbox has them as submitted but Orbit lacks them.
+
+`lanes` is a pool of connections to MySQL. `as_typed` rewrites the commands in a message into the form that works in
+this project, such as with `manage.py`.
 """
 
 from __future__ import annotations
@@ -72,6 +75,7 @@ _NO_TABLE_ADVICE: Final = (
     " `receiver replay --missing`"
 )
 
+# For the dashboard, a search that has found nothing is not repeated for a minute. Findings are never cached.
 _LOST_TASKS_CACHE: Final = EmptySearchCache[RecentLostTasks](has_findings=lambda lost: bool(lost.tasks.keys))
 _STALLS_CACHE: Final = EmptySearchCache[StallReport](has_findings=lambda stalls: bool(stalls.stalled))
 
@@ -81,7 +85,7 @@ T = TypeVar("T")
 class Survey(NamedTuple):
     """The `fields` that `receiver status` prints, the problems, and a message for each check that is `unanswered`.
 
-    `warnings` are not certain to be problems, so they change the verdict, but not the exit code.
+    `warnings` are not certain to be problems, so they change the summary sentence of `status`, but not its exit code.
     """
 
     fields: dict[str, Any]
@@ -102,7 +106,11 @@ class Survey(NamedTuple):
 
 
 class Symptoms(TypedDict):
-    """What the receiver's tables show of possible trouble. These are keyword arguments of `find_problems`."""
+    """What the receiver's tables show of possible trouble. These are keyword arguments of `find_problems`.
+
+    `mistakes` are recorded misuses in the user's handler, such as a write outside of the event's transaction. `paused`
+    says that the receiver waits for the end of a restore. `beat` is the lease of the worker that sends periodic tasks.
+    """
 
     mistakes: list[RecordedMistake]
     paused: bool
@@ -132,6 +140,13 @@ async def run_survey(
     is_brief: bool = False,
 ) -> Survey:
     """Query the database and Orbit, and return the findings. Safe to cancel.
+
+    The survey has four phases. The second and the fourth are skipped unless both the database and Orbit have answered.
+
+    1. Read the database and Orbit's backlog, side by side.
+    2. Compare the two, to find missing events and lost tasks.
+    3. Merge the answers into the fields to print, and let `find_problems` judge them.
+    4. Search for flows that cannot go on.
 
     `instance` has the fields that a running receiver has reported, or the reason why it has not. `compare_s` limits the
     loss check, which compares the events that Orbit has as acknowledged with those in the database.
@@ -165,6 +180,7 @@ async def run_survey(
                 _LOST_TASKS_CACHE.answer(settings.subscription_id, find_lost) if is_brief else find_lost()
             )
 
+    # Merge the answers. The entries that are popped below are only input for `find_problems`, and are not printed.
     fields: dict[str, Any] = {}
     for section in (instance, database, loss):
         if not isinstance(section, Unanswered):
@@ -199,7 +215,8 @@ async def run_survey(
         fields |= _flow_fields(flows)
     surveyed = Survey(fields, problems, unanswered)
 
-    # After a restore, the recovery can bring back a flow's tasks, so nobody should be advised to give up the flow.
+    # Search for stalled flows, unless a restore has yet to be recovered from. That recovery can bring back a flow's
+    # tasks, so nobody should be advised to give up the flow before it.
     needs_recovery = symptoms.get("paused") or fields.get("missing_at_least") or fields.get("outbox_lost_at_least")
     if outbox is None or isinstance(backlog, Unanswered) or needs_recovery:
         return surveyed
@@ -223,8 +240,10 @@ def _add_stalls(
     """Return the survey with the findings about flows that cannot go on.
 
     `stalls` are flows for which no unfinished task is left. `internal` are failing tasks that we run on Celery's
-    behalf, and `cancelled` the chords whose callback such a task should have sent. A stall that is not proven is only a
-    warning.
+    behalf, and `cancelled` the chords whose callback such a task should have sent.
+
+    A stall that is not proven is not `urgent`, and becomes a warning. An internal task that `is_over` gets no further
+    attempt, and becomes a note. Everything else is a problem.
     """
     findings = list(stall_problems(stalls))
     problems = [*surveyed.problems, *(problem for problem in findings if problem.urgent)]
@@ -309,7 +328,8 @@ async def _read_database_fields(
     if lease := symptoms["beat"]:
         beat = BeatStore(lanes, settings.scope, budget_s=QUERY_TIMEOUT_S)
         fields |= beat_status_fields(lease, [] if is_brief else await beat.entries(lease))
-    # The field stays None if `check_quarantine` finds that the quarantine (dead-letter table) cannot be used.
+    # `check_quarantine` returns the reason why the quarantine (dead-letter table) cannot be used, or None if it can.
+    # With a reason, the field stays None, which `Survey.all_problems` reports.
     fields["quarantined"] = None
     if not await lanes.read(check_quarantine, budget_s=QUERY_TIMEOUT_S):
         open_ids = await Quarantine(lanes, **settings.scope).open_delivery_ids()
@@ -320,10 +340,11 @@ async def _read_database_fields(
         oldest, newest = await queries.time_range()
         if tables.searchable and not is_brief:
             (fields["stored_last_24_h"],) = await queries.count_stored([(tables.now - DAY, tables.now + DAY)])
-    except TooLarge as error:
+    except TooLarge as error:  # the inbox has too many rows to search without an index by time
         return fields | {"note": str(error)}
     if oldest is not None and newest is not None:
         fields |= {"oldest_event_at": format_time(oldest), "newest_event_at": format_time(newest)}
+        # This is one more argument for `find_problems`: whether an event was stored a moment ago.
         fields[SYMPTOMS_KEY]["storing"] = (tables.now - newest).total_seconds() < RECENTLY_STORED_S
     return fields
 
@@ -331,8 +352,9 @@ async def _read_database_fields(
 async def _check_missing_events(check: LossCheck, coverage: dict[str, Any], within_s: float) -> dict[str, Any]:
     """Run the loss check here, so that `status` does not depend on a running receiver. Return its fields.
 
-    Two fields are added to `coverage` instead, where they survive a later error: up to when Orbit has removed its
-    events, and how many lost events are among the removed ones.
+    Orbit removes old events, so those cannot be compared or fetched again. Two fields say so: `not_compared_until` is
+    the time up to which it has removed them, and `gone_at_least` counts those of them that the database is known to
+    lack. They are added to `coverage` instead of being returned, so that they survive a later error.
     """
     try:
         async with asyncio.timeout(within_s):

@@ -3,7 +3,8 @@
 The outbox is the table into which an application commits its tasks, and the *relay* submits them from there to Orbit.
 The column `request` holds the JSON that the relay submits, without the queue's id. For a task with the option `after`,
 a second JSON document with those keys follows in the same column. `key` always means a task's idempotency key, and
-`handler` its name.
+the parameter `handler` its name. In comments, "the handler" is the application's function that processes a task's
+result, and that can submit further tasks.
 
 Every sender builds its row here. The task is validated as Orbit would validate it, so that a mistake is raised in the
 application's own call, and not later in the relay.
@@ -107,6 +108,7 @@ def build_row(
     try:
         parse_key(key, "key")
         queue_id = resolve_queue_id(queue_id, configured_queue)
+        # Read the JSON back in two forms for validation: `document` has plain JSON values, and `request` typed fields.
         text = _encode_task(task_of(_PLACEHOLDER_QUEUE, handler, payload, **task_options))
         document: Any = strict.parse(text, max_bytes=len(text))
         request = convert(text, SubmitTask)
@@ -129,6 +131,7 @@ def build_row(
         # As hexadecimal digits, no character set of the application's connection can change it.
         "request_hex": text.hex(),
         "request_bytes": len(text),
+        # The INSERT compares this digest with that of a row that has the same key, to tell whether it is the same task.
         "request_sha256": submission.digest(request, document["payload"]),
         # By this much the row is backdated. The relay sends the oldest rows first, so this expresses priority.
         "head_start_s": head_start_s(request, datetime.now(UTC).replace(tzinfo=None)),
@@ -138,6 +141,7 @@ def build_row(
         # In releases up to 0.4.0, the default timeout was an hour even if an attempt needed more, so the same call gave
         # another digest. With this second digest, the INSERT recognises a row of such a release as the same task.
         row["earlier_sha256"] = submission.digest(earlier, document["payload"])
+    # A task with `after` is written as blocked, so that no relay sends it before those other tasks have finished.
     return as_blocked_row(row, after) if (after := parse_after(key, after_option, any_end)) else row
 
 
@@ -167,12 +171,14 @@ def with_payload_comparison(row: dict[str, Any], key: str) -> dict[str, Any]:
     hex_length = 2 * row["request_bytes"]
     request, after_hex = bytes.fromhex(row["request_hex"][:hex_length]), row["request_hex"][hex_length:]
     task = _decode_compared(request)
+    # The version of an encrypted task names its encryption key, so `key_id_in` tells whether the payload is encrypted.
     if key_id_in(task.handler_version) and (digests := (task.labels or {}).get(DIGEST_LABEL)):
         return row | {"digests_hex": digests.encode().hex()}
     as_written = bytes(task.payload)
     # The payload is stored with its JSON fields sorted, so that equal payloads have equal texts. Release 0.4.0 has
     # stored them in their original order, so the INSERT accepts either form.
     canonical = strict.canonical(strict.parse(as_written, max_bytes=len(as_written)))
+    # BEFORE_PAYLOAD is the text `,"payload":`, so this replaces only the value of that field.
     request = request.replace(BEFORE_PAYLOAD + as_written, BEFORE_PAYLOAD + canonical, 1)
     stored = {"request_hex": request.hex() + after_hex, "request_bytes": len(request)}
     # AFTER_PAYLOAD is the text that follows the payload. With it, a payload cannot match the beginning of a longer one.
@@ -203,6 +209,7 @@ def check_option_names(options: Mapping[str, object], known: Mapping[str, object
 
 def decode_request(request: str | bytes, queue_id: str) -> SubmitTask:
     """Decode the column `request`. Raises InvalidJSON or msgspec.ValidationError if somebody has damaged it."""
+    # Undo what `build_row` has done: drop the keys of `after`, and put the queue's id back in place of the first "{".
     stored = without_keys(request.encode() if isinstance(request, str) else request)
     text = _json_prefix(queue_id or _PLACEHOLDER_QUEUE).encode() + stored[1:]
     strict.parse(text, max_bytes=len(text))  # as in `build_row`; msgspec alone has no limit for nesting

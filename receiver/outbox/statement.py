@@ -3,7 +3,7 @@
 The rest of this module guards against the mistakes that would lose a task or submit it wrongly: a statement that is
 never executed, a connection with autocommit, and an `after` with an unknown key. For that, importing this module adds
 event listeners to all SQLAlchemy engines. They leave the application's own statements alone. The import also wraps
-`Session.get_bind`, so that a session with `binds` finds an engine for the outbox.
+`Session.get_bind`, so that a session with `binds` (an engine for each model or table) finds an engine for the outbox.
 
 A *handler* is the application's function that applies a result, and CURRENT_CALL is its running call, if any. Only the
 parameter `handler` of `task` means something else: the name of the task's type.
@@ -51,7 +51,10 @@ NOT_EXECUTED_MESSAGE: Final = (
 
 _NO_SUCH_SAVEPOINT: Final = 1305
 _NEWEST_GUARD: Final[ContextVar[Callable[[], _ExecutionGuard | None]]] = ContextVar("newest task", default=lambda: None)
-"""A weak reference to the guard of the statement that was last built in this context."""
+"""A weak reference to the guard of the statement that was last built in this context.
+
+A strong one would keep the guard alive, and so delay its warning.
+"""
 
 _log: Final = get_logger(__name__)
 
@@ -100,7 +103,8 @@ def build_insert(row: dict[str, Any]) -> TaskInsert:
             check()
     caller = sys._getframe(2)  # noqa: SLF001 - documented
     awaited_keys = after.required_keys(row)
-    # The guard keeps one of the column values, and SQLAlchemy has to ask for it. That is how it notices the execution.
+    # The value of the column `request` (the task's JSON, in hexadecimal) moves from the row into the guard. SQLAlchemy
+    # has to ask the guard for it when it executes the statement, and that is how the guard notices the execution.
     guard = _ExecutionGuard(row.pop("request_hex"), caller.f_code.co_filename, caller.f_lineno)
     _NEWEST_GUARD.set(weakref.ref(guard))
     if call is not None:
@@ -119,7 +123,13 @@ def build_companion_statement(write: CompanionWrite) -> TextClause:
 
 
 class _ExecutionGuard:
-    """Notices whether its statement was executed, because a task that is built and dropped would be lost silently."""
+    """Notices whether its statement was executed, because a task that is built and dropped would be lost silently.
+
+    If the statement is never executed, one of two things happens:
+
+    - If a handler has built it, the end of that call fails the transaction, so that the result is not stored.
+    - Otherwise, the guard logs an error and warns when it is garbage collected, unless `excuse` was called.
+    """
 
     def __init__(self, request_hex: str, file: str, line: int) -> None:
         self._request_hex, self._file, self._line = request_hex, file, line
@@ -142,7 +152,7 @@ class _ExecutionGuard:
     def fail_call_if_unexecuted(self, call: CallScope) -> None:
         """At the end of a call of the application's result handler, fail its transaction if it has dropped the task."""
         if self._is_unexecuted:
-            self._is_unexecuted = False
+            self._is_unexecuted = False  # the failure reports the mistake, so `__del__` need not warn too
             call.dbapi.fail(NotAllowed(NOT_EXECUTED_MESSAGE))
 
     def __del__(self) -> None:

@@ -1,16 +1,19 @@
 """`Run`, the state that all calls of `once` and `first_time` share during one attempt of a task.
 
 `once` and `first_time` make a piece of work commit only once, although its task can be attempted several times. A call
-with a key is a *step*, of which a task can have many. `Run` says under which name their receipts are stored, and when
-the attempt must stop instead of committing more. A receipt is the row by which a later attempt knows that a call has
-committed.
+to which the application gives a key of its own is a *step*, of which a task can have many. `Run` says under which name
+their receipts are stored, and when the attempt must stop instead of committing more. A receipt is the row by which a
+later attempt knows that a call has committed.
 
 Receipts belong to a history: a task together with all its retries. A history is named by the operation key (the
-idempotency key) of its first task. An operator's retry keeps that key, and so does a task that is submitted again
-because Orbit has lost it. An id of Celery would not do, because an application can use it again.
+idempotency key) of its first task, which is `task_key` here, and is not the key of a step. An operator's retry keeps
+that key, and so does a task that is submitted again because Orbit has lost it. An id of Celery would not do, because an
+application can use it again.
 
-An attempt is stopped by one of these exceptions. `attempt.record_stop` returns it, and also records it, so that it
-decides the attempt's outcome even if the task catches it.
+Each call asks `check_before_call` before it begins, and `check_before_commit` before it commits. These stop the attempt
+with one of the following exceptions, except for the last, which comes from `require_same_content`.
+`attempt.record_stop` returns the exception, and also records its class in `attempt.stop`, so that it decides the
+attempt's outcome even if the task catches it.
 
 - GaveWay: the worker is shutting down, nothing is half done, and another worker will go on.
 - CancelledOnRequest: somebody has cancelled the task, and nothing is half done.
@@ -76,12 +79,15 @@ class Run:
         """Whether the task or an operator has asked for a retry. It is false for a new attempt after a crash or a
         deploy."""
         self.is_wholly_in_once = False
-        """Whether the task is known to be wholly inside `once`, so that it calls no other function without a key."""
+        """Whether `@once` is known to wrap the task's whole function, so that the task makes no other call without a
+        key. Only Celery's subclass sets this."""
         self.places_without_key: dict[str, object] = {}
         """For each value of `scope`, the line that has called `first_time` without a key. A second line is refused."""
         self.failed_without_key: set[str] = set()
-        """The functions whose calls without a key were rolled back. The module `notes` gives a later function its own
-        receipt.
+        """The functions whose calls without a key were rolled back.
+
+        Calls without a key normally share one receipt. But if `charge()` fails and the task then commits
+        `record_failure()`, a retry must not skip `charge()`. So after a failure, another function gets its own receipt.
         """
 
     @cached_property
@@ -141,13 +147,14 @@ class Run:
         While its worker drains, as in a deploy, an idempotent task stops between two steps, and goes on in another
         worker.
         """
-        # An idempotent task that works in steps leaves nothing half done when it is interrupted. Tell Orbit's runner
-        # so.
+        # An idempotent task that works in steps leaves nothing half done when it is interrupted. Orbit's runner reads
+        # this flag when it decides the outcome of an attempt that it has interrupted.
         self.attempt.can_stop_anywhere |= is_step and self.is_idempotent
         self.check_before_commit()
         should_hand_over = (
             is_step and self.is_idempotent and self.attempt.is_draining() and self._can_resume_elsewhere()
         )
+        # If `stop` is GaveWay already, an earlier call has raised it, and the task has caught it or has other threads.
         if should_hand_over or self.attempt.stop is GaveWay:
             raise self.attempt.record_stop(GaveWay)
 
@@ -166,10 +173,13 @@ class Run:
 
         Nothing can interrupt a thread from outside, so a task that runs in one only stops through this check.
         """
+        # An earlier stop still holds. But GaveWay only forbids new calls, and lets running ones commit.
         if self.attempt.stop not in {None, GaveWay}:
             return self.attempt.stop
+        # The worker sets `context.cancelled` to tell the task to stop, for whatever reason.
         if self.context.cancelled.reason is StopReason.CANCEL_REQUESTED:
             return CancelledOnRequest
+        # The main thread of this child process has got WorkerInterrupted, and the other threads will end with it.
         if self.attempt.ends_its_process:
             return WorkerInterrupted
         # The lease is the time for which Orbit has given the task to this worker. A process that was suspended can run
@@ -189,7 +199,8 @@ class Run:
 def current_run(used_by: str = "once") -> Run | None:
     """Return the run of the calling task, or None outside of a task. Raises RuntimeError if that is in doubt."""
     if (attempt := ATTEMPT.get()) is None:
-        # ORIGIN is set in a result function, which needs no receipt, because the inbox commits it only once anyway.
+        # ORIGIN is set in a result function, the application's function that runs in the transaction which stores a
+        # task's result. It needs no receipt, because the inbox commits that transaction only once anyway.
         is_result_function = ORIGIN.get() is not None
         # A new thread does not inherit ATTEMPT. So while any attempt is RUNNING in this process, a call from another
         # thread may belong to it, and must not go without a receipt.
@@ -198,6 +209,7 @@ def current_run(used_by: str = "once") -> Run | None:
         return None
     if attempt not in RUNNING:
         raise logged_error(AFTER_END_MESSAGE.format(used_by))
+    # `attempt.state` is a dict for whatever lasts as long as the attempt. The run is kept there under the class `Run`.
     if Run not in attempt.state:
         # A Celery task has its Run before its function is called. So a Celery message without one is an internal task
         # that only runs the hooks of a task that has ended.

@@ -148,8 +148,16 @@ async def bind(
 ) -> Binding | None:
     """Check as `check_binding` does, and bind the subscription if it is not bound yet.
 
-    Return the binding that the database must match from now on. Return None if the subscription is not bound and the
-    database cannot store an id.
+    The steps are:
+
+    1. Compare the settings and the database with the binding that `subscription` has, if any.
+    2. Commit the database's id, and the fact that there is a handler, unless the database has them already.
+    3. Send the binding to Orbit, unless Orbit has exactly this one. Two receivers can get here at once, so Orbit's
+       answer is compared again.
+    4. Record the receiver's earlier names.
+
+    Return the binding that the database must match from now on. If `receiver_state` cannot be used, only step 1 is
+    done, with a warning. The result is then the binding that Orbit already has, or None.
     """
     bound, database = _binding_of(subscription), await read_database_identity(lane, settings)
     _require_match(bound, database, settings)
@@ -164,7 +172,7 @@ async def bind(
         # A database without an id that matches a binding is a restored early dump, so it gets its old id back.
         proposed = new_id() if bound is None else bound.database_id
         # Record a handler, but never its absence: an instance with a handler can be starting at the same moment, and
-        # its record must stay. Only `rebind` removes it.
+        # its record must stay. So False becomes None, which leaves the record alone. Only `rebind` removes it.
         database_id = await _store_identity(lane, settings, proposed, handler=handler or None)
     request = _bind_request(settings, database_id, database.location)
     if request.binding() != bound:
@@ -182,6 +190,8 @@ async def rebind(
 ) -> Subscription | None:
     """Replace the subscription's binding with these settings, and return the changed subscription.
 
+    `receiver bind` calls this. `before` is the subscription as that command has read it.
+
     If Orbit is too old to have bindings, only update the records in the database, and return None.
     """
     database = await read_database_identity(lane, settings)
@@ -191,7 +201,8 @@ async def rebind(
     database_id = database.database_id or await _store_identity(lane, settings, new_id(), handler=None)
     request = _bind_request(settings, database_id, database.location)
     after = await none_if_unsupported(client.rebind_subscription(settings.subscription_id, request))
-    # This follows Orbit's answer, so that a credential that may not rebind cannot make the database forget its handler.
+    # Only record whether there is a handler now that Orbit has not refused. Otherwise, a user whose credential may not
+    # rebind could still make the database forget its handler.
     await _store_identity(lane, settings, database_id, handler=request.handler)
     old_binding = _binding_of(before)
     # Orbit adds the old name to the subscription's earlier names, but a node of release 0.2.0 does not. So it is added
@@ -221,7 +232,9 @@ async def _store_names(
                 names.record_names, queue_id=queue_id, subscription_id=settings.subscription_id, names=all_names
             )
             await _commit(lane, work)
-    if all_names.others:  # the earlier names without the current one
+    # `earlier` can include the current name, and `others` is the same list without it. `if_migrated` skips the move if
+    # the quarantine's table is missing, or the account may not use it.
+    if all_names.others:
         await if_migrated(_commit(lane, partial(names.take_over_refused, queue_id=queue_id, names=all_names)))
 
 

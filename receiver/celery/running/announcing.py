@@ -5,8 +5,14 @@ tracer (its function that calls a task) has not seen, as after a crash or an ope
 the original task, with the outcome in the field `end`. The receiver sends it when it stores such a result, and a worker
 runs it with `announcement.AnnouncementRun`.
 
-Two other internal tasks also use the field `end`, and any worker can run them: the task that sends a chord's callback
-(see `results.chords`), and one that carries a part of a large outcome (see `results.packing`).
+Two other internal tasks also use the field `end`, and any worker can run them. `end["state"]` tells them apart:
+
+- JOINED is a *chord's task*. It waits in the outbox until the chord's members, the tasks of its header, have succeeded,
+  and then sends the chord's callback (see `results.chords`).
+- CARRIED is for a task that has produced more states and next steps than fit into its result. It carries a part of
+  them, and only returns that part as its own result (see `results.packing`).
+
+`send_announcement` runs in the receiver. `run_with_backend` and `run_for_any_worker` run in a worker.
 
 An `OutcomeCollector` gathers the states and next steps that such a task produces, so that they commit with its result.
 It is `secondhand` here, which means that they do not come from the run of the task that they are about. A *key* is
@@ -59,7 +65,7 @@ async def send_announcement(tx: Transaction, event: Event, task: Any, *, has_bac
     """
     outcome: dict[str, object] = {"state": event.state, "code": event.error_code}
     if event.state == "SUCCEEDED":
-        outcome |= values.from_json_text(event.result or "null")
+        outcome |= values.from_json_text(event.result or "null")  # adds the task's value, with its content type
     elif event.error_code == REVOKED and event.result:
         outcome |= json.loads(event.result)  # the signal that has terminated the task
     message = await _read_original_message(tx, event)
@@ -112,12 +118,14 @@ def run_for_any_worker(celery: Any, message: Message, context: TaskContext) -> o
     if end["state"] == packing.CARRIED and "part" in end:
         return build_result(packing.unpack_carried_part(end), context.task_id)
     if end["state"] != chords.JOINED or "callback" not in end:
-        # Neither kind of task has its data. So this is only the summary of a large message, whose rows are gone.
+        # The message has neither a part nor a callback. A message that is too large for Orbit is kept in the table
+        # `receiver_bodies`, and Orbit only has a summary of it. This is such a summary, and those rows are gone.
         raise WorkerFailure(large.MESSAGE_MISSING, details={"table": "receiver_bodies"})
     collector = OutcomeCollector(context.task_id, celery_id="", secondhand=True)
     key = context.key or context.task_id
-    # The chord's real task has the key in the message. A copy under another key only reports that the chord has failed
-    # or was cancelled, and needs no complete chord.
+    # If a chord fails or is cancelled, its task is not released. The receiver sends a copy of it under another key
+    # instead, for which `finish_chord` fails or revokes the callback. Only the original, whose own key is the one in
+    # the message, sends the callback, so only it needs a complete chord.
     if key == end["key"] and not _is_callback_due(end["chord"], key):
         return None
     return run_and_attach_outcome(

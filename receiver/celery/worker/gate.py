@@ -1,11 +1,18 @@
 """The checks around each Celery task in a worker's main process: revocations, termination and rate limits.
 
-A *gate* is the object that Orbit's runner consults about each task. It calls `check` and `admit` before the task runs,
-`began` and `ended` around the call, and `may_wait` for its result. `check`, `admit` and `ended` can return an outcome
-(a `HandlerOutcome`), which is then reported instead of the task's own. `AppGate` is the gate for all tasks, and
-this subclass adds what Celery's worker does.
+A *gate* is the object that Orbit's runner, the worker's main loop, consults about each task. `AppGate` is the gate for
+all tasks, and this subclass adds what Celery's worker does. The runner calls it in this order:
 
-A *slot* is the capacity for one running task.
+1. `check` (inherited) cancels the task if it is revoked. It asks the database with the query from `lookup_for`.
+2. `admit` applies the task's rate limit.
+3. `began` notes the running task, so that it can be listed, and terminated if it is revoked meanwhile.
+4. `ended` reports a task that we have terminated as revoked.
+5. `may_wait` says whether Orbit may take its time to deliver the task's success to the receiver, which stores it.
+
+`check`, `admit` and `ended` can return an outcome (a `HandlerOutcome`), which is reported instead of the task's own.
+
+A *slot* is the capacity for one running task. `task.handler` is the name under which Orbit knows the task's type. An
+*internal task* is one that this package sends for its own work, such as running the hooks of a task that has crashed.
 
 The runner keeps a task's own outcome in `call.outcome`, which is None while it runs. The outcomes are `Returned`,
 `Failed`, `Withdrew` (cancelled), `Crashed` (its effect is unknown) and `Uncalled` (its function never began).
@@ -102,9 +109,13 @@ class CeleryGate(AppGate):
     def lookup_for(self, key: str | None, payload_version: str, payload: Value) -> RevocationLookup | None:
         """Return the query for the revocations that apply to a task, or None if it cannot be revoked.
 
-        As in Celery, an application can use a revoked id again after `REVOKE_EXPIRES`. A retry or a later step counts
-        as sent when its first task was, whose key and time are in `origin`. With `result_id`, the same query also finds
-        out whether a caller of `get` is waiting for the task; see `_is_awaited`.
+        As in Celery, an application can use a revoked id again after `REVOKE_EXPIRES`. So a revocation does not apply
+        to a task that was sent more than that much later, and the query needs the time of sending. A retry, or a later
+        task of a chain, counts as sent when the application sent the first task. `origin` has that task's idempotency
+        key and time.
+
+        With `result_id`, the task's id in our result backend, the same query also finds out whether a caller of
+        `AsyncResult.get` is waiting for the task; see `_is_awaited`.
         """
         if not _is_celery_payload(payload_version):
             return super().lookup_for(key, payload_version, payload)
@@ -113,7 +124,11 @@ class CeleryGate(AppGate):
         origin = first_sent.from_message(payload, key)
         result_id = stored_id(headers.get("id")) if self._has_our_backend else None
         return RevocationLookup(
-            origin.key or "", revoking.targets_matching(headers), REVOKE_EXPIRES, origin.at, result_id
+            key=origin.key or "",
+            targets=revoking.targets_matching(headers),
+            reach_s=REVOKE_EXPIRES,
+            sent_by=origin.at,
+            result_id=result_id,
         )
 
     @cached_property
@@ -123,7 +138,14 @@ class CeleryGate(AppGate):
     async def admit(self, task: AssignedTask) -> HandlerOutcome | None:
         """Apply the rate limit. Return None once the task may start, or else the outcome to report. Safe to cancel.
 
-        A task that is too early either waits here, or goes back to Orbit as a retryable failure; see `rates`.
+        A task that is too early either waits here, or is *postponed*: it goes back to Orbit as a retryable failure with
+        a delay, which uses one of its attempts. Postponed tasks form a line, in which each has a *turn*, the time at
+        which it is to come back. At one task in 10 s, a task with five others before it goes through these attempts:
+
+        1. It is postponed without a turn, only until just after the next possible start. The five may have been
+           cancelled or taken by other workers, and by then the limiter can tell whether they still come.
+        2. They do, so it is postponed again, and gets the turn after theirs.
+        3. It comes back at its turn, and starts.
         """
         if self._is_late_revocation_notice(task):
             # Report the internal task as done without running it, so that it does not store REVOKED.
@@ -131,8 +153,8 @@ class CeleryGate(AppGate):
         if (limiter := self._rate_limiter_for(task)) is None:
             return None
         now = time.monotonic()
-        # A postponed task is given a *turn*, the time at which it may come back and start. Its first attempt may only
-        # be told to ask again, but its second gets a turn. So by the third it has had one, if only from another worker.
+        # `arrive` only knows the turns that this worker has given. Only a first attempt can be postponed without a
+        # turn, so a task in its third attempt is taken to have had one, perhaps from another worker.
         had_turn = limiter.arrive(task.task_id, now) or task.attempt_number >= 3
         if not self._may_keep_slot(task, limiter, now, had_turn=had_turn):
             delay_s = limiter.postpone(task.task_id, now, is_new=task.attempt_number == 1)
@@ -170,25 +192,35 @@ class CeleryGate(AppGate):
             # process, which submits those rows to Orbit, so do that here.
             note_write()
         if running and running.terminate_signal and isinstance(call.outcome, Crashed | Uncalled):
-            # With `asks`, the runner itself requests the cancellation from Orbit, which knows of none.
+            # Orbit only accepts "cancelled" after a request to cancel the task. The revocation is only a row in the
+            # application's database, so Orbit has had no such request. `asks` makes the runner send one.
             return Withdrew(REVOKED, strict.canonical({"signal": running.terminate_signal}).decode(), asks=True)
         return call.outcome
 
     def may_wait(self, task: AssignedTask, result: str | None) -> bool:
-        """Whether a task's success may be stored later, in a batch, because nothing is waiting for it.
+        """Whether Orbit may deliver this success later, in a batch with others, because nothing is waiting for it.
 
-        That is so if storing it runs no function and sends no next step (`_is_only_stored`), and no caller of `get`
-        waits. The base class also asks `has_blocked` whether any task waits for others with the option `after`. That
-        option cannot name a Celery task, so this does not. If `has_blocked` is None, the receiver of this process has
-        another handler than the App, which can do anything with a result, and the base class says no.
+        For a Celery task, all of these must hold:
+
+        - The receiver of this process passes its results to our App, so we know what storing one does. `receiver work`
+          then sets the attribute `has_blocked`. Any other result handler might be waiting for every result.
+        - Storing it calls no function of the application, sends no next task, and reports to no chord. The inherited
+          `_is_only_stored` tests that.
+        - No caller of `AsyncResult.get` waits for it.
+
+        Unlike the base class, this does not ask whether some task waits for others with the option `after`, because
+        that option cannot name a Celery task.
         """
+        # The base class says no if `has_blocked` is None, and decides about the tasks that are not Celery's.
         if self.has_blocked is None or not _is_celery_payload(task.payload_version):
             return super().may_wait(task, result)
         if task.handler in {ANNOUNCE_HANDLER, LARGE_ANNOUNCE_HANDLER} and result is not None:
-            # An internal task reports an outcome that is already late. If that is a part of a large outcome, a chord
-            # may need the states that it carries.
+            # These are internal tasks whose result brings states for the result backend on behalf of another task. That
+            # task has ended earlier, so the states are late already. And if they did not fit into its own result, a
+            # chord may need them.
             return False
-        # Many tasks share these two handlers, and the label then has the task's own name.
+        # All tasks that are sent to another queue than their route's share one handler name, and so do all with a large
+        # message. The label `task` then has the task's own name.
         name = (
             task.labels.get("task", task.handler)
             if task.handler in {OTHER_QUEUE_HANDLER, LARGE_HANDLER}
@@ -197,12 +229,17 @@ class CeleryGate(AppGate):
         return self._is_only_stored(name, task, result) and not self._is_awaited(task)
 
     def _is_awaited(self, task: AssignedTask) -> bool:
-        """Whether a caller of `get` was waiting for the value when the task's revocations were last looked up."""
+        """Whether a caller of `AsyncResult.get` is known to wait for the task's value. No I/O.
+
+        `self.revoked` is the reader that runs the queries of `lookup_for`, or None without a database. In `awaited`, it
+        keeps the latest ids for which such a query has found a waiting caller. One who began to wait later is missed.
+        """
         if self.revoked is None or (headers := _task_headers(task.payload_version, task.payload)) is None:
             return False
         return stored_id(headers.get("id")) in self.revoked.awaited
 
     async def _watch_for_terminations(self) -> None:
+        """While tasks run, poll for their revocations. Only tasks that have run for a whole interval are checked."""
         while self._running:
             calls = list(self._running)
             await asyncio.sleep(TERMINATE_POLL_INTERVAL_S)
@@ -213,15 +250,17 @@ class CeleryGate(AppGate):
             return
         revocation = await self._revocation_of(running.task)
         signal_name = revocation.terminate_signal if revocation else None
+        # Every poll finds the revocation again, so a signal is only sent if it differs from the last one.
         if signal_name and signal_name != running.terminate_signal and call.outcome is None:
             _log.info("terminating a revoked task", celery_id=running.celery_id, signal=signal_name)
             running.terminate_signal = signal_name
             call.terminate(signal.Signals.__members__.get(signal_name, signal.SIGTERM))
 
     def _is_late_revocation_notice(self, task: AssignedTask) -> bool:
-        """Whether this is the internal task that stores the state REVOKED, and all its tasks are already running here.
+        """Whether this is the notice of a revocation, and all the revoked tasks are already running in this worker.
 
-        The revocation came too late for them, so they keep their states, as in Celery.
+        The *notice* is an internal task that stores the state REVOKED for the ids in its payload. For running tasks,
+        the revocation has come too late, so they keep their states, as in Celery.
         """
         if not _is_celery_payload(task.payload_version) or task.handler_version != revoking.NOTICE_VERSION:
             return False
@@ -243,9 +282,10 @@ class CeleryGate(AppGate):
     def _may_keep_slot(self, task: AssignedTask, limiter: RateLimiter, now: float, *, had_turn: bool) -> bool:
         """Whether a task with a rate limit starts or waits here, instead of going back to Orbit.
 
-        Going back uses an attempt, so the last attempt stays. A task without a turn only stays if it can start now and
-        overtakes nobody. One that has had its turn may also wait for a time that is too short for Orbit to bring it
-        back (`ROUND_TRIP_S`), while fewer than half of the slots are used for waiting.
+        - In its last attempt, a task always stays, because going back would need another attempt.
+        - A task that was not given a turn stays if it can start now, and no postponed task is in line before it.
+        - A task that was given a turn stays if it can start now. It also stays for a wait that is shorter than the trip
+          to Orbit and back (`ROUND_TRIP_S`), as long as fewer than half of the slots are used for waiting.
         """
         if task.attempt_number >= task.max_attempts:
             return True
@@ -263,7 +303,8 @@ def _is_celery_payload(payload_version: str) -> bool:
 def _task_headers(payload_version: str, payload: Value) -> dict[str, Any] | None:
     """Return the headers of a Celery task's message, or None for any other payload.
 
-    That includes our internal tasks, which have the field `end`, because nothing may hold them up.
+    It is also None for our internal tasks, whose messages have the field `end`. They have the headers of the task that
+    they are about, but that task's revocation or rate limit must not hold them up.
     """
     if not _is_celery_payload(payload_version) or not isinstance(payload, dict) or "end" in payload:
         return None

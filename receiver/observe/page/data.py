@@ -103,7 +103,9 @@ class _UnthrottledPool(LanePool):
 class PageData:
     """Reads and caches what the pages show of the receiver, its database and Orbit.
 
-    `queries` reads without a cache, and `lanes` are the pages' connections.
+    `lanes` are the pages' connections. `queries`, `quarantine`, `outbox` and `flows` read their tables through them,
+    without a cache. `reviews` is the cached number of tasks that wait for an operator's review. `monitor` has the
+    running receiver's own view of its health.
     """
 
     def __init__(self, settings: ConsumeSettings, client: OrbitClient, monitor: Monitor) -> None:
@@ -113,7 +115,7 @@ class PageData:
         # The page has its own connections, so that its visitors take none from the storing of events, unless the
         # receiver's total is limited.
         self.lanes = _UnthrottledPool(
-            settings.dsn, 2, name="receiver-page", hosts=monitor.hosts, allowance=settings.allowance
+            settings.dsn, size=2, name="receiver-page", hosts=monitor.hosts, allowance=settings.allowance
         )
         self.queries = Queries(self.lanes, **settings.scope, budget_s=QUERY_TIMEOUT_S)
         self.quarantine = Quarantine(self.lanes, **settings.scope)
@@ -135,7 +137,11 @@ class PageData:
         await self.lanes.close()
 
     async def read(self) -> tuple[dict[str, str | None], DatabaseSnapshot | Unanswered, Backlog | Unanswered]:
-        """Return the checks, and what the database and Orbit say, or why they do not answer. Safe to cancel."""
+        """Return the three parts of the overview. Safe to cancel.
+
+        They are the receiver's readiness checks (each with its problem, or None), the snapshot of the database, and the
+        backlog: the events that Orbit has yet to get acknowledged. `Unanswered` has the reason why a part is missing.
+        """
         return await asyncio.gather(self.monitor.checks(), self._snapshot.get(), self._backlog.get())
 
     async def _read_backlog(self) -> Backlog | Unanswered:
@@ -148,6 +154,7 @@ class PageData:
         return snapshot._replace(day=await self._count_day(snapshot.tables.now))
 
     async def _read_tables(self) -> DatabaseSnapshot | Unanswered:
+        """Read the snapshot without `day`. `_read_snapshot` adds that, and counting has a time budget of its own."""
         tables = await self.queries.tables()
         if "receiver_inbox" not in tables.sizes:
             return Unanswered("the table receiver_inbox does not exist")
@@ -155,17 +162,20 @@ class PageData:
         symptoms = await read_symptoms(self.lanes, self.settings, QUERY_TIMEOUT_S)
         try:
             if tables.searchable:  # the inbox has an index by time, or is small enough to do without
+                # The events before a time in the future are the newest ones.
                 events = await self.queries.events_before(tables.now + PERIOD, "", MAX_EVENTS_SHOWN)
                 oldest, _ = await self.queries.time_range()
-                return DatabaseSnapshot(tables, events, oldest, None, refused, symptoms)
+                return DatabaseSnapshot(tables, events, oldest, day=None, refused=refused, symptoms=symptoms)
         except TooLarge:
             pass  # more rows than MySQL has estimated
-        return DatabaseSnapshot(tables, None, None, None, refused, symptoms)
+        return DatabaseSnapshot(tables, events=None, oldest=None, day=None, refused=refused, symptoms=symptoms)
 
     async def _count_day(self, now: datetime) -> DayCounts:
         """Count the events of the last day for the chart, by period.
 
         Counts are cached. That of a period which can still get events is dropped every RECOUNT_S, until it is final.
+        The periods without a count are counted newest first, until the budget is used up or a query fails. The rest
+        stay None, and are left to the next call.
         """
         current = now.replace(minute=now.minute // 15 * 15, second=0, microsecond=0)
         period_starts = [current - index * PERIOD for index in range(PERIODS_PER_DAY)]

@@ -3,14 +3,21 @@
 The commands, the dashboard, the monitor and pruning use `Outbox`. Each row is a task that the application has written,
 and that the *relay* submits to Orbit. Its *key* is its idempotency key.
 
+- `state` is `blocked` (it waits for other tasks), `waiting` (a relay is to submit it), `submitted` (Orbit has it, as
+  `task_id`), `refused` (it is set aside, and `reason` says why) or `discarded` (it was given up).
+- `handler` is the name of the task's type.
 - `queue_id` is the queue that the sender has named, or NO_QUEUE (empty). In that case, a relay records the queue that
   it has picked in `chosen_queue_id`.
 - `due_at` is a waiting row's place in the order of sending. For a submitted, refused or discarded row, it is the time
   at which it got that state; see `receiver.records.outbox.states`.
 
-A *replay* calls the application's handler again for old results, as after a restore from a backup. The tasks that it
+A *replay* calls the application's function for old results again, as after a restore from a backup. The tasks that it
 submits may have run before, so their rows are written as refused, and are *unchecked* until the replay has compared
-them with Orbit. One that Orbit does not know is then *held* for an operator to decide.
+them with Orbit. One that Orbit does not know is then *held* for an operator to decide. One that Orbit has with other
+arguments is *changed*. It does not run again, so its key is reported until an operator dismisses that.
+
+A `Lane` is a connection to MySQL. `if_migrated` gives None instead of an error if a table is missing, as before
+`receiver migrate`, or if the account may not use it. `valid_time` replaces a date such as 0000-00-00 with the earliest.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -200,7 +207,11 @@ class Outbox:
         return [queue_id for (queue_id,) in await self._rows.fetch_if_migrated(QUEUE_OF_EACH_RECEIVER)]
 
     async def summary(self) -> OutboxSummary | None:
-        """Summarise the rows that are not submitted. Return None if nobody uses the outbox."""
+        """Summarise the waiting and the refused rows. Return None if nobody uses the outbox.
+
+        This reads one page of each queue's refused rows and a SAMPLE of its waiting ones, so both counts stop at
+        MAX_ROWS for each queue.
+        """
         states_and_queues, changed_keys = await self._read_states_and_queues(), await self.changed_keys()
         if not states_and_queues and not changed_keys:
             return None
@@ -226,7 +237,12 @@ class Outbox:
         )
 
     async def _max_lateness_s(self, queue_id: str, sample: Sequence[Sequence[Any]]) -> float:
-        sent_at = await self._nth_latest_submission(queue_id, 0) or datetime.min  # noqa: DTZ901 - the columns have no zone
+        """Return by how many seconds the most overdue of these waiting rows is late.
+
+        `lateness` excuses the delay that a task has asked for, and the time while a relay is sending it (LEASE_S). But
+        it does not excuse the time since any row was last submitted (`sent_at`), so that a stopped relay is noticed.
+        """
+        sent_at = await self._nth_latest_submission(queue_id, skipped=0) or datetime.min  # noqa: DTZ901 - the columns have no zone
         now = await self.now()
         return max(
             lateness(valid_time(created_at), valid_time(due_at), now, sent_at=sent_at, lease_s=LEASE_S)
@@ -301,7 +317,10 @@ class Outbox:
         return await self._update(DISCARD, entries)
 
     async def resubmit(self) -> int:
-        """Let this queue's submitted rows wait again if their tasks have no stored result. Return their number."""
+        """Let this queue's submitted rows wait again if their tasks have no stored result. Return their number.
+
+        This is for a restore of Orbit's database, which may have lost tasks. Orbit recognises those that it still has.
+        """
         count = 0
         async for entries in self.pages_without_result():
             count += await self._update(RESUBMIT, entries)
@@ -318,7 +337,8 @@ class Outbox:
     async def sample_without_result(self, since: datetime | None, most: int) -> list[OutboxEntry]:
         """Return about `most` evenly spaced rows of `pages_without_result`. `since` is from `start_of_latest`.
 
-        The check for tasks that Orbit has lost uses this sample.
+        The check for tasks that Orbit has lost uses this sample. Only the keys of all such rows are read, and then the
+        whole row for every n-th key.
         """
         parameters: dict[str, Any] = {"names": await self.receiver_names() or [""], "since": since or datetime.min}  # noqa: DTZ901
         sample = []

@@ -3,8 +3,9 @@
 An *event* is a stored result of a task, in the inbox table. A task's *view* is the row with its latest state.
 
 Receivers can write to the same tables meanwhile. So the work is split into small transactions, which lock rows in the
-order of their keys, as receivers do. Each is followed by a pause as long as it took, which leaves receivers at least
-half of the database's time. If the process dies, what was committed is done, and the next run does the rest.
+order of their keys, as receivers do. Each is followed by a pause as long as it took, up to a second, which leaves
+receivers about half of the database's time. If the process dies, what was committed is done, and the next run does the
+rest.
 
 Every transaction first takes a named MySQL lock, so that two processes never prune at the same time. The lock belongs
 to the connection, so the connection that holds it can take it again.
@@ -64,7 +65,8 @@ class Pruner:
     `progress` is called with the number of rows that were read. All methods raise RepairRefused, NotCommitted and
     CommitUnconfirmed. They are safe to cancel and to repeat.
 
-    `state_dsn` is an account that may write `receiver_state`, because the account of `dsn` need not have INSERT.
+    It has two connections (`Lane`). The one to `dsn` prunes. The other records in the table `receiver_state` how far
+    tasks were deleted. It uses `state_dsn` if that is given, because the account of `dsn` need not have INSERT.
     """
 
     def __init__(
@@ -94,7 +96,8 @@ class Pruner:
     async def cutoff(self, older_than: timedelta, horizon: datetime | None) -> datetime:
         """Return the cutoff: the database's time minus `older_than`, or `horizon` if that is earlier. Both are UTC.
 
-        `horizon` is the time from which events must stay because of Orbit's deliveries; see the module `horizon`.
+        Events from `horizon` on must stay, because Orbit can still deliver them again, and the inbox recognises a
+        repeated delivery by the stored event; see the module `horizon`.
         """
         cutoff = await self._rows.now() - older_than
         return cutoff if horizon is None else min(cutoff, horizon.replace(tzinfo=None))
@@ -116,12 +119,13 @@ class Pruner:
         counts = PruneCounts()
         writes: list[BoundStatement] = []
         for event_id, text, sha256, *_ in await tx.fetch(event_sql.READ, {**self._scope, "event_ids": event_ids}):
-            # A text that was changed stays as it is, so that `receiver verify` still finds it.
+            # WHOLE means that the event's text is as it arrived. Any other is either pruned already, or was changed by
+            # somebody. A changed one stays as it is, so that `receiver verify` still finds it.
             shorter = without_result(text) if classify_body(text, sha256) is BodyState.WHOLE else None
             if shorter is not None:
                 key = {**self._scope, "event_id": event_id, "event_sha256": sha256}
                 writes.append((event_sql.REMOVE_RESULT, {**key, "event": shorter}))
-                counts = counts.plus(PruneCounts(1, len(text.encode()) - len(shorter.encode())))
+                counts = counts.plus(PruneCounts(events=1, saved_bytes=len(text.encode()) - len(shorter.encode())))
         if writes and not dry_run:
             await tx.together(*writes)
         return counts
@@ -129,11 +133,12 @@ class Pruner:
     async def prune_tasks(self, before: datetime, *, dry_run: bool) -> PruneCounts:
         """Remove all rows of tasks that have not changed since this time. The account needs the privilege DELETE.
 
-        A task's last event can only go after its others, so passes repeat until one removes nothing. With `dry_run`,
-        only the first pass is counted.
+        A view is deleted together with its last event, and only once the task's other applied events are gone. Those
+        can be in a later batch, so passes over the inbox repeat until one removes nothing. With `dry_run`, only the
+        first pass is counted.
         """
         pruned = PruneCounts()
-        # SIZES has a row for each table with events that exists. The next line checks that `receiver_state` is usable.
+        # Pruning also works without these two tables. The query SIZES only has a row for a table that exists.
         self._has_quarantine = any(row[0] == "receiver_quarantine" for row in await self._rows.fetch(SIZES))
         self._has_state = await retry_transient(partial(state.why_unusable, self._state_lane), _TRIES) is None
         while True:
@@ -148,30 +153,37 @@ class Pruner:
     async def _remove_tasks(
         self, tx: Transaction, event_ids: list[str], before: datetime, *, dry_run: bool
     ) -> PruneCounts:
+        """Delete those of these events, and of their views, that may go.
+
+        `lock_removable` chooses them. It leaves out a task that has changed since `before`, that has an open entry in
+        the quarantine (the table of refused events), or whose rows another transaction has locked.
+        """
         removal, newest, *_ = await lock_removable(
             tx, self._scope, event_ids, before, has_quarantine=self._has_quarantine
         )
         if not dry_run:
             if newest is not None and self._has_state:
-                # `newest` is the time of the newest event that is deleted now. It is committed first, on the other
-                # connection, so that the deleted events are never taken for lost ones and replayed.
+                # The check for lost events would take the deleted ones for lost, and have them fetched from Orbit
+                # again. So first commit, on the other connection, the time of the newest event that is deleted now.
                 note = partial(state.advance_pruned_until, scope=self._scope, until=newest)
                 await self._state_lane.run(note, budget_s=_TIMES.statement_s)
             await delete_rows(tx, self._scope, removal, has_quarantine=self._has_quarantine)
-        return PruneCounts(len(removal.events), 0, len(removal.views))
+        return PruneCounts(events=len(removal.events), saved_bytes=0, views=len(removal.views))
 
     async def _old_event_batches(
         self, before: datetime, without: Collection[str], *, whole_tasks: bool
     ) -> AsyncIterator[list[str]]:
         """Yield the ids of old events, except those in `without`, in batches for one transaction each.
 
-        For `whole_tasks`, this includes the events that have no result, and leaves out those that other tasks depend
-        on.
+        Normally, these are the events that still have a result. For `whole_tasks`, they are all old events, except
+        those that are still needed, as by a task that waits for them with `after`. The batches are limited by the
+        events' sizes in bytes.
         """
         async for rows in self._rows.pages(event_sql.PRUNABLE_PAGE, PAGE_SIZE, before=before, all=whole_tasks):
             # The query returns every event, and gives a size only to those that can be pruned.
             sizes = {event_id: size for event_id, size in rows if size is not None and event_id not in without}
-            if whole_tasks:  # the view is deleted too, and has the result even if the event was stripped
+            if whole_tasks:
+                # Use sizes that include the view. It is deleted too, and has the result even if the event was stripped.
                 events = await describe_events(self._rows, list(sizes), has_quarantine=self._has_quarantine)
                 sizes |= {event.event_id: event.size for event in events}
                 for event in await self._dependencies.needed_events(events):

@@ -4,9 +4,13 @@ The inbox has every stored result event. A *view* is the row with a task's lates
 that were applied to it. `find_faults` compares the two tables page by page, and yields a `Fault` for each problem. Its
 `stored` is the event in the inbox, if it concerns one.
 
-The corrections for one page are one transaction. Like a receiver's transaction, it first locks rows of the inbox and
-then rows of the views, each in the order of their keys, so the two do not deadlock. If a receiver has changed one of
-the rows since they were read, nothing of the page is changed, and the next pass reads them again.
+A fault `is_repairable` if the inbox has what is needed to correct it: a view is missing, is older than an event,
+differs from its event or has a wrong count, or an event is wrongly marked as not applied. Others are only counted.
+
+One page takes up to two transactions: one writes its views, and one corrects its counts. Like a receiver's transaction,
+they lock rows of the inbox before rows of the views, each in the order of their keys, so they do not deadlock with it.
+If a receiver has changed one of the rows since they were read, the transaction changes nothing. The next *pass* over
+the tables then reads them again. Passes repeat until one finds nothing to repair.
 
 The inbox is not trusted blindly, and no row is deleted:
 
@@ -74,8 +78,8 @@ async def rebuild_views(
             if dry_run:
                 changes += len({fault.task_id for fault in chosen})
                 continue
-            # Each pass counts afresh, and the last one normally has nothing left to try. So this only shows in the
-            # result if MAX_PASSES were not enough.
+            # A fault counts as unrepaired until a later pass no longer finds it. Each pass counts afresh, so these only
+            # show in the result if MAX_PASSES were not enough.
             unrepaired += len(chosen)
             attempted += len(chosen)
             changes += await _repair_page(lane, scope, chosen, is_first_pass=pass_number == 0)
@@ -124,6 +128,7 @@ async def _run_transaction(lane: Lane, work: Callable[[Transaction], Awaitable[i
     except _RowChanged:
         return 0
     except NotCommitted as error:
+        # A duplicate key means that a receiver has created a missing view just before we did.
         if error.errno != DUPLICATE_KEY and not error.kind.is_transient:
             raise
         return 0
@@ -131,16 +136,17 @@ async def _run_transaction(lane: Lane, work: Callable[[Transaction], Awaitable[i
 
 async def _write_views(transaction: Transaction, scope: Scope, events_to_write: dict[str, InboxRow]) -> int:
     """Write each event to the view of its task. Return their number. Raises _RowChanged."""
-    key = scope._asdict()
+    key = scope._asdict()  # the receiver's name and queue, which every statement needs
     event_ids = [stored.event_id for stored in events_to_write.values()]
     if len(await transaction.fetch(event_sql.LOCK_SHARED, {**key, "event_ids": event_ids})) < len(event_ids):
         raise _RowChanged  # `receiver prune` has removed one together with its view
+    # An event that was stored as stale updates its view now, so it becomes an applied one.
     if unmarked := sorted(stored.event_id for stored in events_to_write.values() if not stored.applied):
         await transaction.execute(event_sql.MARK_APPLIED, {**key, "event_ids": unmarked})
     views = await _lock_views(transaction, scope, sorted(events_to_write))
     writes: list[BoundStatement] = []
     for task_id, stored in events_to_write.items():
-        # Compare again, now that the view is locked.
+        # Compare the event with its view again, now that the view is locked. None means that the view is right by now.
         fault = check_row(stored, views)
         if fault is None or not is_repairable(fault) or stored.content is None:
             raise _RowChanged
@@ -161,7 +167,10 @@ async def _write_views(transaction: Transaction, scope: Scope, events_to_write: 
 
 
 async def _correct_counts(transaction: Transaction, scope: Scope, miscounted: dict[str, Fault]) -> int:
-    """Set each view's count to the number that its fault has found. Return their number. Raises _RowChanged."""
+    """Set each view's count to `fault.counted`, and return the number of views.
+
+    Raises _RowChanged if a view differs from `fault.view`, which is the view as `find_faults` has read it.
+    """
     views = await _lock_views(transaction, scope, sorted(miscounted))
     if any(views.get(task_id) != fault.view for task_id, fault in miscounted.items()):
         raise _RowChanged
