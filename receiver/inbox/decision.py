@@ -1,8 +1,12 @@
 """Decides what becomes of an event after a try to store it: acknowledge it, try again, release it, or pause.
 
-`queue` calls `decide` for each event of a group, which is the batch of events that shared a transaction. There is no
-I/O and no clock here. A try is one transaction. An attempt is one of the limited deliveries that Orbit counts for an
-event, and can have several tries.
+An *event* is a task's result, which Orbit, the task server, has delivered. It waits for its transaction in the *queue*,
+the receiver's in-memory `InboxQueue`. That calls `decide` for each event of a *group*, which is the batch of events
+that shared a transaction. The *handler* is the user's function that runs for each event inside that transaction. There
+is no I/O and no clock here.
+
+A *try* is one transaction. An *attempt* is one of the limited deliveries that Orbit counts for an event, and can have
+several tries. Once an event has used all its attempts, Orbit stops delivering it, unless more are granted.
 
 An event is only tried again within its lease, the time for which Orbit gives it to no other consumer. Whatever takes
 longer is released: it goes back to Orbit and waits there, where it takes no room from other events.
@@ -16,6 +20,10 @@ is one of these:
 - RECONNECT: the connection is lost, or its server takes no more writes.
 - DATA: the database will always refuse these values.
 - BACK_OFF, DEFECT, CONFIGURATION: the server lacks a resource, or the tables or settings are wrong.
+
+An example: eight events share a transaction, and the handler raises an exception for the third. All eight are rolled
+back, and each gets TryAgain: the third alone, and the others in a group. The seven commit, and get Acknowledge. The
+third fails again, now as the only possible cause, and gets Release, which uses one of its attempts.
 """
 
 from __future__ import annotations
@@ -56,14 +64,16 @@ _BACKOFF_S: Final = {
 
 
 class QueueTimeout(NotCommitted):
-    """The event could not wait any longer in the queue."""
+    """The event's next try has not begun: too little of its lease is left, or `Conditions.forbid_retry` applies."""
 
 
 class TryResult(NamedTuple):
     """How a try has ended for one event.
 
+    `verdict` is `Applied` if the event is committed, and otherwise the exception.
+
     If a whole transaction has failed, `group_size` is the number of its events. `suspect` says what the handler was
-    doing at that moment:
+    doing at that moment. One call of a batch handler is for several events.
 
     - None: no call was running;
     - 0: a call was running for other events;
@@ -100,11 +110,12 @@ class RetryState:
     """What the tries for an event have shown so far."""
 
     deadline: float
-    """When the event's lease ends or, without a lease, when the caller stops waiting. A time of the lease clock."""
+    """When the event's lease ends or, without a lease, when the caller stops waiting. Compare `Conditions.now`."""
     attempt: int = 0
     epoch: int = 0
-    """`attempt` and `epoch` come from the event's delivery; the epoch numbers its leases. Both are 0 for an event
-    without a lease, which cannot wait in Orbit."""
+    """Orbit sends both numbers with a delivery. `epoch` grows with every lease of the event, but `attempt` does not
+    grow after a release that has used no attempt. Both are 0 for an event without a lease, as when an operator retries
+    it from the dead-letter table. Such an event cannot wait in Orbit."""
     tries: int = 0
     started: bool = False
     """Whether any try has reached the database."""
@@ -112,7 +123,8 @@ class RetryState:
     """Whether any COMMIT got no answer. Later failures do not change this, because that COMMIT may have succeeded."""
     largest_group: int = LARGEST_GROUP
     short_try: bool = False
-    """Whether the handler's call for this event is interrupted as soon as it takes unusually long."""
+    """Whether the handler's call for this event is interrupted as soon as it takes unusually long. The queue sets this
+    after a call for another event was stuck, because this one may get stuck too."""
 
     def count_failure(self, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
         """Count a try that ended with a database failure, and return the failure.
@@ -162,8 +174,9 @@ class TryAgain(NamedTuple):
 class Release(NamedTuple):
     """Do not acknowledge the event. Orbit delivers it again after `delay_s`, or with None at the end of its lease.
 
-    `outcome` and `error` say why. `uses_attempt` says whether this delivery counts against the event's limited
-    attempts.
+    `outcome` and `error` say why. The outcome is UNCONFIRMED for an event in doubt, INVALID if the database refuses its
+    values, UNAVAILABLE if the database could not be used, or else that of the `EventRefused`. `uses_attempt` says
+    whether this delivery counts against the event's limited attempts.
     """
 
     outcome: Outcome
@@ -189,10 +202,11 @@ def decide(state: RetryState, result: TryResult, conditions: Conditions) -> Deci
     if isinstance(verdict, Applied):
         return Acknowledge(verdict)
     if _is_blocked(state, result):
+        # This release uses no attempt, so the delay grows with the number of leases instead.
         delay_s = min(retry_delay(state.epoch), LONGEST_LOCK_DELAY_S)
         return Release(Outcome.UNAVAILABLE, verdict, uses_attempt=False, delay_s=delay_s)
     if result.is_group_failure:
-        return TryAgain(0, _smaller_group(state, result))
+        return TryAgain(delay_s=0, largest_group=_smaller_group(state, result))
     if isinstance(verdict, QueueTimeout):
         return _give_up(state, verdict)
     if isinstance(verdict, CommitUnconfirmed | NotCommitted):
@@ -221,20 +235,23 @@ def _is_blocked(state: RetryState, result: TryResult) -> bool:
     is_only_suspect = result.suspect == 1 or result.group_size == 1
     if not isinstance(failure, NotCommitted) or not is_only_suspect:
         return False
-    # An event in doubt may be blocked by its own earlier COMMIT. And if a later event of the task waits in the queue, a
-    # release would let it overtake this event.
+    # Three kinds of event stay in the queue. One without a lease (epoch 0) cannot go back to Orbit. One in doubt may be
+    # blocked by its own earlier COMMIT. And if a later event of the task waits, a release would let it overtake.
     if not state.epoch or state.in_doubt or result.has_later_event:
         return False
+    # BUDGET_SPENT means that the time limit was reached. A short try ends that way, before MySQL reports a lock.
     short_try_timed_out = state.short_try and failure.reason == BUDGET_SPENT
     return failure.errno in {LOCK_WAIT_TIMEOUT, _LOCK_NOWAIT} or short_try_timed_out
 
 
 def _smaller_group(state: RetryState, result: TryResult) -> int:
     """Return the largest group for the next try, so that the event that has made a group fail ends up alone."""
-    # If a call of the handler has failed, its events are split in half, and the other events keep their group size.
     if result.suspect is not None:
+        # A call of the handler has failed. If this event was in it, `suspect` is the number of that call's events, and
+        # they are split in half. If not, `suspect` is 0, and the event keeps its group size.
         return (result.suspect + 1) // 2 if result.suspect else state.largest_group
     failure = result.verdict
+    # No call was running, so any event can be the cause. After refused values or a deadlock, halve the whole group.
     if isinstance(failure, NotCommitted) and (_failure_kind(failure) is Kind.DATA or failure.errno == DEADLOCK):
         return result.group_size // 2
     # Otherwise, the cause can be a locked row. After halving, one half would wait for that row again.
@@ -247,17 +264,20 @@ def _after_database_failure(
     """Try again if the failure can be over in a moment and the lease has time left. Otherwise, pause or give up."""
     if failure.kind is Kind.DATA or conditions.forbid_retry(state):
         return _give_up(state, failure)
-    # These failures would hit every event. This one only loses an attempt if a try has reached the database.
+    # BACK_OFF, DEFECT and CONFIGURATION, which are not in `_BACKOFF_S`, would hit every event, and so would a
+    # connection that keeps failing. This event only loses an attempt if one of its tries has reached the database.
     if failure.kind not in _BACKOFF_S or (failure.kind is Kind.RECONNECT and state.tries >= CONNECTION_TRIES):
-        return Pause(Outcome.UNCONFIRMED if state.in_doubt else Outcome.UNAVAILABLE, failure, state.started)
+        return Pause(
+            Outcome.UNCONFIRMED if state.in_doubt else Outcome.UNAVAILABLE, failure, uses_attempt=state.started
+        )
     first_s, longest_s = _BACKOFF_S[failure.kind]
     delay_s = backoff(state.tries - 1, first_s, longest_s, jitter=conditions.jitter)
     if conditions.now + delay_s + SHORTEST_TRY_S > state.deadline:
         return _give_up(state, failure)
     if isinstance(failure, CommitUnconfirmed):
-        return TryAgain(delay_s, LARGEST_GROUP)
+        return TryAgain(delay_s, largest_group=LARGEST_GROUP)
     waited_for_lock = failure.kind is Kind.RETRY and failure.stage is Stage.WORKING
-    return TryAgain(delay_s, 1 if waited_for_lock else state.largest_group)
+    return TryAgain(delay_s, largest_group=1 if waited_for_lock else state.largest_group)
 
 
 def _give_up(state: RetryState, failure: CommitUnconfirmed | NotCommitted) -> Release:
@@ -276,8 +296,8 @@ def _give_up(state: RetryState, failure: CommitUnconfirmed | NotCommitted) -> Re
 def _failure_kind(failure: NotCommitted) -> Kind:
     """Return the kind of a group's failure.
 
-    An error number that seems to ask for backing off is classified again, like an error of the handler's SQL, because a
-    trigger can raise any number for a single event.
+    BACK_OFF would mean that no event is the cause. But a trigger can raise any error number for a single event. So such
+    a number is classified again, by the rules for errors of the handler's own SQL (`classify_application`).
     """
     if failure.kind is Kind.BACK_OFF and failure.errno is not None:
         return classify_application(failure.errno)

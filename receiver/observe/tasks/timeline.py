@@ -6,6 +6,9 @@ result. `receiver.observe.tasks.history` reads all that, and sorts the entries b
 
 The function (*body*) of an `exactly_once` task runs in the transaction that stores its result. Until that has
 committed, its run is `uncommitted`, and Orbit's "succeeded" is not shown.
+
+A run that has not succeeded can have an `error_code`, and a `cause`, such as `KeyError at shop/tasks.py:14`. If there
+is no exception to name, the cause is a code too, such as CELERY_RETRY. OVER has the states in which a run has ended.
 """
 
 from __future__ import annotations
@@ -62,14 +65,18 @@ def orbit_timeline(
     # If an operator has ended a run, the entry for that decision replaces the one for its outcome.
     ended = [run for run in runs if run.state in OVER and not any(map(_ends_run, audits.get(run.task_id, ())))]
     return [
-        *_attempt_entries(attempts, ends_run=bool(runs) and runs[-1] in ended),
+        *_attempt_entries(attempts, skip_last_end=bool(runs) and runs[-1] in ended),
         *(_outcome_entry(run) for run in ended if not run.uncommitted),
         *(_decision_entry(entry) for entries in audits.values() for entry in entries if _is_operator_decision(entry)),
     ]
 
 
 def result_timeline(refusal: QuarantineEntry | None, cause: str, stored_at: datetime | None) -> list[TimelineEntry]:
-    """Return the tries to commit a result or an `exactly_once` body. Only the first and the last failure are kept."""
+    """Return the entries for the tries to commit a result or an `exactly_once` body.
+
+    `refusal` is the result's row in the quarantine (the dead-letter table), if a try has failed. That row only has the
+    times of the first and the last failure. `cause` describes the last one.
+    """
     entries = []
     if refusal is not None:
         entries.append(TimelineEntry(refusal.first_seen_at, "Rolled back", cause if refusal.times_seen <= 1 else ""))
@@ -99,9 +106,10 @@ def _ends_run(entry: AuditEntry) -> bool:
 
 
 def _outcome_entry(run: TaskSummary) -> TimelineEntry:
+    # Celery's retry, Ignore and revocation have no states of their own in Orbit. `status_of` finds them by their codes.
     status = status_of(run.state, run.error_code or run.cause, run.uncommitted)
-    # A run is requeued when it pauses for a stopping worker, or when the task raises Celery's Reject. In the second
-    # case, the cause is that exception, so this cause always means the first.
+    # A run gets the error code CELERY_REQUEUED in two cases: it pauses because its worker is stopping, or the task has
+    # raised Celery's Reject. After Reject, `cause` names that exception. So the bare code as the cause means a pause.
     if run.cause == "CELERY_REQUEUED":
         return TimelineEntry(_parse_time(run.updated_at), _PAUSED_FOR_SHUTDOWN, "", run.worker or "")
     shows_cause = status in {"FAILED", "NEEDS_REVIEW", "RETRIED"} and run.cause != "CELERY_RETRY"
@@ -113,16 +121,17 @@ def _outcome_entry(run: TaskSummary) -> TimelineEntry:
     )
 
 
-def _attempt_entries(attempts: Sequence[AttemptRecord], *, ends_run: bool) -> Iterator[TimelineEntry]:
-    """Yield the start and the end of each attempt. With `ends_run`, the last end is left to the run's own entry."""
+def _attempt_entries(attempts: Sequence[AttemptRecord], *, skip_last_end: bool) -> Iterator[TimelineEntry]:
+    """Yield the start and the end of each attempt. `skip_last_end` is for a run whose outcome has its own entry."""
     for attempt in attempts:
         if attempt.started_at:
             yield TimelineEntry(_parse_time(attempt.started_at), "Taken by a worker", "", attempt.worker or "")
-        if attempt.ended_at and not (ends_run and attempt is attempts[-1]):
+        if attempt.ended_at and not (skip_last_end and attempt is attempts[-1]):
             description = _INTERRUPTION_TEXTS.get(attempt.error_code or "") or _INTERRUPTION_TEXTS.get(
                 attempt.outcome or ""
             )
-            # FAILED means that the task paused by itself. Had it been interrupted, the outcome would be UNKNOWN.
+            # With WORKER_STOPPED, the outcome is FAILED if the task has paused by itself between two steps, and UNKNOWN
+            # if the worker had to interrupt it.
             if (attempt.outcome, attempt.error_code) == ("FAILED", "WORKER_STOPPED"):
                 description = _PAUSED_FOR_SHUTDOWN
             yield TimelineEntry(
