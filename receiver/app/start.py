@@ -60,9 +60,12 @@ async def ensure_subscription(app: App, settings: ConsumeSettings) -> ConsumeSet
             " these options"
         )
     if not needs_subscription:
+        # Unless the settings name a subscription, this asks Orbit for that of the receiver's name, and raises if there
+        # is none.
         return await with_subscription(settings)
     subscription_id = (await subscribe(settings)).subscription_id
-    if settings.embedded:  # its user never deals with a subscription
+    # An embedded Orbit runs inside the application's database. Its user never deals with subscriptions.
+    if settings.embedded:
         _log.debug("subscription created", subscription_id=subscription_id)
     else:
         _log.info("subscription created", subscription_id=subscription_id)
@@ -72,6 +75,7 @@ async def ensure_subscription(app: App, settings: ConsumeSettings) -> ConsumeSet
 async def declare_schedules(app: App, settings: ConsumeSettings) -> None:
     """Declare the app's schedules, end those that it switches off, and log each change. Safe to cancel and to repeat.
 
+    A task switches its schedule off with an explicit `cron=None` or `every_s=None`, and the schedule is then deleted.
     A schedule that the code does not mention only gets a warning, because it may belong to a newer version of the app.
     Raises OrbitError, and InvalidConfiguration.
     """
@@ -89,8 +93,9 @@ async def declare_schedules(app: App, settings: ConsumeSettings) -> None:
             elif declared.updated_at != existing[name].updated_at:
                 _log.info("schedule changed", name=name)
         for name, summary in existing.items():
-            # An app names a schedule as its task. Others were made by hand, or by another program. A paused one is
-            # kept, so that it is still paused if a later release brings it back.
+            # An app's schedule has the same name as the task that it starts, which is its `handler`. One with another
+            # name was made by hand or by another program, and is left alone. So is a paused one, so that it is still
+            # paused if a later release brings it back.
             if name in wanted or summary.handler != name or summary.paused:
                 continue
             if name in switched_off:
@@ -110,6 +115,7 @@ async def _declare(client: OrbitClient, schedule: dict[str, Any]) -> Schedule:
     except HTTPError as error:
         if error.code != ErrorCode.INVALID_ARGUMENT:
             raise
+        # Orbit's message can quote a regular expression, which `in_words` replaces with a description.
         reason = printable(in_words(error.message or ""))
     raise InvalidConfiguration(f"the schedule of {schedule['name']}: {reason}")
 

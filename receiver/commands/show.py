@@ -4,7 +4,11 @@ A task's latest state is its view, a row that is derived from the events in the 
 be known elsewhere: in the outbox (not submitted yet, or blocked until other tasks finish), in the quarantine (its
 result was refused), or in Orbit. `show task` searches all of these.
 
-Output is a mapping of field names to JSON values (`Members`), and `word` turns a text into such a value.
+Output is a mapping of field names to JSON values (`Members`), which `Printer.members` prints. `word` turns a text into
+such a value, and `members` an object into such a mapping. `shown` removes the *documents*, such as the task's result,
+unless they are named in `documents`. So the result is only printed with `show_result`.
+
+A *failed result* is one that Orbit has delivered, but that was not stored, for example because the handler has raised.
 
 A *key* is a task's idempotency key. A retry by Celery or by an operator is a new task in Orbit, so one key or one
 Celery id can stand for several tasks. Orbit's list of the tasks with one Celery id is that id's *history*.
@@ -76,6 +80,7 @@ async def show_task(
     if (task_id is None) == (key is None):
         raise click.UsageError("give either TASK_ID or --key")
     async with open_tables(settings) as (queries, quarantine):
+        # First find `view_id`, the id in Orbit of the task that the user means. It is empty if a key leads to none.
         history = None
         if task_id is not None:
             task_id, history = await _identify_task(settings, queries, quarantine, task_id, as_json=as_json)
@@ -111,11 +116,13 @@ async def show_task(
     if last_events:
         event_summary = members(summarize_event(last_events[0]))
         names = ("error_code", "key", "handler", "retry_of", "labels")
+        # The view lacks these fields, so they come from the task's last event. Empty ones are left out.
         fields |= {name: event_summary[name] for name in names if msgspec.json.decode(event_summary[name])}
         # Adds the field `damage` only if the stored text is not a valid JSON object.
         fields |= damage_field("event", last_events[0].event, is_object=True)
     if view.result is not None:
         fields |= json_field("result", view.result)
+    # A result that only waits for a retry which its function has asked for is not shown as a failure.
     if failed_results := [result for result in failed_results if not result.waits_for_retry]:
         fields |= {"failed_delivery_id": word(failed_results[0].delivery_id), "cause": word(failed_results[0].cause)}
     if outbox_entry is not None and outbox_entry.state != RowState.SUBMITTED:
@@ -128,7 +135,11 @@ async def show_task(
 
 @with_settings(load_settings)
 async def show_event(settings: Settings, event_id: str, *, show_result: bool, as_json: bool) -> None:
-    """Print a stored event, and whether it is intact."""
+    """Print a stored event, and whether it is intact.
+
+    It is not intact if its stored text has changed since it arrived, as its digest shows, or names another event. A
+    text that was shortened by the removal of old data counts as intact, and gets the field `pruned`.
+    """
     async with open_tables(settings) as (queries, _):
         if (stored := await queries.event(event_id)) is None:
             _exit_not_found(settings, f"event {event_id}")
@@ -149,7 +160,9 @@ async def _identify_task(
 ) -> NamedTask:
     """Return the task that the user means by this id of Orbit or of Celery.
 
-    Orbit is only asked about an id that the receiver's tables do not know. Exits if the id names a blocked task.
+    The result has the task's id in Orbit and, for a Celery id, its history, whose newest task is meant. Orbit is only
+    asked about an id that the receiver's tables do not know. Exits if the id names a blocked task, or is neither a
+    known id of Celery nor has the form of Orbit's ids.
     """
     task_id = as_orbit_id(id_text)
     if task_id is not None and (await queries.view(task_id) or await quarantine.search(task_id, None)):
@@ -220,6 +233,7 @@ async def _describe_outbox_task(outbox_entry: OutboxEntry) -> Members:
 async def _report_failed_results(quarantine: Quarantine, task_id: str | None, key: str | None) -> list[FailedResult]:
     """Find the failed results of a task or a key, in the quarantine or else in Orbit. Print each on stderr."""
     failed = []
+    # An operator may have discarded a result in Orbit, while its entry in the quarantine is still open.
     for entry in await apply_orbit_discards(await quarantine.search(task_id, key)):
         cause = f"{entry.reason}: {entry.detail}"
         if entry.state is QuarantineState.DISCARDED:
@@ -228,6 +242,7 @@ async def _report_failed_results(quarantine: Quarantine, task_id: str | None, ke
     if not failed:
         request = partial(find_failed_results, task_id=task_id, key=key)
         failure_message = "it is not known whether Orbit has a failed result of this task"
+        # If Orbit cannot be asked, this prints the message with the reason, and returns None.
         failed = await try_orbit_request(request, failure_message) or []
     for result in failed:
         fields = {name: word(value) for name, value in result._asdict().items() if value}

@@ -2,6 +2,12 @@
 
 By default, it lists the tasks that need an operator: those whose effect is unknown (they need a review), those that are
 held because a task that they wait for has not succeeded, and those that have failed.
+
+--state, --name and --queue can each have several values. A `TaskFilter` takes only one of each, so the command reads
+one list for each combination, and prints the lists one after the other, up to --limit tasks in all.
+
+`TaskReader` combines what Orbit, the task server, and the receiver's tables know of each task. A row of the output is a
+mapping of field names to JSON values (`Members`), and `word` turns a text into such a value.
 """
 
 from __future__ import annotations
@@ -69,6 +75,7 @@ async def tasks(
             await _parse_filter_values(reader, "name", names),
             await _parse_filter_values(reader, "queue", queues),
         )
+        # In a filter, an empty name or queue matches all.
         filters = [
             dataclasses.replace(task_filter, name=name, queue=queue)
             for task_filter, name, queue in product(state_filters, names or [""], queues or [""])
@@ -111,7 +118,8 @@ def _known_names(reader: TaskReader, field: _Field) -> set[str]:
     queues = reader.queues
     if field == "queue":
         return set(queues.names)
-    # A task's name is normally that of its handler. But a shared handler runs many different tasks, and names none.
+    # Workers register a *handler* name for each kind of task that they run, which is normally the task's name. Those in
+    # SHARED_HANDLERS, such as "celery.large", each stand for many different tasks, and are not task names.
     return {kind.handler for queue in queues.names for kind in queues.kinds_in(queue)}.difference(SHARED_HANDLERS)
 
 
@@ -164,7 +172,7 @@ async def print_task_state(settings: Settings, id_or_key: str) -> None:
     """
     with suppress(OrbitError, DatabaseError, TimeoutError, *SETTINGS_ERRORS):
         async with asyncio.timeout(QUERY_TIMEOUT_S), _open_pool(settings) as lanes:
-            # Without this variable, loading the settings does not import the user's handler.
+            # Leave out RECEIVER_HANDLER, or loading the settings would import the user's code that it names.
             variables = {
                 name: value for name, value in (await get_orbit_variables_async()).items() if name != HANDLER_VARIABLE
             }

@@ -8,7 +8,7 @@ The first SIGTERM or SIGINT starts a drain, in which running tasks and transacti
 the process at once.
 
 The options have their help texts in `receiver.cli.running`. `http` is the address for health checks and metrics, and
-`page` is that of the dashboard.
+`page` is that of the dashboard. With `wait`, the command first waits until the services that it needs are available.
 """
 
 from __future__ import annotations
@@ -106,7 +106,7 @@ def work(
     if reload:
         raise SystemExit(run_with_reload(_stop_timeout_s(_drain_timeout_s(drain, waits_for_tasks=False))))
     reload_pipe = take_reload_pipe()
-    show_crashes()
+    show_crashes()  # if C code crashes the process, print where its threads were
     _load_app(name, celery_app or named_app())
     # Django's settings are loaded now, and may have set the environment variables of these options.
     beat, http, page, page_buttons, wait = itemgetter("beat", "http", "page", "page_buttons", "wait")(current_options())
@@ -146,7 +146,7 @@ def work(
     # A reload must not wait for a long task.
     waits_for_tasks = reload_pipe is None and any(companion.waits_for_tasks for companion in companions)
     drain_s = _drain_timeout_s(drain, waits_for_tasks=waits_for_tasks)
-    collect_less_often()
+    collect_less_often()  # tunes the garbage collector, now that everything is imported
     warn_of_weak_tls(settings.dsn)
     warn_of_ignored_settings(app)
     if reason := describe_ambiguous_retention(os.environ, settings.retention):
@@ -161,7 +161,12 @@ def work(
 
 
 def _load_app(name: str | None, app_option: str | None) -> None:
-    """Import the app in MODULE:APP or --app, or else the default one, and add its settings to the environment."""
+    """Import the app in MODULE:APP or --app, or else the default one, and add its settings to the environment.
+
+    The default is the app in RECEIVER_HANDLER (HANDLER_VARIABLE), or else that of the Django project. `use_app` puts
+    the chosen name into that variable, from which `load_consume_settings` later takes the App. `read_settings` calls a
+    function with the environment, and exits if it finds a wrong setting.
+    """
     is_unnamed = not (name or app_option or os.environ.get(HANDLER_VARIABLE))
     os.environ.update(
         read_settings(partial(set_up_django_and_read_variables, stores_results=False, required=is_unnamed))
@@ -175,7 +180,10 @@ def _load_app(name: str | None, app_option: str | None) -> None:
 
 
 def _drain_timeout_s(drain_option: timedelta | None, *, waits_for_tasks: bool) -> float:
-    """Return how long running tasks may go on after a signal: --drain, or else the default."""
+    """Return how long running tasks may go on after a signal: --drain, or else the default.
+
+    With `waits_for_tasks`, the default is the longest possible drain, because Celery's worker waits for its tasks too.
+    """
     if drain_option is not None:
         return drain_option.total_seconds()
     return LONGEST_DRAIN.total_seconds() if waits_for_tasks else TASKS_DRAIN_S
@@ -197,7 +205,18 @@ async def _run_worker_and_receiver(
     companions: Sequence[Companion],
     banner: StartupBanner,
 ) -> bool:
-    """Run the worker and the receiver, and return whether both have drained completely."""
+    """Run the worker and the receiver, and return whether both have drained completely.
+
+    The start has these steps, and a signal can end it at any of them:
+
+    1. `subscribe` finds or creates the subscription through which Orbit delivers the results.
+    2. `consume`, which is the receiver with its relay, checks Orbit and the database, and then enters `while_ready`.
+    3. There, `prepare` lets the companions check their needs, and declares the App's schedules to Orbit.
+    4. The companions and the worker start. They stop when `consume` leaves `while_ready`.
+
+    `monitor` is the running receiver's object for health checks and metrics. It also gives access to the relay, and to
+    `lanes`, the pool of database connections.
+    """
     has_started = False
 
     async def subscribe() -> None:
@@ -220,7 +239,7 @@ async def _run_worker_and_receiver(
         nonlocal has_started
         # `unless` returns false if a signal arrives before the coroutine has finished.
         if not await shutdown.unless(prepare(monitor)):
-            yield
+            yield  # without a worker, so that `consume` only has to stop
             return
         has_started = True
         # The app's gate decides whether a task may start, and keeps revoked ones from running.
@@ -228,9 +247,10 @@ async def _run_worker_and_receiver(
         await revoked.start()
         monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or revoked.problem)
         monitor.relay.use_worker(worker_of(app))  # so that it can start new tasks as they are submitted
-        # The gate lets Orbit delay results that nobody waits for. For that, it must know whether any row of the outbox
-        # is blocked, which means that it waits for other tasks.
+        # The gate also tells Orbit which results need not be delivered at once. While a row of the outbox is *blocked*,
+        # which means that it waits for the results of other tasks, a delay could hold that row up.
         gate_of(app).has_blocked = lambda: monitor.relay.has_blocked
+        # If the worker is stalled, both the liveness check and systemd's watchdog ask for a restart of the process.
         monitor.restart_reason = stall_reason = lambda: app.health.stalled
         banner.show(settings)
         async with AsyncExitStack() as stack:
@@ -250,6 +270,7 @@ async def _run_worker_and_receiver(
             raise
         if has_started:
             print_stderr(app.closing_line)
+        # `hard` is set by the second signal, which cuts the drain short.
         return not shutdown.hard.is_set() and (app.drained or not has_started)
 
 
@@ -320,7 +341,7 @@ def _count_encrypted(app: App) -> int:
         option_by_task.update(extension.encryption_options(app))
     try:
         by_default = encrypts_all()
-    except InvalidConfiguration:  # the start has warned of it
+    except InvalidConfiguration:  # the setting is invalid, and a warning of that was logged earlier in the start
         by_default = False
     served_options = [option_by_task.get(name) for name in app.served_tasks()]
     return sum(option if isinstance(option, bool) else by_default for option in served_options)

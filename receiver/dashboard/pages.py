@@ -5,6 +5,10 @@ The views that change something are in `receiver.dashboard.decisions`.
 
 A *run* is one task in Orbit; a retry by Celery or an operator makes a new one. A *survey* is the set of health checks
 of `receiver status`. `Unanswered` stands in for the result of a query that has failed, and has the reason.
+
+A `TaskReader` combines what Orbit and the receiver's tables know of a task into a `Task`. Its `facts.run` is the last
+run, or None if there is none in Orbit, and its `call` is None unless it is a Celery task. A *handler* is the name by
+which Orbit routes a task to a worker, and is usually the task's name.
 """
 
 from __future__ import annotations
@@ -86,6 +90,7 @@ async def overview(connections: Connections, request: PageRequest) -> Content:
         "queues": reader.queues,
         "now": reader.now,
         "flows_waiting": surveyed.fields.get("flows_waiting", 0),
+        # Each chart comes with the time at which it begins, for its links to the lists of that period's tasks.
         "charts": [
             (_chart("Last hour", summary.figures.hour, "5 min", request.zone), summary.figures.hour[0].begins_at),
             (_chart("Last day", summary.figures.day, "an hour", request.zone), summary.figures.day[0].begins_at),
@@ -95,6 +100,7 @@ async def overview(connections: Connections, request: PageRequest) -> Content:
 
 
 async def _run_brief_survey(connections: Connections) -> Survey:
+    """Run the cheaper survey, which leaves out some counts, and reuses recent searches for lost and stalled tasks."""
     return await run_survey(*connections, compare_s=LOSS_CHECK_TIMEOUT_S, is_brief=True)
 
 
@@ -127,7 +133,11 @@ async def machinery(connections: Connections, _: PageRequest) -> Content:
 
 
 async def task_list(reader: TaskReader, request: PageRequest) -> Content:
-    """Show one page of the tasks that meet the conditions."""
+    """Show one page of the tasks that meet the conditions.
+
+    `conditions` are the filter's fields as they are in the URL, so that links can keep them, and `task_filter` is their
+    parsed form. `cursors` say where the previous page has ended, and are None for the first page.
+    """
     task_filter, conditions = parse_filter(request.fields, reader.now), pick_conditions(request.fields)
     cursors = parse_cursors(request.fields)
     page = await read_page(reader, task_filter, PAGE_SIZE, cursors)
@@ -139,6 +149,7 @@ async def task_list(reader: TaskReader, request: PageRequest) -> Content:
         "actions": [action for action in Action if any(action in task.status.actions for task in page.tasks)],
         "older": link("list", conditions, {"from": format_cursors(page.next)}) if page.next else None,
         "is_first": cursors is None,
+        # A page can be short although there is a next one. The template then says that not all tasks were searched.
         "is_short": len(page.tasks) < PAGE_SIZE,
         # Task names to suggest in the filter. Two kinds of Orbit's handler names are not task names: those that many
         # tasks share, and hashes of names that Orbit does not allow.
@@ -157,6 +168,7 @@ async def task_detail(reader: TaskReader, request: PageRequest) -> Content:
     # A ref, such as "run:<id>", comes from the dashboard's own links. Anything else was typed by an operator.
     text = text if is_ref(text) else parse_search(text)[0]
     if log_match := _NAME_AND_ID.fullmatch(text):
+        # The whole text can be a task's key or id too. Only if it is not, take the id in the brackets.
         text = text if await find_task(reader, text) else log_match[1]
     exact_match = await find_task(reader, text)
     if (task := exact_match or await find_earlier_step(reader, text)) is None:
@@ -164,6 +176,7 @@ async def task_detail(reader: TaskReader, request: PageRequest) -> Content:
     values = {
         "history": await read_history(reader, task),
         "documents": await _read_documents(reader, task) if "documents" in request.fields else None,
+        # `spellings_of` adds the usual form of a UUID that was typed in capitals or without hyphens.
         "later_step": "" if exact_match or task.id in spellings_of(text) else text,
     }
     return Content("task.html", values)
@@ -172,12 +185,12 @@ async def task_detail(reader: TaskReader, request: PageRequest) -> Content:
 async def _read_documents(reader: TaskReader, task: Task) -> Documents:
     """Fetch a task's payload and return value from Orbit.
 
-    A Celery task's payload is its message, which has the arguments that its sender may have hidden. So it is left out,
-    and so are the parts of a result that can contain messages.
+    A sender can hide a Celery task's arguments from monitoring, with `argsrepr` and `kwargsrepr`. But the payload is
+    the whole message, with the real arguments. So it is left out, and so are the parts of a result that have messages.
     """
     if task.facts.run is None:
         return Documents(None, None)
-    # The version of an encrypted task names its encryption key. Only a Celery task has a `call`.
+    # The version of an encrypted task names its encryption key. The page then shows the word "encrypted" instead.
     if key_id_in(task.facts.run.task.handler_version):
         return Documents(None if task.call is not None else ENCRYPTED, ENCRYPTED)
     full_task = await reader.client.get_task(task.facts.run.task.task_id)

@@ -1,7 +1,8 @@
 """`first_time` with a `source`: records a message of any sender, such as a webhook or a broker, in `receiver_messages`.
 
 The source and the key identify the message. Its row is inserted in the caller's transaction, so a duplicate key means
-that an earlier delivery has been committed.
+that an earlier delivery has been committed. If two deliveries come at once, the second waits at its INSERT until the
+first one's transaction has ended. `Connection` wraps the application's own database connection.
 """
 
 from __future__ import annotations
@@ -42,8 +43,9 @@ class Message:
             connection.fetch(messages.SQLITE_CREATE, {})
             insert, read = messages.SQLITE_INSERT, messages.SQLITE_READ_CONTENT
             row = {"source": self._source, "key": self._key, "content": self._content}
-        if connection.insert(insert, row):
+        if connection.insert(insert, row):  # false for a duplicate key
             return True
+        # Digests are only compared if both deliveries have one, because a deploy can begin or cease to pass `content`.
         if self._content is not None and any(
             differs(stored, self._content) for (stored,) in connection.fetch(read, row)
         ):
@@ -55,7 +57,10 @@ class Message:
 
 
 def _key_text(key: object) -> str:
-    """Return the stored form of a key, which may never change. A tuple is a JSON list of texts."""
+    """Return the stored form of a key. For a tuple, that is a JSON list of texts: `("a", 7)` becomes `["a","7"]`.
+
+    This form may never change, or a message that an earlier release has recorded would count as new.
+    """
     if not isinstance(key, tuple | list):
         return _part_text(key, "key")
     if not key:
@@ -80,7 +85,10 @@ def _part_text(part: object, name: str) -> str:
 
 
 def _checked_hex(text: str, name: str, max_characters: int) -> str:
-    """Return a text's UTF-8 in hexadecimal. Check its length, because MySQL would cut it outside of its strict mode."""
+    """Return a text's UTF-8 in hexadecimal, so that the character set of the application's connection cannot change it.
+
+    The length is checked here, because MySQL would silently cut a long text unless it is in its strict mode.
+    """
     if len(text) > max_characters:
         raise ValueError(
             f"first_time: {name} has {len(text)} characters, but at most {max_characters} fit; pass its digest"

@@ -7,6 +7,16 @@ receiver commits together with the event. `CallScope` owns all these objects, an
 The handler is the function that applies a result event to the user's tables. `dbapi` is a `GuardedConnection`, which
 sends statements into the receiver's transaction. `dbapi.fail` keeps the event from being stored, `dbapi.refuse` also
 raises NotAllowed, and `dbapi.ended` says that the handler has ended and may send no more.
+
+SQLAlchemy's objects believe that they have a transaction of their own, but never send its COMMIT. So what
+`Session.commit()` would do is spread over the life of a call. `call.py` and `running.py` drive these steps:
+
+1. `begin_call` creates the scope, and the handler runs.
+2. If the handler returns, `flush` writes its session's changes, and `prepare` calls the listeners of `before_commit`.
+3. `end` closes the call to further statements, also after an exception, and says whether it has failed the event.
+4. The receiver commits or rolls back in MySQL. The same transaction can have the calls of several events.
+5. `_mirror_outcome` tells SQLAlchemy's objects which of the two has happened, so that listeners such as `after_commit`
+   run. Then `close` releases the call's thread. A call without `outcome_callbacks` is closed right after step 3.
 """
 
 from __future__ import annotations
@@ -64,7 +74,10 @@ _get_end_listeners: Final = attrgetter(
 """Gets the listeners of the events that a session can have when its transaction ends."""
 _MAX_ENGINES: Final = 32
 _engines: Final[dict[Application, AsyncEngine]] = {}
-"""A cache of engines. An engine has no connections, only a dialect for its server and the compiled statements."""
+"""A cache of engines. An engine has no connections, only a dialect for its server and the compiled statements.
+
+The key, `Application`, describes the MySQL session: its server, its database and its SQL mode.
+"""
 
 
 class Transaction:
@@ -98,23 +111,29 @@ class Transaction:
 
 
 class SyncTransaction:
-    """The transaction of a plain function, which runs in a thread. It has the members of `Transaction`, and blocks."""
+    """The transaction of a plain function, which runs in a thread. It has the members of `Transaction`, and blocks.
+
+    A plain function can also be a wrapper of an async one, such as `lambda tx, event: save(tx, event)`. `save` then
+    uses this object on the event loop, where nothing may block. There, each member acts as that of `Transaction`.
+    """
 
     def __init__(self, call: CallScope) -> None:
         self._call = call
 
     @property
     def _async_transaction(self) -> Any:
-        """The async transaction if the caller is on the event loop, or None in a thread, where it may block."""
-        # A plain function can pass this object to an async one, and return its coroutine, which runs on the loop.
+        """The async transaction if the caller is on the event loop, or None in a thread, where it may block.
+
+        A use in a thread is also recorded, so that SQLAlchemy's listeners later run in the call's thread too.
+        """
         dbapi = self._call.dbapi
         if not dbapi.on_loop:
             dbapi.is_used_by_thread = True
             return None
         if self._call.moved and isinstance(dbapi.failure, NotAllowed):
-            # This call is being repeated in another place (`moved`), and has already failed, as by a missing `await`.
-            # Stop the function here: on the loop it gets coroutines, which are always true, so `while
-            # transaction.fetch(...)` would never end.
+            # The call is being repeated because a function may have run in the wrong place (see `CallScope.moved`),
+            # and this try has failed too. Stop the function here, because it may be written for blocking calls.
+            # On the loop it gets coroutines, which are always true, so `while transaction.fetch(...)` would never end.
             raise dbapi.failure
         return self._call.transaction
 
@@ -163,7 +182,8 @@ def run_statement(
 def count_gc_promotions() -> int:
     """Return how often the garbage collector has moved objects into its oldest generation.
 
-    If this has not changed during a call, `awaits` need not search that large generation for forgotten coroutines.
+    After each call, the module `awaits` searches for coroutines that the handler has forgotten to await. If this number
+    has not changed during the call, it can skip that large generation.
     """
     return sum(generation["collections"] for generation in gc.get_stats()[1:])
 
@@ -182,17 +202,19 @@ class CallScope:
     The connection and the session are only created when they are first used. So `"session" in vars(self)` tells whether
     the handler has used its session.
 
+    - `task` is the asyncio task that runs the handler, and is None before and afterwards.
     - In a `strict` call, a write through another connection is refused, and not only reported.
     - `end_callbacks` run when the handler has ended, and can fail the event.
     - `outcome_callbacks` run in a copy of `context` when the transaction has ended. Each is paired with a flag: true
       for the call's thread, false for the event loop.
     - An async function runs on the event loop, and any other in a thread. For a wrapper, that choice can be wrong. If
-      it fails in a way that suggests so, `running` sets `misplaced`, and the call is undone and repeated with the
-      function in the other place. `moved` has the functions that earlier tries have moved, each with its
-      `awaitable_error`.
+      it fails in a way that suggests so, `running.py` sets `misplaced`. `call.py` then undoes the call, and repeats it
+      in a new scope with the function in the other place. `moved` has the functions that earlier tries have moved,
+      each with its `Misplaced.awaitable_error`.
     - `returned` says that the handler has raised no exception, and `succeeded` that nothing else has failed the event.
     - `mistakes` collects faults of the handler that are only reported, such as a write after it has ended.
-    - `origin` identifies the call, so that the tasks that it submits get the same idempotency keys in a replay.
+    - `origin` identifies the call, so that the tasks that it submits get the same idempotency keys if the event is
+      handled again, as after a restore of the database.
     - Only `receiver.django` uses `django_state`.
     """
 
@@ -240,7 +262,7 @@ class CallScope:
         assert isinstance(session.sync_session, _Session)
         session.sync_session.dbapi = self.dbapi
         self.dbapi.guard.unflushed = session.sync_session.unflushed
-        Session.begin(session.sync_session)
+        Session.begin(session.sync_session)  # the base class's method, because `_Session.begin` would set a savepoint
         return session
 
     def close(self) -> None:
@@ -251,7 +273,7 @@ class CallScope:
     def ids_referenced_elsewhere(self) -> set[int]:
         """Return the ids of the handler's transaction, session and connection, if other objects refer to them.
 
-        If none does, no coroutine with a forgotten `await` can hold them, and `awaits` skips its search.
+        If none does, no coroutine with a forgotten `await` can hold them, and the module `awaits` skips its search.
         `own_references` counts the references that are always there: this scope's attribute, and the session's to its
         connection.
         """
@@ -281,6 +303,7 @@ class CallScope:
         try:
             return run_statement(self._connection, statement, parameters)
         except DBAPIError as error:
+            # The handler may catch this error, but unless a savepoint is open, the event must fail all the same.
             if not self._connection.in_nested_transaction():
                 self.dbapi.fail(error)
             raise
@@ -337,7 +360,10 @@ class CallScope:
     def _mirror_outcome(self, outcome: TransactionOutcome) -> None:
         """Commit or roll back SQLAlchemy's objects as MySQL has done, so that their listeners run.
 
-        After an unconfirmed COMMIT of a successful call, the session is only closed, because the outcome is unknown.
+        This sends nothing to MySQL. It calls the methods of the base classes, because our subclasses refuse them.
+
+        `outcome.committed` is None if the COMMIT got no answer. After a successful call, the session is then only
+        closed, because the outcome is unknown. A call that has failed always counts as rolled back.
         """
         session = self.session.sync_session if "session" in vars(self) else None
         try:
@@ -354,18 +380,23 @@ class CallScope:
                 Session.close(session)
 
     async def end(self, *, returned: bool) -> Exception | None:
-        """Accept no more statements. Return why the event must not be stored, or None. Safe to cancel."""
+        """Accept no more statements. Return why the event must not be stored, or None. Safe to cancel.
+
+        `returned` is false if the handler has raised an exception or was cancelled. The caller has that exception
+        already, so this only returns a failure that was recorded with `dbapi.fail`.
+        """
         self.returned = returned
         await self.dbapi.end()
         for callback in self.end_callbacks:
             callback()
         if has_listeners := self._has_listeners:
             self.outcome_callbacks.insert(0, (self._mirror_outcome, self.dbapi.is_used_by_thread))
-        # After a timeout, a thread can still be using the session.
+        # The session is only touched if the handler has returned. After a timeout, its thread can still be using it.
         if returned and "session" in vars(self):
+            # The last flush is over, so these changes would be lost.
             if self.session.new or self.session.dirty or self.session.deleted:
                 self.dbapi.fail(NotAllowed("the session was changed after the handler had returned: await every task"))
-            if not has_listeners:
+            if not has_listeners:  # then `_mirror_outcome` will not close the session, so detach its objects here
                 self.session.expunge_all()
         self.succeeded = returned and self.dbapi.failure is None
         return self.dbapi.failure
@@ -396,6 +427,7 @@ def _create_engine(dbapi: GuardedConnection, database: str | None) -> AsyncEngin
     dialect = _Dialect(dbapi=MySQLDialect_aiomysql.import_dbapi())
     engine = Engine(NullPool(refuse_connection), dialect, URL.create("mysql+aiomysql", database=database))
     dialect.initialize(Connection(engine, dbapi))
+    # This `event` is SQLAlchemy's module for listeners. `on_error` makes each SQL error a StatementFailed as well.
     event.listen(engine, "handle_error", on_error)
     return AsyncEngine(engine)
 
@@ -404,7 +436,9 @@ class _Dialect(MySQLDialect_aiomysql):
     supports_statement_cache = True
 
     def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
-        if not connection.dbapi.is_reporting_outcome:  # a savepoint that was left open has ended with the transaction
+        # `is_reporting_outcome` is true once MySQL's transaction is over. A savepoint that the handler has left open
+        # has ended with it, so there is nothing to send.
+        if not connection.dbapi.is_reporting_outcome:
             super().do_rollback_to_savepoint(connection, name)  # type: ignore[no-untyped-call]
 
 
@@ -413,7 +447,7 @@ class OnlyAsync(AttributeError):
 
 
 def _only_async(name: str) -> property:
-    """Return a property that raises OnlyAsync, by which `running` recognizes a function that needs the event loop.
+    """Return a property that raises OnlyAsync, by which `running.py` recognizes a function that needs the event loop.
 
     A wrapper that does not look async, such as a lambda, runs in a thread, and so gets the blocking session. If the
     async code behind it then asks for a member such as `run_sync`, that shows that it expects the async one.
@@ -447,7 +481,7 @@ class _RefusesToEnd:
         self.dbapi.refuse(f"rollback() is refused, because {WHY_NO_COMMIT}")
 
     def close(self) -> NoReturn:
-        self.dbapi.close()
+        self.dbapi.close()  # always refuses
 
 
 class _Connection(_RefusesToEnd, Connection):
@@ -479,6 +513,6 @@ class _Session(_RefusesToEnd, Session):
 
     def add(self, instance: object, *arguments: Any, **options: Any) -> None:
         if self.dbapi.ended:
-            # The handler has ended, so nothing will flush this object. Treat it like a statement that comes too late.
+            # The handler has ended, so nothing will flush this object. Report it like a statement that comes too late.
             self.dbapi.on_late()
         super().add(instance, *arguments, **options)

@@ -10,6 +10,10 @@ An event is in doubt while it is unknown whether its COMMIT, which got no answer
         │                                     │ three times in a row
         └──the database cannot be used──▶  OUTAGE  ──the probe passes──▶ AVAILABLE
 
+No attribute has these names. OUTAGE is `outage`, and DOUBTFUL means that `_unconfirmed_in_a_row` is above 0. One loop
+in `receiver.consume.run` follows the state: it awaits `until_outage`, pauses the consumer, awaits `until_available`,
+and resumes the consumer.
+
 Unanswered COMMITs are counted separately, because a server whose COMMITs wait for a replica, a quorum or its disk still
 answers all other statements.
 """
@@ -59,7 +63,9 @@ class Health:
         self._last_unconfirmed_event: Event | None = None
         self._last_unconfirmed_failure: CommitUnconfirmed | NotCommitted | None = None
         self._probes = 0
+        """The number of probes since an event was last stored. The wait before the next probe grows with it."""
         self._idle = True
+        """Whether no event was stored since `until_outage` began its current wait of IDLE_S."""
 
     @property
     def outage(self) -> bool:
@@ -72,7 +78,10 @@ class Health:
         return time.monotonic() - next(iter(self.in_doubt.values())) if self.in_doubt else 0.0
 
     def record_failed(self, failure: CommitUnconfirmed | NotCommitted) -> None:
-        """Begin an outage, unless one has begun already. Only the failure that begins it is logged."""
+        """Begin an outage for a failure that would hit every event. Only the failure that begins an outage is logged.
+
+        A failure of the kind CONFIGURATION needs an operator, so its reason is kept in `reason`.
+        """
         if failure.kind is Kind.CONFIGURATION and failure.reason:
             self.reason = failure.reason
         if not self.outage:
@@ -95,16 +104,19 @@ class Health:
             self._begin_outage()
 
     def record_stored(self, event_ids: Iterable[str]) -> None:
-        """Record that events were stored.
+        """Record that events were committed. This proves that the database works, and also ends any doubt about them.
 
-        Only this makes the waits between probes short again. Otherwise, a database that passes the probe but fails
-        every event would cost many events an attempt.
+        Only this makes the waits between probes short again, and a passed probe does not. Otherwise, a database that
+        passes the probe but fails every event would be resumed again and again, and cost many events an attempt.
         """
         self._idle, self._probes, self._unconfirmed_in_a_row = False, 0, 0
         self.record_settled(event_ids)
 
     def record_settled(self, event_ids: Iterable[str]) -> None:
-        """Record that the outcome of these events is known."""
+        """Record that these events are no longer in doubt, and nothing about the database.
+
+        The queue calls this directly when a later try has refused an event, as after an error of the user's handler.
+        """
         for event_id in event_ids if self.in_doubt else ():
             self.in_doubt.pop(event_id, None)
 
@@ -128,7 +140,8 @@ class Health:
     async def until_available(self, probe: Callable[[Event | None, int], Awaitable[bool]]) -> None:
         """Call `probe` with exponential backoff until it returns true, and then end the outage.
 
-        `probe` gets the last event that was in doubt, if any, and the number of the probe.
+        `probe` gets the last event that was in doubt, if any, and the number of the probe for its log. A probe must
+        test a COMMIT. If the inbox has no row to test that with, it stores this event instead.
         """
         while True:
             # Unlike `asyncio.sleep`, this also counts the time during which the machine is suspended.

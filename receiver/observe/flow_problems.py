@@ -5,9 +5,13 @@ task that was submitted with `after`. Its *join* is the row that counts the memb
 member keeps it from starting until an operator acts, for example by having failed. `receiver.flows.reading` reads the
 flows, and `receiver status`, `receiver show` and the web pages print these texts.
 
-A join with `any_end` waits for its members to end in any way, and any other for them to succeed. `flow.held_by` are the
-first members that keep a flow from starting, and `flow.pending` the first that have not ended. A chord is *lost* if its
-members have ended, but the database has no record of the chord itself.
+A join with `any_end` waits for its members to end in any way, and any other for them to succeed. `join.key` is the
+idempotency key of the waiting task, and `join.size` the number of members, or None until that is known. A flow can have
+many members, so only a few are read: `flow.held_by` has some that keep it from starting, and `flow.pending` some that
+have not ended. A member's `id` is its key, or in a chord Celery's id, and its `task_id` is the id in Orbit.
+
+`FlowOverview` has three lists of flows with a problem. `held` has only tasks with `after`. A chord with a failed member
+is in `failed`. A chord is in `lost` if its members have ended, but the database has no record of the chord itself.
 
 In a `Problem`, `command` is printed after the `advice`, and `section` is a heading in docs/operations.md. `tasks` lets
 the dashboard leave the problem out if it lists those tasks anyway.
@@ -29,7 +33,7 @@ if TYPE_CHECKING:
     from receiver.flows.reading import Flow, FlowMember, FlowOverview
 
 HELD: Final = "held"
-"""The cause of a task that waits for another one, which has not succeeded."""
+"""The cause under which the task lists show a held task."""
 MEMBER_STATE_PHRASES: Final = {
     FAILED: "has failed",
     "CANCELLED": "was cancelled",
@@ -38,6 +42,7 @@ MEMBER_STATE_PHRASES: Final = {
     "DISCARDED": "was discarded",
     MISSING: "is not in the outbox",
 }
+"""The states in which a member holds its flow."""
 
 
 def flow_problems(flows: FlowOverview, *, late_s: float) -> Iterator[Problem]:
@@ -105,7 +110,7 @@ def _advise_on_member(member: FlowMember) -> tuple[str, str | None]:
         return f"Submit a task with the key {member.id} again, or run:", None
     if member.state in {"DISCARDED", MISSING}:
         return f"To see what has become of the result of {member.id}:", f"receiver show task {member.task_id}"
-    if member.is_cancelled and member.state != "NEEDS_REVIEW":
+    if member.is_cancelled and member.state != "NEEDS_REVIEW":  # it was revoked, or has expired
         return f"A retry of {member.id} would be cancelled too. To go on without it:", None
     command = f"orbit task retry {member.task_id}"
     if member.state == "NEEDS_REVIEW":
@@ -165,6 +170,7 @@ def describe_blocking_members(flow: Flow) -> str:
     """Name the first members that keep a flow from starting, and say what has happened to each."""
     join = flow.join
     descriptions = ", ".join(f"{member.id} {MEMBER_STATE_PHRASES[member.state]}" for member in flow.held_by)
+    # The join counts all members that hold the flow: the missing ones and, unless any end will do, the failed ones.
     unlisted = join.missing + (0 if join.any_end else join.failed) - len(flow.held_by)
     return descriptions + (f", and {unlisted:,} more have not succeeded" if unlisted > 0 else "")
 
@@ -180,7 +186,7 @@ def describe_completed_members(flow: Flow) -> str:
 
 
 def describe_progress(flow: Flow) -> str:
-    """Say in one line how far a flow has come. Members are named if they were read."""
+    """Say in one line how far a flow has come. Members are only named if the caller has read them into the flow."""
     parts = [describe_completed_members(flow)]
     if flow.held_by and flow.state != "lost":
         parts.append(describe_blocking_members(flow))
@@ -209,7 +215,10 @@ def flow_status_fields(flow: Flow) -> dict[str, Any]:
 
 
 def _format_unlisted_count(flows: Sequence[Flow]) -> str:
-    """Format the number of flows beyond the MAX_NAMED that a message names. It is empty if there are none."""
+    """Format the number of flows beyond the MAX_NAMED that a message names. It is empty if there are none.
+
+    Only MAX_ROWS flows are read, so a list of that length gives "at least".
+    """
     return (
         f"{'at least ' if len(flows) >= MAX_ROWS else ''}{len(flows) - MAX_NAMED:,}" if len(flows) > MAX_NAMED else ""
     )

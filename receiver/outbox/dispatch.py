@@ -8,8 +8,12 @@ To *claim* rows is to commit an UPDATE that keeps other relays away from them fo
 commit, and send a few rows without a claim. The other relays normally leave the rows to the leader, and poll only every
 STANDBY_PAUSE_S.
 
-Every action is safe, because Orbit recognises an idempotency key that is sent twice. The choice only saves work and
-time.
+Each row has an idempotency key, and `polled.keys` are those of the due rows that a poll has found. Two relays may send
+the same row, and Orbit then recognises its key as a duplicate. So the choice of action only saves work and time. The
+exceptions, in which a claim is necessary, are in `queues_with_one_sender`.
+
+An *Orbit queue*, in the column `queue_id`, is where an application's tasks go. It can have several *named queues*, as
+in Celery's `-Q`, and a worker may serve only some of them.
 """
 
 from __future__ import annotations
@@ -94,8 +98,9 @@ class DispatchPolicy:
         self._skipped_keys: Set[str] = frozenset()
         """The keys that the poll had found at the last check of `_has_overdue_row`."""
         self._next_overdue_check_at = self._may_resign_at = 0.0
+        """Before these times, `_has_overdue_row` does not check again, and a busy leader does not resign again."""
         self._handed_over_keys: Set[str] = frozenset()
-        """The keys of the rows for which this relay has last resigned."""
+        """The keys of the rows for which this relay has last resigned, because its worker could run none of them."""
 
     def choose(self, polled: PollResult, role: Role, status: RelayStatus, now: float) -> Action:
         """Return the action for the polled rows. `now` is a monotonic time in seconds.
@@ -104,6 +109,8 @@ class DispatchPolicy:
         """
         is_handed_over = not self._handed_over_keys.isdisjoint(polled.keys)
         if role is Role.STANDBY:
+            # A standby only sends if the leader seems stuck, or if it has work of its own. Rows that it has just left
+            # to the next leader are not its own work, or it would take them back at once.
             is_overdue = self._has_overdue_row(polled.keys, now)
             is_own_work = status.has_own_work and not is_handed_over
             return Action.CLAIM if polled.keys and (is_overdue or is_own_work) else Action.SKIP
@@ -111,7 +118,8 @@ class DispatchPolicy:
             return Action.SKIP
         if role is Role.NO_LEADER:
             return Action.CLAIM
-        # If this relay has resigned for these rows before and leads again, no other wanted them. So it sends them.
+        # From here on, this relay is the leader. It hands the same rows over only once: if it leads again and they are
+        # still there, no other relay has taken them, so it sends them itself.
         if status.can_hand_over and not is_handed_over:
             self._handed_over_keys = polled.keys
             return Action.RESIGN_AND_SKIP
@@ -123,14 +131,21 @@ class DispatchPolicy:
         )
 
     def _choose_while_busy(self, now: float) -> Action:
-        """Resign in favour of a relay whose worker is free, but not with every batch."""
-        if now < self._may_resign_at:  # the leadership has just come back, so no better relay was waiting for it
+        """Choose for a leader that cannot start a task now. It resigns, so that a relay with a free worker can lead.
+
+        It does so at most once in STANDBY_PAUSE_S. If it leads again that soon, no better relay was waiting.
+        """
+        if now < self._may_resign_at:
             return Action.CLAIM
         self._may_resign_at = now + STANDBY_PAUSE_S
         return Action.RESIGN_AND_CLAIM
 
     def _has_overdue_row(self, keys: Set[str], now: float) -> bool:
-        """Whether a row was already due STANDBY_PAUSE_S ago. A working leader would have marked it as sent by now."""
+        """Whether a row was already due STANDBY_PAUSE_S ago. A working leader would have marked it as sent by now.
+
+        This compares the keys with those of the previous check, and remembers them for the next. Calls that come less
+        than STANDBY_PAUSE_S after a check return false.
+        """
         if now < self._next_overdue_check_at:
             return False
         earlier_keys, self._skipped_keys, self._next_overdue_check_at = self._skipped_keys, keys, now + STANDBY_PAUSE_S

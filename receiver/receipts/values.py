@@ -4,7 +4,15 @@
 stored in a receipt, the row from which a later attempt of the task gets the value instead of calling the function.
 Later releases read old receipts, so forms may be added, but never changed.
 
-A value is JSON in ASCII, in which a list begins with a tag. `dump` takes the first of these that gives the value back:
+A return value has one of three fates:
+
+- It is *stored*. The first call then also returns the value as it is read back, so that all attempts see the same.
+- It is *lost*: it can be written as JSON, but would come back changed. The call commits, and returns the original. Only
+  a later attempt that needs the value gets an error.
+- It is *refused*, for example because it has no JSON or is too large. `dump` raises, and the call is rolled back.
+
+A stored value's *form* is JSON in ASCII, in which each list begins with a tag. `dump` writes the value in each of these
+forms in turn, and takes the first from which the value can be read back:
 
 | form                               | for                                                                            |
 | ---------------------------------- | ------------------------------------------------------------------------------ |
@@ -17,9 +25,11 @@ A value is JSON in ASCII, in which a list begins with a tag. `dump` takes the fi
 dataclass, an attrs class, a Struct or a Pydantic model. In the third form, these parts are `["enum", module, class,
 name]` and `["record", class or null, its JSON]`.
 
-Two tags wrap another form: `["encrypted", ciphertext]`, and `["unset", tree, form]`, whose tree lists the fields of
-Pydantic models that were never set. A reader fails on an unknown tag. The stored text cannot name code to run: a
-record's class must be in the annotation, and an enum is only looked up.
+Two tags wrap another form: `["encrypted", ciphertext]`, and `["unset", tree, form]`. That tree lists the fields of
+Pydantic models that were never set, because Pydantic would take each field in the JSON as set.
+
+A reader fails on an unknown tag. The stored text cannot name code to run: a record's class must be in the annotation,
+and an enum is only searched in the modules that are already imported, and in the annotation.
 """
 
 from __future__ import annotations
@@ -107,7 +117,7 @@ def key_text(key: object, used_by: str = "once") -> str:
 
 
 def dump(value: object, function: Callable[..., object], *, is_encrypted: bool) -> Stored:
-    """Store a value of this function. Raises ValueError, which says why it is refused, without any content."""
+    """Serialize a return value of this function. Raises ValueError, which says why it is refused, but not the value."""
     stored = _serialize(value, _Reader(function))
     if is_encrypted and value is not None:
         return stored._replace(text=json.dumps(["encrypted", encrypt(stored.text.encode())]))
@@ -133,7 +143,8 @@ def load(text: str, function: Callable[..., object]) -> Any:
 def difference_in_worker(value: object, function: Callable[..., object]) -> str | None:
     """Return the end of a sentence about what a worker would do to this value, or None if it would keep it.
 
-    An eager task, as in a test, stores no receipt, and just gets the original value. It warns with this text instead.
+    An eager task, which runs in its caller's process as in a test, stores no receipt, and just gets the original value.
+    So a test could pass although a worker would refuse, lose or convert the value. `once` warns of that with this text.
     """
     reader = _Reader(function)
     try:
@@ -201,11 +212,13 @@ class _Reader:
         return dict(zip(items[::2], items[1::2], strict=True)) if tag == "dict" else _COLLECTIONS[tag](items)
 
     def _read_record(self, name: str | None, text: str) -> Any:
+        # Without a class name, the record comes back as plain JSON data, and `exact` reads its fractions as Decimal.
         if name not in self._decoders:
             self._decoders[name] = Decoder(Any, exact=True) if name is None else Decoder(self.classes[name])
         return self._decoders[name].decode(text)
 
     def _read_enum_member(self, module: str, class_path: str, name: str) -> Enum:
+        """Find an enum's member without importing anything: in its module, or else in the return annotation."""
         cls: Any = sys.modules.get(module)
         for step in class_path.split("."):
             cls = inspect.getattr_static(cls, step, None)
@@ -220,7 +233,8 @@ class _Reader:
 def _serialize(value: object, reader: _Reader) -> Stored:
     """Return the stored form of a value, without encryption. Raises ValueError."""
     with suppress(TypeError, RecursionError):
-        # `_refuse` raises TypeError at the first part that is not plain, which leads to the last line.
+        # Try the plain form. `_refuse` raises TypeError at the first part that is not plain, and the value then goes to
+        # `_serialize_complex`.
         form = _tag(value, _refuse)
         if not _fits_size_limit(_compact_json(form, ensure_ascii=False)):
             raise ValueError(_TOO_LARGE)
@@ -235,7 +249,7 @@ def _serialize_complex(value: object, reader: _Reader) -> Stored:
     Raises ValueError.
     """
     forms = _candidate_forms(value, reader)
-    if reader.returns_nothing:
+    if reader.returns_nothing:  # the function says `-> None`, so its annotation cannot tell how to read this value
         raise ValueError(_UNREADABLE)
     parts = list(_written_parts(value))
     secret = next((part for part in parts if _is_secret(part)), None)
@@ -259,6 +273,7 @@ def _candidate_forms(value: object, reader: _Reader) -> list[object]:
     forms: list[object] = []
     problem = _TOO_LARGE
     try:
+        # `payload_of` writes a value as JSON like a task's payload, and raises Unfit if a part of it has no JSON.
         if _fits_size_limit(text := payload_of(value).decode()):
             forms.append(["json", text])
     except Unfit as error:
@@ -318,6 +333,7 @@ def _tag_complex(value: Any, reader: _Reader) -> object:
     cls = type(value)
     if isinstance(value, Enum):
         return ["enum", cls.__module__, cls.__qualname__, value.name]
+    # `as_base` converts an instance of a subclass of a plain class, or a stand-in such as a lazy text, to that class.
     if not is_record(value) and (base := as_base(value)) is not value:
         return _tag(base, lambda part: _tag_complex(part, reader))
     # A record is read back as its nearest class that the return annotation names, or else as plain JSON.
@@ -326,7 +342,7 @@ def _tag_complex(value: Any, reader: _Reader) -> object:
 
 
 def _written_parts(value: Any) -> Iterator[object]:
-    """Yield a value and everything in its JSON."""
+    """Yield a value and all its nested parts, except the fields that a Pydantic model excludes from its JSON."""
     yield value
     fields = type(value).model_fields if is_model(type(value)) else {}
     for key, part in parts_of(value if is_record(value) else as_base(value)).items():

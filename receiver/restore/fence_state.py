@@ -6,6 +6,17 @@ pauses, and marks the row as `paused`. A restore is over when an operator declar
 running a *replay*, the command that stores lost events again. Either clears that mark, and stores its own reading of
 the fence, which is called `resumed` here.
 
+The pause is needed because a restore loads a backup, the *dump*, one table after the other. A result that is stored
+meanwhile could end up twice or not at all. The usual course of a restore is:
+
+    the fence's row                what this process does
+    10:00                          `note` keeps the reading as `seen`
+    09:00, loaded from the dump    `note` finds it lower than `seen`, and sets `restoring`
+    10:00, marked as paused        the receiver has written this, and `note` sets `paused_at`
+    10:30, no longer paused        an operator has run a replay, and `is_over` returns true
+
+Nothing here clears `restoring`. When a restore is over, the caller replaces the whole `FenceState`.
+
 The *loss check* is a second witness. It regularly looks whether the database has every event that was acknowledged to
 Orbit, and calls `note_complete` or `note_loss`.
 
@@ -32,7 +43,10 @@ shows as lost. This is twice the length of a lease.
 
 @dataclass(slots=True)
 class FenceState:
-    """What a process has seen since the last start or replay that it knows of. `seen` is the last good reading."""
+    """What a process has seen since the last start or replay that it knows of.
+
+    `seen` is the last *good* reading, which is one that has shown no sign of a restore. It stays as it is during one.
+    """
 
     seen: FenceReading
     restoring: bool = False
@@ -49,7 +63,10 @@ class FenceState:
     """Until this monotonic time, a loss may still come from the last failover or restart."""
 
     def note(self, before: FenceReading, reading: FenceReading | None) -> None:
-        """Record a reading, or None for a missing fence. `before` is what `seen` was when the query was sent.
+        """Record a reading, or None for a missing fence.
+
+        `before` is what `seen` was when the query was sent. The reading is compared with that, because another
+        transaction may have raised the fence during the query, and the reading would then look too low.
 
         A failover or a restart can lower the fence too, but it takes all tables back at once, so nothing needs to
         pause. A lower fence therefore means no restore if it comes from another run of the server, and that run has
@@ -87,8 +104,9 @@ class FenceState:
         the fence was last raised.
         """
         last_complete = self.last_complete
-        # The loss proves no restore if the events may have been missing from the start, or if a failover can explain
-        # it.
+        # The loss proves no restore in three cases. No check has been complete yet, so the events may always have been
+        # missing. Or the server has restarted or failed over since the last complete check. Or it did so shortly
+        # before that check; see LATE_ACKS_S.
         if last_complete is None or last_complete.server_run != self.seen.server_run or self.failover_until is not None:
             return
         # A start or replay after the last complete check means that the operator has already declared this restore
@@ -109,11 +127,14 @@ class FenceState:
         """
         if reading.paused:
             return False
+        # The first way: the mark is gone, and the fence is higher than both the marked row and the last good reading.
         if self.paused_at is not None and reading.raised_at > max(self.paused_at, self.seen.raised_at):
             return True
-        # `resumed` only counts if it was stored after the dump was loaded. If it is from another run of the server, it
-        # may itself be a row of the dump. If its time is above the fence's, it was stored before the dump lowered the
-        # fence.
+        # The second way: `resumed` only counts if it was stored after the dump was loaded. If it is from another run of
+        # the server, it may itself be a row of the dump. If its time is above the fence's, it was stored before the
+        # dump lowered the fence.
         if resumed is None or resumed.server_run != reading.server_run or resumed.raised_at > reading.raised_at:
             return False
+        # `resumed` is from the server's current run. So it is later than `seen` if that is from another run, or has a
+        # lower number.
         return resumed.server_run != self.seen.server_run or resumed.number > self.seen.number

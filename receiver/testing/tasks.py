@@ -5,6 +5,10 @@ as a receiver would. The outbox is the table from which a loop of the receiver, 
 
 The function of an `exactly_once` task, its *body*, is not called by the worker, but while the task's result is stored.
 So its retries happen in `_store_with_retries`, and those of any other task in `_run_with_retries`.
+
+`apply` is the test helper that stores one result, an *event*, and calls the App for it in that transaction. A `Lane`
+is a database connection that runs one transaction at a time. `name` is the receiver's name, under which results are
+stored. There is no Orbit here, so the made-up QUEUE_ID stands for its queue.
 """
 
 from __future__ import annotations
@@ -87,11 +91,13 @@ async def run_tasks(
     Celery's `receiver_database_url`, and never the environment's. Safe to cancel, but a task's thread goes on.
     """
     separate_loops()  # under gevent, other greenlets must not see this event loop, or Django would refuse their queries
-    app = as_handler(app)
+    app = as_handler(app)  # for a Celery app, this returns our App that runs its tasks
     app.discover()
     dsn = dsn or _dsn_in_celery(app) or await get_test_dsn_async()
     events: list[Event] = []
     async with Lane(DSN.parse(dsn, source="dsn"), name="receiver-testing") as lane:
+        # Each round runs the tasks that the previous one has submitted. Only the first round, in which `events` is
+        # still empty, includes tasks with a delay.
         while tasks := await _read_waiting_tasks(lane, name or receiver_name(), delayed=not events):
             for key, queue_id, task in tasks:
                 handler = _find_handler(app, task)
@@ -132,7 +138,8 @@ async def _is_revoked(app: App, revoked: RevocationReader, task: SubmitTask, key
 async def _store_with_retries(lane: Lane, event: Event, store: Callable[[], Awaitable[object]]) -> None:
     """Call `store` until the body of the event's task stops asking for a retry.
 
-    If the body gives up, write the task that reports its failure to Celery.
+    A body asks for a retry by raising Retrying. If it raises GivingUp, its result is not stored. Instead, an internal
+    task (the *notice*) is written to the outbox, which runs Celery's failure hooks with the error in `answer.end`.
     """
     for attempt in range(1, _MAX_DELIVERIES + 1):
         # This tells the body which attempt it is, as Orbit's count of deliveries does in production.
@@ -169,6 +176,7 @@ async def _read_waiting_tasks(lane: Lane, name: str, *, delayed: bool) -> list[_
     Tasks with `after=` are released first, if the tasks that they wait for have finished. Tasks with a delay are only
     included with `delayed`. A test waits for no delay, so a delay does not change the order.
     """
+    # `JoinChecker.check` does that for one row. It looks at the results that are stored under the given receiver names.
     for key, queue_id in await RowReader(lane, {}, STORE_TIMEOUT_S).fetch(sql(WITH_AFTER)):
         await JoinChecker(lane, queue_id or QUEUE_ID, lambda: [name]).check(key, queue_id)
     rows = await RowReader(lane, {}, STORE_TIMEOUT_S).fetch(sql(WAITING))
@@ -180,6 +188,7 @@ async def _read_waiting_tasks(lane: Lane, name: str, *, delayed: bool) -> list[_
 
 
 def _find_handler(app: App, task: SubmitTask) -> RegisteredHandler:
+    """Return the task's function as it is registered with the worker, which Orbit calls a handler."""
     version, payload_version = task.handler_version, task.payload_version
     wanted = Capability(handler=task.handler, handler_version=version, payload_version=payload_version)
     if wanted not in app.handlers:
@@ -192,7 +201,8 @@ async def _run_with_retries(
 ) -> dict[str, object]:
     """Run a task with its retries, and return the arguments of `make_event` that describe its outcome.
 
-    This repeats Orbit's rules for retries, so a test checks that the two agree.
+    This imitates Orbit's rules for retries, and a test of this package checks that the two agree. `uncertain` becomes
+    true once any attempt has ended with an unknown effect.
     """
     uncertain, max_attempts = False, task.retry.max_attempts
     for number in range(1, max_attempts + 1):
@@ -238,6 +248,7 @@ async def _run_attempt(
     payload = strict.parse(bytes(task.payload), max_bytes=_LIMITS.payload_bytes)
     attempt = RunningAttempt(handler, payload, context, task.queue_id)
     try:
+        # Creating the Call starts the function. It calls `ended` when `call.outcome` is known.
         call = Call(
             handler,
             payload,

@@ -5,7 +5,18 @@ process. One term as the leader is called a turn. For each due run, this mixin c
 the run's tasks into the outbox, stores the entry's time of last run, and checks that this turn still has the lease.
 
 Celery's `tick` decides what is due. It calls `reserve`, which advances the entry in memory, and then `apply_entry`,
-which sends the task and only logs an exception. So the transaction surrounds `apply_entry`.
+which sends the task and only logs an exception. So the transaction surrounds `apply_entry`. One run goes like this:
+
+    tick
+      reserve                   remembers the run in `_reserved_run`
+      apply_entry
+        _commit_reserved        begins the transaction, and sets `_is_sending`
+          Celery's apply_entry
+            apply_async         sends the task, whose outbox row is only collected; keeps an error in `_send_error`
+          (inserts the collected rows, saves the entry, checks the lease, and commits)
+
+Whenever the entries in memory may differ from the database, `turn.end` exits the child process, and MySQL rolls back
+an open transaction. The next turn has a new child, which reads what has committed. So no run is sent twice.
 
 An *obstacle* is a text that says why an entry cannot run: its schedule is invalid, or another transaction has locked
 its row. It is stored in the entry's row in `receiver_beat`, where `receiver status` and the dashboard find it.
@@ -80,7 +91,7 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
     _postponed_event: Any = None
     """The top of Celery's heap, if `is_due` has found an obstacle for it in this tick."""
     _is_sending = False
-    """Whether tasks are being sent in the transaction of a run."""
+    """Whether `_commit_reserved` is calling its `send`, so that the transaction of a run is already open."""
     _send_error: BaseException | None = None
     """Why the run's task was not sent. `apply_async` keeps this, because Celery's `apply_entry` swallows the error."""
 
@@ -121,11 +132,11 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         """Like Celery's, but postpone an entry that cannot run, and store why. Celery would only log an exception."""
         obstacle = None
         try:
-            state = super().is_due(entry)
+            state = super().is_due(entry)  # a pair: whether it is due, and the seconds until it is checked again
             if state[0] and self._is_entry_row_locked(entry):
                 obstacle, state = entries.LOCKED_ERROR, schedstate(is_due=False, next=RECHECK_S)
         except Exception as error:  # noqa: BLE001 - the application's schedule can do anything
-            if is_transient(error):
+            if is_transient(error):  # an outage, a lock wait timeout or a deadlock, which is not the entry's fault
                 self.turn.end(f"the database has not said whether an entry is due: {class_name(error)}")
             obstacle, state = entries.invalid_schedule_error(error), schedstate(is_due=False, next=self.max_interval)
         if obstacle is not None and self._heap:
@@ -187,11 +198,13 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
     def apply_async(self, entry: Any, producer: Any = None, advance: bool = True, **options: Any) -> Any:
         """Send an entry's task. A scheduler with its own `tick` may call this instead of `apply_entry`."""
         if not self._is_sending:
+            # No transaction is open yet. `_commit_reserved` opens one, and calls this method again inside it.
             entry = self.reserve(entry) if advance else entry
             return self._commit_reserved(partial(self.apply_async, entry, producer, advance=False, **options))
         try:
             return super().apply_async(entry, producer=producer, advance=advance, **options)
         except Exception as error:
+            # Celery wraps the real error in a SchedulingError.
             self._send_error = (error.__context__ or error) if isinstance(error, SchedulingError) else error
             raise
 
@@ -210,6 +223,7 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
                 # `capture_writes` collects the outbox rows of the tasks that are sent, instead of committing them.
                 with self._sending(), writing.capture_writes() as task_writes:
                     result = send()
+                # `companion_writes` are further statements that must run before the INSERT of that row.
                 for row, companion_writes in task_writes:
                     writer.write_task(row, companion_writes)
                 self._record_run(writer, run)
@@ -252,6 +266,9 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
                 self.turn.end()
 
     def _require_run_count(self, run: DueRun, stored_count: int | None) -> None:
-        """End the turn if the entry in memory is out of date: after a restore, or if another scheduler has run it."""
+        """End the turn if the entry in memory is out of date: after a restore, or if another scheduler has run it.
+
+        The subclasses call this in the transaction of each run, with the count in the entry's locked row.
+        """
         if stored_count != run.runs_before:
             self.turn.end()

@@ -7,7 +7,10 @@ Orbit routes a task by a *handler* name and a *version*, and each worker asks fo
 is normally the name of the Celery task. The constants below are the handlers that many tasks share, and their version
 names the Celery queue.
 
-A *step* is a task that a message names to run after it: the rest of its chain, a callback, or the body of its chord.
+A message's *body* has the call's arguments and its steps. A plain *key* is a task's idempotency key. Concurrency keys,
+which keep tasks from running at the same time, and encryption keys are always called by their full names.
+
+A *step* is a task that a message names to run after it: the rest of its chain, or the callback of it or of its chord.
 Its idempotency key is *derived* from the task before it, so a step that is sent twice runs once; see `steps`.
 
 A worker does not run a task with `exactly_once=True`. It *hands the message back* as the task's result, and the
@@ -54,6 +57,7 @@ from receiver.outbox.request import Options
 from receiver.records.outbox.inserts import DIGEST_LABEL
 
 PAYLOAD_VERSION: Final = exactly_once.CELERY
+"""The text "celery", by which a task in Orbit says that its payload is a Celery message."""
 OTHER_QUEUE_HANDLER: Final = "celery.other-queue"
 """The handler of all calls that name another queue than their task's route. A worker can only ask for 1,000 kinds of
 task, which would not be enough for each task in each queue."""
@@ -77,7 +81,7 @@ _FREE_HEADER_BYTES: Final = 64 * 1024
 """So much of the headers and properties is not counted, because a sender cannot know what Celery and tracers add."""
 _MAX_PAYLOAD_BYTES: Final = Limits().payload_bytes
 _MIN_STEPS_TO_COMPRESS: Final = 10
-"""With fewer steps after it, compression would save little of a message, and an operator could no longer read it."""
+"""A message with fewer steps is not compressed. That would save little, and an operator could no longer read it."""
 _MAX_ATTEMPTS: Final = 10
 _MEMORY_ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+>")
 _ARGS, _KWARGS, _EMBED = range(3)
@@ -94,7 +98,10 @@ class Submission(NamedTuple):
 
 
 def routed_queue_of(celery: Any, name: str) -> str:
-    """Return the queue of a task by its option or its route. Router functions need a call, and are skipped."""
+    """Return a task's usual queue: that of its option `queue`, of its entry in `task_routes`, or the default one.
+
+    Routes that are functions are skipped, because they decide by the arguments of a particular call.
+    """
     routes = [route for route in celery.amqp.routes if isinstance(route, MapRoute)]
     queue_option = getattr(celery.tasks.get(name), "queue", None)
     with suppress(QueueNotFound):
@@ -105,7 +112,7 @@ def routed_queue_of(celery: Any, name: str) -> str:
 
 
 def is_exactly_once(task: Any) -> bool:
-    """Whether the task has `exactly_once=True`, so that its body runs in the transaction that stores its result."""
+    """Whether the task has `exactly_once=True`, so that it runs in the transaction that stores its result."""
     return bool(getattr(task, "exactly_once", False))
 
 
@@ -158,13 +165,19 @@ def parse_and_decrypt_message(payload: bytes) -> Message:
 
 
 def build_submission(celery: Any, message: Message) -> Submission:
-    """Return Orbit's task for a message. Raises InvalidRequest, and InvalidConfiguration without an encryption key."""
+    """Return Orbit's task for a message. Raises InvalidRequest, and InvalidConfiguration without an encryption key.
+
+    This decides, in order: whether the message is encrypted, Orbit's options, the idempotency key, the concurrency key,
+    and the handler. `_to_submission` then builds the payload.
+    """
     headers, queue = message["headers"], message["queue"]
     _check_size(message)
+    # Encryption can also be demanded by a signature in the body, which is Celery's description of another call.
     read_body = partial(_body_if_it_may_have_signatures, celery, message)
     if encrypted.needs_encryption(celery, headers["task"], message["properties"].get(ENCRYPTED), read_body):
         message = message | {ENCRYPTED: True}
-    for name in headers.keys() & {"argsrepr", "kwargsrepr"}:  # a file's name can have half of a surrogate pair
+    # These headers show the arguments as text. Escape what UTF-8 cannot encode, such as a lone surrogate in a filename.
+    for name in headers.keys() & {"argsrepr", "kwargsrepr"}:
         headers[name] = str(headers[name]).encode(errors="backslashreplace").decode()
     options: Options = {
         "idempotent": _is_safe_to_repeat(celery, message),
@@ -174,9 +187,11 @@ def build_submission(celery: Any, message: Message) -> Submission:
         options["not_before"] = maybe_make_aware(maybe_iso8601(eta), celery.timezone)
     runs_exactly_once = find_exactly_once_task(celery, message) is not None
     if runs_exactly_once:
+        # The worker only hands the message back, which has no side effect. So it is idempotent, with many attempts.
         options |= exactly_once.DEFAULT_OPTIONS
-    # There is a tracker while a worker runs a task. It has a key for this message if that is a step, a retry or a
-    # replacement of the running task. A retry or a replacement also inherits the fields from which such keys derive.
+    # `tracker` is None unless a running task sends this message. If the message is a step, a retry or a replacement
+    # (`Task.replace`) of that task, the tracker gives it a derived key, `step_key`. Any other message gets a new key.
+    # A retry or a replacement also inherits the fields of the message from which such keys are derived.
     tracker = steps.CURRENT_TRACKER.get()
     if tracker:
         message = message | tracker.inherited_fields(headers)
@@ -193,6 +208,7 @@ def build_submission(celery: Any, message: Message) -> Submission:
     shared_handler = None if queue == routed_queue_of(celery, headers["task"]) else OTHER_QUEUE_HANDLER
     task = _to_submission(shared_handler, envelope.without_defaults(message), options, key)
     if runs_exactly_once:
+        # The worker will hand the payload back as the task's result, so it must also fit into a result.
         versions = hand_back_versions(message, commits_outcome=_uses_our_backend(celery))
         exactly_once.check_payload_fits(task.handler, versions, task.payload)
     return _compressed_if_long(task, message) if step_key else task
@@ -245,6 +261,7 @@ def hand_back_versions(message: Message, *, commits_outcome: bool) -> str:
     """Return the format tag of the result with which a worker hands an `exactly_once` message to the receiver.
 
     `commits_outcome` says that the task's state and next steps will commit together with the rows of its function.
+    That case and encryption have tags of their own, so that a receiver of 0.6.0, which knows neither, refuses them.
     """
     if commits_outcome:
         return exactly_once.CELERY_WITH_END
@@ -252,7 +269,11 @@ def hand_back_versions(message: Message, *, commits_outcome: bool) -> str:
 
 
 def _body_if_it_may_have_signatures(celery: Any, message: Message) -> object:
-    """Return the decoded body of a message, or None if it cannot have a signature that asks for encryption."""
+    """Return the decoded body of a message, or None if it need not be searched for signatures that ask for encryption.
+
+    This saves decoding most bodies. Every signature has the field "options", so a JSON text without that word has none.
+    Any other body is only decoded if its text has the word "encrypted", or if the app uses encryption at all.
+    """
     is_text = message["content-type"] == "application/json" and message["properties"]["body_encoding"] != "base64"
     if is_text and '"options"' not in message["body"]:
         return None
@@ -285,7 +306,8 @@ def _check_size(message: Message) -> None:
 def step_id_of(message: Message) -> str:
     """Return the id under which the task before a message knows it as a step.
 
-    That is the message's own id, except for `chord_unlock`, which goes by the id of the chord's body.
+    That is the message's own id, except for `chord_unlock`, Celery's task that polls until a chord's members have
+    finished. Its first message goes by the id of the chord's callback, which is among its arguments.
     """
     headers = message["headers"]
     if headers["task"] == steps.CHORD_UNLOCK and not headers.get("retries"):
@@ -314,7 +336,10 @@ def _build_announcement(message: Message, end: Mapping[str, object], key: str) -
 
 
 def backend_version_of(queue: str) -> str:
-    """Return the version of announcements that a queue's workers only ask for if they have our result backend."""
+    """Return the version of announcements that a queue's workers only ask for if they have our result backend.
+
+    It is the queue's usual version with "end" in place of the prefix "queue", or "end-default" if it has no prefix.
+    """
     version = version_for_queue(queue)
     return ANY_WORKER_VERSION + (version.removeprefix("queue") if version.startswith("queue") else "-default")
 
@@ -383,21 +408,26 @@ def _encode_payload(stored: Message) -> Raw:
 def _stable_content(message: Message) -> str:
     """Return the part of a message that must be the same when it is sent again under the same key.
 
-    Its digest tells a duplicate from a conflict. Ids, times, traces and memory addresses differ, and are left out.
+    If a key comes again with the same digest of this text, the second message is a harmless duplicate. With another
+    digest, it is a conflict. So whatever may differ between two attempts of the sender is left out: ids, times, traces
+    and memory addresses. What remains is the arguments and, for an announcement, its `end`.
     """
     end = message.get("end")
     if message["headers"]["task"] == steps.CHORD_UNLOCK or (end and end.keys() & {"error", "chord", ENCRYPTED}):
-        # Nothing is compared: a task that waits for a chord only has ids, and an error only says that the task is given
-        # up. The ciphertext of an outcome cannot be compared.
+        # The empty text makes every repetition a duplicate. A task that waits for a chord has only ids to compare. An
+        # `end` with an "error" announces that the task has failed for good, whatever the exception was this time. And
+        # the ciphertext of an encrypted `end` cannot be compared.
         return ""
     if end:
         # EXACT_FIELD has the return value in a second encoding. That says nothing new, and a pickle can differ between
         # two runs.
         end = {name: value for name, value in end.items() if name != values.EXACT_FIELD}
-        # Only `end` is compared if it names the task by its key, because a restore may have removed the task's message
-        # since. The same goes for an encrypted message, whose arguments cannot be read here.
+        # An `end` has a "key" if the receiver has built it for our result backend, in `send_announcement`. After a
+        # restore has removed the task's message, that function uses one without arguments, so only `end` is compared.
+        # The same goes for an encrypted message, whose arguments cannot be read here.
         if "key" in end or find_ciphertext(message):
             return _MEMORY_ADDRESS.sub(">", ascii(end))
+    # A reference to a large message has no arguments, so the key of the message's task stands for them.
     arguments = message[REFERENCE_FIELD]["key"] if REFERENCE_FIELD in message else _decode_body(message)[:_EMBED]
     return _MEMORY_ADDRESS.sub(">", ascii((arguments, end)))
 

@@ -8,7 +8,8 @@ page then says whether everything works. So the receiver's overview and Orbit's 
 figures.
 
 An *event* is a task's result as Orbit delivers it. `Unanswered` stands in for the result of a query that has failed,
-and has the reason.
+and has the reason. A task's *key* is its idempotency key. The *outbox* is the table of tasks to be submitted to Orbit,
+and the *quarantine* is the dead-letter table for results that the receiver has refused.
 """
 
 from __future__ import annotations
@@ -161,15 +162,21 @@ class ReceiverPages:
     async def overview(self, _: Request) -> Content:
         """Show what is wrong, what happens, and the newest events."""
         data, tally = self._data, self._data.monitor.tally
+        # `checks` are those of /readyz, and `backlog` the results that wait in Orbit for this receiver. `reviews`
+        # counts the tasks that need an operator's review, and `waiting` the due tasks that wait for a worker.
         (checks, database, backlog), reviews, waiting = await asyncio.gather(
             data.read(), data.reviews.get(), data.monitor.waiting.get()
         )
         snapshot = None if isinstance(database, Unanswered) else database
         refused = [] if snapshot is None else snapshot.refused or []
+        # `symptoms` are the further arguments of `find_problems` that come from the database, such as the outbox's
+        # state and `flows`, the tasks that wait for other tasks.
         symptoms: Mapping[str, Any] = {} if snapshot is None else snapshot.symptoms
         quarantined = len(refused)
         if quarantined >= MAX_REFUSED_SHOWN:  # the list is cut off, so there can be more
             quarantined = await data.monitor.quarantined() or MAX_REFUSED_SHOWN
+        # `missing` counts acknowledged events that the database lacks, and `gone` lost ones that Orbit has removed too.
+        # `doubt_s` is the age of the oldest COMMIT that got no answer.
         problems = find_problems(
             checks,
             reason_if_unanswered(database),
@@ -209,7 +216,7 @@ class ReceiverPages:
         )
 
     async def events(self, request: Request) -> Content:
-        """List the events before a position."""
+        """List the events that are older than the one with the time `at` and the id `id`; see `position_query`."""
         at = parse_time(request.query.get("at"), "at").replace(tzinfo=None)
         events = await self._data.queries.events_before(at, parse_id(request.query.get("id"), "id"), PAGE_SIZE + 1)
         rows = [_event_row(event) for event in events[:PAGE_SIZE]]
@@ -239,12 +246,21 @@ class ReceiverPages:
     ) -> Content | Page:
         """Gather what the receiver's tables and Orbit know of a search text, and choose the page.
 
-        `key` is the text, and `as_id` the same as one of Orbit's ids, if it can be one. A `view` is the row with a
-        task's latest stored state. `history` is Orbit's history of a Celery id, or the reason why it could not be read.
+        `key` is the search text, which can be a key or an id. `as_id` is that text in the form of Orbit's ids, or None
+        if it cannot be one. `history` is Orbit's history of a Celery id, or the reason why it could not be read.
+
+        The answer is the first of these that applies:
+
+        1. "keyed.html", a list, if the text is the key of stored events.
+        2. A redirect to the embedded Orbit's page, if Orbit has the task and none of its results is stored. If a result
+           has failed to be stored, or that could not be checked, there is no redirect, so that our page can say so.
+           The parameter `only` prevents it too.
+        3. "found.html", with all that is known of the task or the event. It has the status 404 if neither is found.
         """
         queries = self._data.queries
         id_or_key = as_id or key
         async with asyncio.timeout(SEARCH_TIMEOUT_S):
+            # `view` is not a web view, but the row of `receiver_task_views` with a task's latest stored state.
             view, event = await queries.view(id_or_key), await queries.event(id_or_key)
             # `refused` are results in the dead-letter table, and `unsent` rows of the outbox. A `flow` is a task that
             # waits there for other tasks, which can also be found by the id of its chord or callback.
@@ -256,7 +272,8 @@ class ReceiverPages:
                 keyed_events = await self._find_events_with_key(key, optional=bool(as_id or refused or unsent))
             flow = None if view or event or keyed_events or unsent else await self._data.flows.find(key)
         summary = summarize_event(last_events[0]) if last_events else EventSummary()
-        # Ask Orbit, but only for what the receiver's tables have left open.
+        # Ask Orbit three things, but each only if the receiver's tables have left it open: whether a delivered result
+        # has failed to be stored, whether Orbit has the task, and the history of the Celery id in the label "id".
         no_failures: list[FailedResult] = []
         failed, has_task, history = await asyncio.gather(
             _resolved(no_failures) if refused or event else self._find_failed_results(as_id, key),
@@ -285,8 +302,9 @@ class ReceiverPages:
             history=None if isinstance(history, Unanswered) else history,
             why_history_unknown=reason_if_unanswered(history),
             runs=runs,
-            arguments=as_id or option("--key", key),
+            arguments=as_id or option("--key", key),  # for the command `orbit task show`, which the page suggests
             event=None if event is None else _event_row(event),
+            # Whether the event's stored text is whole, pruned or changed.
             body=None if event is None else classify_body(event.event, event.sha256),
             text="text" in request.query,
             outbox=unsent,
@@ -377,7 +395,7 @@ def _charts(tally: Tally, day: DayCounts | None) -> list[Chart]:
 
 
 def _process_chart(title: str, tally: Tally, periods: PeriodCounter, *, begin: str, unit: str) -> Chart:
-    """Draw what this process has counted. The last period has only begun."""
+    """Draw what this process has counted, with a bar for each period. The last bar is the current, unfinished one."""
     counts = periods.counts(time.monotonic(), tally.totals)
     now = datetime.now(UTC)
     first = now - timedelta(seconds=periods.length_s * len(counts))

@@ -1,5 +1,9 @@
 """List the keys of all live Celery tasks, and read their messages, for the check in `receiver.observe.stalls.flows`.
 
+That check finds stalled chords. A chord is a group of tasks, its *members*, with a callback that runs when all have
+finished. Every task that is a member, or will send one, has the chord's id in its Celery message. So if the message of
+no live task has that id, the callback would wait for ever. A task that this scan missed would cause a false alarm.
+
 A task is *live* until it has finished and its result is stored. It moves from the outbox table to Orbit, and from there
 to a delivery of its result. The transaction that stores the result writes the task's successors to the outbox.
 
@@ -7,7 +11,8 @@ Workers go on during the scan, and no snapshot covers all these places. So they 
 move. The outbox comes last, together with every row that has left it since the scan began. So a task that was live at
 the start is listed, or one of its successors is, or it has ended without any.
 
-A message contains the ids of the chords that its task leads to; `receiver.repair.prune.chords` says why.
+A task's row stays in the outbox after it was submitted. So the scan only collects idempotency keys, and `read_messages`
+gets each message from the row with that key.
 """
 
 from __future__ import annotations
@@ -43,7 +48,10 @@ class TooManyTasks(Exception):
 
 
 class LiveTaskScan:
-    """One scan of at most `limit` live tasks. `rows` must have the queue's id as its scope."""
+    """One scan of at most `limit` live tasks.
+
+    `rows` runs the queries on the receiver's database. It adds the parameter `queue_id` to each, and must have it.
+    """
 
     def __init__(self, client: OrbitClient, subscription_id: str, rows: RowReader, limit: int) -> None:
         self._client = client
@@ -61,11 +69,13 @@ class LiveTaskScan:
         """
         began_at = await self._rows.now()
         sources = (
+            # A quick pass over the recent tasks in Orbit and the other two places, which usually lets the caller stop.
             self._keys_in_orbit(likely_since),
             self._keys_in_deliveries(),
             self._keys_in_outbox(began_at),
-            # The first three sources usually let the caller stop early. The complete scan follows. Orbit's tasks and
-            # deliveries are read twice, because a failed attempt moves one back to a state that was already read.
+            # The complete scan. Orbit's tasks and deliveries are listed one state after the other, and each list is
+            # read twice, because a failed attempt moves an item backwards. For example, a task that goes from RUNNING
+            # back to WAITING after WAITING was read is in neither list of that pass.
             self._keys_in_orbit(None),
             self._keys_in_orbit(None),
             self._keys_in_deliveries(),
@@ -85,6 +95,7 @@ class LiveTaskScan:
         return unseen
 
     async def _keys_in_orbit(self, earliest: Callable[[], datetime] | None) -> AsyncIterator[list[str]]:
+        """Yield the keys of Orbit's unfinished Celery tasks. With `earliest`, only of those created since that time."""
         for state in (TaskState.WAITING, TaskState.LEASED, TaskState.RUNNING):
             after = None
             while True:
@@ -98,6 +109,10 @@ class LiveTaskScan:
                     break
 
     async def _keys_in_deliveries(self) -> AsyncIterator[list[str]]:
+        """Yield the keys of the finished Celery tasks whose results the receiver has not acknowledged to Orbit.
+
+        An EXPIRED delivery has used up its attempts, but counts as live, because an operator can grant it more.
+        """
         for state in (DeliveryState.PENDING, DeliveryState.LEASED, DeliveryState.EXPIRED):
             after = None
             while True:
@@ -105,22 +120,29 @@ class LiveTaskScan:
                     self._subscription_id, state=state, after=after, limit=_PAGE_SIZE
                 )
                 event_ids = sorted(self._take_unseen(delivery.event_id for delivery in page.deliveries))
+                # A delivery only names its event, the task's result, which has the key. Orbit answers with as many of
+                # the first events as fit into one response, so the others are requested again.
                 while event_ids:
                     texts = (await self._client.read_events(self._subscription_id, event_ids)).texts
                     del event_ids[: len(texts)]
                     events = [msgspec.json.decode(text, type=EventSummary) for text in texts if text]
+                    # ID_LABEL is the label in which a Celery task has Celery's id.
                     yield [event.key for event in events if event.key and ID_LABEL in event.labels]
                 if not (after := page.next or None):
                     break
 
     async def _keys_in_outbox(self, since: datetime) -> AsyncIterator[list[str]]:
+        """Yield the keys of the rows that wait or were refused, and of those submitted at `since` or later."""
         rows = await self._rows.fetch(LIVE_KEYS, since=since, most=self._limit + 1)
         for start in range(0, len(rows), _PAGE_SIZE):
             yield sorted(self._take_unseen(key.decode(errors="replace") for (key,) in rows[start : start + _PAGE_SIZE]))
 
 
 async def read_messages(rows: RowReader, keys: Sequence[str]) -> AsyncIterator[tuple[str, MessageText]]:
-    """Yield the keys of Celery's tasks with their messages. Raises NotCommitted. Safe to cancel."""
+    """Yield each key with the searchable text of its message. Raises NotCommitted, a database error. Safe to cancel.
+
+    A key is left out if its task is not Celery's, or if its message is so damaged that no worker could read it either.
+    """
     missing = set(keys)
     for batch in split_into_batches((await read_request_sizes(rows, keys)).items()):
         for key, _, request in await rows.fetch(REQUESTS, keys=batch):
@@ -128,21 +150,23 @@ async def read_messages(rows: RowReader, keys: Sequence[str]) -> AsyncIterator[t
             if (message := await read_message(rows, request, _decode_message)) is not None:
                 yield key, message
     # A restore can remove a task's outbox row, while a separate Orbit keeps the task. Its message is then unknown, and
-    # could mention any chord.
+    # could mention any chord. `is_whole=False` tells the caller so, which then reports its chords as unchecked.
     for key in missing:
         yield key, MessageText(b"", is_whole=False, sent_at=LONG_AGO)
 
 
 def _decode_message(stored: Mapping[str, Any]) -> MessageText:
-    """Return the searchable text of a stored message. It `is_whole` unless it could hide a chord's id."""
+    """Return the searchable text of a stored message. `is_whole` is false if an unread part could have a chord's id."""
     try:
         text, is_whole, sent_at = decode_for_search(decrypt_message(stored))
     except InvalidConfiguration:  # the encryption key is missing, as it may be in a web process
         # With "no_steps", the sender says that no chain or chord follows, so the encrypted part hides no chord's id.
         text, is_whole, sent_at = decode_for_search(stored)._replace(is_whole="no_steps" in stored)
-    # A chord's own member has the chord's id in this header. `stored_id` gives it the form that a join has.
+    # A member has its chord's id in this header. The caller searches for the id as the database stores it, so append
+    # that form too.
     if group := stored["headers"].get("group"):
         text += stored_id(group).encode()
-    # A carrier task transports the messages of other tasks, which can be encrypted or stored elsewhere.
+    # A *carrier* is an internal task that transports a part of another task's large outcome. That part can have the
+    # messages of further tasks, which may be encrypted or stored elsewhere, so they cannot be searched here.
     is_carrier = stored.get("end", {}).get("state") == "CARRIED"
     return MessageText(text, is_whole and not is_carrier, sent_at)
