@@ -111,16 +111,16 @@ class _Dashboard:
         if root and path == root:  # the pages' relative links need the slash
             return RedirectResponse(f"./{quote(last_segment)}/", headers=_HEADERS)
         # With `FastAPI(root_path=...)`, the root has a proxy's prefix that the path lacks.
-        page = path.removeprefix(f"{root}/") if path.startswith(f"{root}/") else last_segment
-        if page in frame.STATIC_FILES:  # these must not wait behind pages during an outage
-            return _to_response(await run_in_threadpool(frame.static_file, page))
+        page_path = path.removeprefix(f"{root}/") if path.startswith(f"{root}/") else last_segment
+        if page_path in frame.STATIC_FILES:  # these must not wait behind pages during an outage
+            return _to_response(await run_in_threadpool(frame.static_file, page_path))
 
         token, is_post = csrf.token_for(request.cookies), request.method == "POST"
         form = await _read_form(request, token) if is_post else {}
         if isinstance(form, Response):
             return form
         page_request = PageRequest(
-            path=page,
+            path=page_path,
             fields={**request.query_params, **form},
             is_post=is_post,
             user=user,

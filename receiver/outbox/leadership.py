@@ -141,9 +141,9 @@ class Leadership:
                 async with _keep_in_use(lane, allowance):
                     await asyncio.sleep(LOCK_RETRY_S)
         # A new leader must trigger a poll without waiting for a COMMIT, because the previous leader may have left rows.
-        is_new_leader = self.session_id is None
+        was_candidate = self.session_id is None
         # A leader without a watch also repeats this in each round, which keeps its session from timing out.
-        if is_new_leader or not self.watch.is_watching:
+        if was_candidate or not self.watch.is_watching:
             can_start_task = self._can_start_task()
             wait_s = WAIT_TIMEOUT_S if can_start_task else 0
             self.session_id = await lane.read(
@@ -155,15 +155,15 @@ class Leadership:
                     await asyncio.sleep(0 if can_start_task else LOCK_RETRY_S)
                 return
             await self.watch.start(lane)
-            if is_new_leader and not self.watch.is_watching:
+            if was_candidate and not self.watch.is_watching:
                 self._poll_timer.note_activity()
-        has_commit = self.watch.is_watching and (is_new_leader or await self.watch.wait(lane))
+        should_poll = self.watch.is_watching and (was_candidate or await self.watch.wait(lane))
         async with _keep_in_use(lane, allowance):
             # `notify_commit` only returns when the relay has polled and pauses, which a busy relay may not do for a
             # long time. Limit the wait, because the server ends a session that is silent for SESSION_TIMEOUT_S.
             with suppress(TimeoutError):
                 async with asyncio.timeout(WAIT_TIMEOUT_S):
-                    if has_commit:
+                    if should_poll:
                         await self._poll_timer.notify_commit()
                     elif not self.watch.is_watching:
                         await self._resigning.wait()

@@ -296,8 +296,8 @@ async def _read_result_timeline(reader: TaskReader, task: Task) -> tuple[list[Ti
     )
     if refusal is None and run is not None and run.delivery:  # it may have failed before it was stored
         refusal, _ = await if_migrated(reader.quarantine.read(run.delivery.delivery_id)) or (None, "")
-    is_stored = view is not None and task.facts.refusal is None and (is_exactly_once or refusal is not None)
-    stored_at = view.updated_at if view is not None and is_stored else None
+    shows_storing = view is not None and task.facts.refusal is None and (is_exactly_once or refusal is not None)
+    stored_at = view.updated_at if view is not None and shows_storing else None
     return result_timeline(refusal, strip_outcome_prefix(refusal.cause) if refusal else "", stored_at), is_exactly_once
 
 
