@@ -64,9 +64,11 @@ def make_handler(function: Callable[..., Any], name: str, version: str, payload_
                 f"task {name}: {second_parameter.name} gets the task's context, because a task has only one payload;"
                 f" put {second_parameter.name} into the payload, or annotate it as TaskContext"
             )
+    # Warn of a return type that cannot be written as JSON or read back. One that cannot be resolved yet is skipped.
     with suppress(InvalidConfiguration, TypeError):  # the annotation is only needed once something reads the result
         return_type = result_type(function)
-        # Unless it only saw the wrapper, `register` has already warned of a return type that has no JSON.
+        # Do not warn twice: `register` has already warned if the type cannot be written (`unwritable`). But if it got
+        # the wrapper, it has not seen the function's return type at all.
         if handler.function is not function or not unwritable(return_type):
             _check_result_type(f"task {name}", return_type)
     # `register` drops the parameter's default if its type allows None, because a caller of OrbitClient must always give
@@ -98,7 +100,7 @@ def check_payload(name: str, handler: RegisteredHandler, payload: object) -> Non
     """Raise InvalidRequest if the worker would refuse the payload, and warn if its function would get another one."""
     check_size(payload)
     try:
-        arrived = handler.read(payload_of(payload))
+        arrived = handler.read(payload_of(payload))  # encode it as JSON, and decode it as the worker would
     except msgspec.ValidationError as error:
         raise InvalidRequest(f"payload of {name}: {error}") from None
     except Unfit:
@@ -108,6 +110,8 @@ def check_payload(name: str, handler: RegisteredHandler, payload: object) -> Non
     if handler.ignores_payload:
         change = "the function has no parameter for it" if arrived else None
     else:
+        # `name_keys` lets the text show a dict's keys, which can be user data. This follows the rule for errors about a
+        # payload (see `orbit.sdk.submission.json_of`), which is the opposite of that for a result below.
         change = first_change(payload, arrived, handler.payload.kind, name_keys=not logs_details())
     if change:
         warn(f"payload of {name} would arrive changed: {change}")
@@ -134,7 +138,7 @@ def with_decoded_result(function: Callable[..., Any], task_function: Callable[..
             hint = (
                 f"the task's result does not fit its type at {path_of(error) or '$'}: give on_success a type that fits"
             )
-            error.add_note(Advice(hint))
+            error.add_note(Advice(hint))  # the receiver reports this note as the reason of the failure
             raise
         return function(transaction, event, result)
 
@@ -157,15 +161,17 @@ def result_readers(task_function: Callable[..., Any], on_success: Callable[..., 
     annotations = []
     if on_success and (name := _result_parameter(on_success)):
         annotations.append(_get_type_hint(on_success, name, inspect.Parameter.empty))
-    with suppress(InvalidConfiguration):  # it may only be defined for type checkers, if `on_success` has its own
+    # The task's return type may be imported only for type checkers, and is then skipped. That is allowed if the result
+    # is read by the annotation of `on_success`.
+    with suppress(InvalidConfiguration):
         annotations.append(awaited(_get_type_hint(task_function, "return", inspect.Parameter.empty)))
     declared: list[Any] = []  # not a set, because an annotation need not be hashable
     for annotation in annotations:
         if annotation is not inspect.Parameter.empty and annotation not in declared:
             declared.append(annotation)
-    # When a result is delivered, it is decoded with `exact=True`, which turns an untyped float into a Decimal. That
-    # does not count as a change, and is slow to compare. So these decoders, which only serve the check, are only exact
-    # if the type names Decimal. There it matters, because a union may then choose another class.
+    # These decoders only serve `check_result`. The real one (`_make_decoder`) has `exact=True`, which reads an untyped
+    # float as a Decimal. That does not count as a change, and is slow to compare, so `exact` is normally off here. It
+    # is on if the type names Decimal, because it can then decide which class of a union the value gets.
     return [
         Decoder(annotation, exact=Decimal in classes_in(annotation, inside_models=True))
         for annotation in declared or [Any]
@@ -176,7 +182,9 @@ def with_result_check(handler: RegisteredHandler, readers: Callable[[], Iterable
     """Wrap a handler so that `check_result` sees its return value. Only the worker has that value before encoding."""
 
     def checked(value: object) -> object:
-        # Decided by the value, as in the runner, because a decorator can hide that a function is async.
+        # A decorator can hide that a function is async, so look at what it has returned, as Orbit's worker does. An
+        # awaitable is checked once it has finished. A coroutine that has already been started (`was_awaited`) cannot be
+        # awaited here, and is passed on unchecked.
         if not is_awaitable(value):
             check_result(handler.capability.handler, value, readers)
         elif not was_awaited(value):
@@ -194,7 +202,7 @@ def check_result(name: str, value: object, readers: Callable[[], Iterable[Decode
     try:
         if change := _find_result_change(value, readers):
             warn(f"result of {name} would arrive changed: {change}")
-    except RuntimeWarning as warning:  # a filter has made it an error
+    except RuntimeWarning as warning:  # the application's warning filter has turned the warning into an error
         warnings.showwarning(warning, RuntimeWarning, __file__, 0)
 
 
@@ -231,11 +239,15 @@ def _make_decoder(annotation: object) -> Callable[[str | None], Any]:
 
 
 def result_type(task_function: Callable[..., Any]) -> Any:
-    """Return the type that a function returns, or Any. Raises InvalidConfiguration if it cannot be resolved."""
+    """Return the type that a function returns, or Any. Raises InvalidConfiguration if it cannot be resolved.
+
+    `awaited` turns an annotation such as `Awaitable[int]` into `int`, because a worker awaits the value.
+    """
     return awaited(_get_type_hint(task_function, "return", Any))
 
 
 def _check_result_type(owner: str, annotation: Any) -> None:
+    """Warn if the type cannot be written as JSON, or not be read from it. Each check returns a reason or None."""
     if reason := unwritable(annotation) or unreadable(annotation) or _find_lost_field(annotation):
         warn(f"{owner}: a result of this type cannot be stored as JSON and read again ({reason})")
 
@@ -245,6 +257,7 @@ def _find_lost_field(annotation: Any) -> str | None:
     models: list[Any] = [cls for cls in classes_in(annotation, inside_models=True) if is_model(cls)]
     for model in models:
         for name, field in model.model_fields.items():
+            # `keys_read` is empty if the model only reads the field from a nested path, not from a plain key.
             if field.is_required() and (field.exclude or not keys_read(model, name)):
                 return f"{model.__name__} needs {name}, but does not write it where it reads it"
     return None
@@ -265,6 +278,7 @@ def _accepting_payload(function: Any) -> Callable[..., Any]:
 
 
 def _get_type_hint(function: Callable[..., Any], name: str, default: object) -> object:
+    """Return the annotation of a parameter or of "return", looking through partials and decorators, or `default`."""
     inner = inspect.unwrap(called(function))
     try:
         return hint_of(inner, name, default)

@@ -7,10 +7,13 @@ Two accounts can be involved. `settings.dsn` is the receiver's usual one, which 
 deletes: ORBIT_RECEIVER_PRUNE_DSN if that is set, and otherwise the same. `variable` names its source, for messages. A
 `Lane` is a MySQL connection that runs one transaction at a time.
 
-By default, the command removes the results from old events in the inbox, and keeps the rest of each event. With --tasks
+An *event* is Orbit's JSON message that reports a task's outcome, and its *result* is the task's return value in it. By
+default, the command cuts the results out of old events in the inbox, and keeps the rest of each event. With --tasks
 (`whole_tasks`), it deletes old tasks entirely: their events, and their *views*, the rows with their latest state. Both
 also delete old rows of the outbox and of the auxiliary tables. With --messages, it only deletes the records by which
 `first_time` recognises a duplicate message.
+
+A dry run only counts what would go from the outbox and the inbox, or the messages. It skips the auxiliary tables.
 """
 
 from __future__ import annotations
@@ -159,6 +162,8 @@ async def _prune_inbox(
     async with TableReader(dsn) as reader:
         row_count = await reader.estimate_rows()
     with progress("pruning", row_count) as advance:
+        # `scope` is the receiver's name and queue. The pruner also writes to `receiver_state`, with the usual account,
+        # because the one that deletes need not have INSERT.
         async with Pruner(dsn, **settings.scope, progress=advance, state_dsn=settings.dsn) as pruner:
             # Whole events can only go if they are older than every delivery that Orbit still has. Removing only results
             # is limited by the oldest delivery that is still pending.
@@ -176,7 +181,7 @@ async def _prune_inbox(
                 )
             if not dry_run:
                 async with Lane(dsn, name="receiver-prune-check") as lane:
-                    await check_essentials(lane)
+                    await check_essentials(lane)  # raises if the server's settings or the tables are unsafe for events
             if whole_tasks:
                 return await pruner.prune_tasks(cutoff, dry_run=dry_run)
             # Events that a receiver is processing now, or that an operator can have sent again, keep their results.
@@ -192,10 +197,12 @@ async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, 
         count, dependencies = 0, Dependencies(lane, settings.credentials.queue_id)
         try:
             async for finished_entries in outbox.prunable_pages(await outbox.now() - older_than):
+                # Keep the rows of tasks that still have receipts, or for which another task waits.
                 page = await dependencies.removable_entries(finished_entries)
                 if dry_run:
                     count += len(page)
                     continue
+                # Rows can be large, so the page is split by their sizes into batches for one transaction each.
                 for entries in await split_outbox_entries(RowReader(lane, {}, CALL_TIMEOUT_S), page):
                     count += await delete_lane.run(partial(remove_entries, entries), budget_s=CALL_TIMEOUT_S)
         except NotCommitted as error:
@@ -240,8 +247,11 @@ async def _prune_receipts(dsn: DSN, settings: Settings, older_than: timedelta) -
         "if_orbit_denies": "old rows of receiver_receipts stay; asking whether Orbit still needs them takes tasks:read",
     }
     async with _cleanup_session(dsn, settings, older_than, **advice) as (client, lane, commit, cutoff):
+        # `Cutoffs` can keep failed tasks for longer than others, but this command has one period for both.
         receipts = ReceiptCleanup(client, lane, commit, Cutoffs(finished=cutoff, failed=cutoff))
-        # This command does not load the application, and cannot know whether it uses `once`. So it only warns.
+        # If the account cannot read the receipts, they stay, while the other rows of their tasks are pruned. A new task
+        # with the same key would then find them and skip its steps. This command does not load the application, and
+        # cannot know whether it uses `once`. So it only warns.
         if await receipts.is_table_hidden():
             print_stderr(
                 "the receiver's account cannot read receiver_receipts; if you use once, grant it SELECT and prune"
@@ -251,7 +261,10 @@ async def _prune_receipts(dsn: DSN, settings: Settings, older_than: timedelta) -
 
 
 async def _prune_flows(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
-    """Delete expired Celery results and old joins, which are the rows that track a task's wait for other tasks."""
+    """Delete expired Celery results and old joins, which are the rows that track a task's wait for other tasks.
+
+    The tasks that are waited for are the join's *members*. Each of Celery's chords has such a join.
+    """
     advice = {
         "if_mysql_denies": (
             f"old joins and expired results stay; {_ACCOUNT_ADVICE} SELECT, UPDATE and DELETE on the tables"
@@ -261,8 +274,9 @@ async def _prune_flows(dsn: DSN, settings: Settings, older_than: timedelta) -> N
     async with _cleanup_session(dsn, settings, older_than, **advice) as (client, lane, commit, cutoff):
         joins = JoinCleanup(client, lane, commit)
         await remove_expired(lane, commit)
-        # A large message that was stored before its task only begins to age once the task is seen in the outbox. So
-        # this must come before the outbox is pruned.
+        # A message that is too large for the outbox is stored separately, as a *body*. If that was written before its
+        # task, it has a time far in the future, so that it is not deleted. This call resets that time for the bodies
+        # whose tasks it finds in the outbox, so it must come before the outbox is pruned.
         await LeftoverCleanup(client, lane, commit).start_aging_bodies()
         if await joins.exist():
             await joins.remove_finished(Cutoffs(finished=cutoff, failed=cutoff))
@@ -296,5 +310,6 @@ async def _record_losses(client: OrbitClient, settings: Settings) -> None:
     """
     async with Lane(settings.dsn, name="receiver-prune-check") as lane:
         for subscription in (await client.list_subscriptions()).subscriptions:
+            # A subscription's binding names the receiver whose database gets its events.
             if subscription.binding is not UNSET and subscription.binding.name == settings.consumer_name:
                 await PermanentLosses(client, lane, settings.scope, subscription.subscription_id).record()

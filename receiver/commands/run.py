@@ -6,6 +6,10 @@ first.
 
 Orbit is the task server. An *embedded* one keeps its tables in the application's database, and a command that needs it
 starts it as a child process (a *node*). The *handler* is the user's function for each result.
+
+A typical command passes through three functions. `LazyCommand`, our subclass of click's command, imports its
+implementation and calls `prepare_process`. The implementation then calls `read_settings` and `run_or_exit`, either
+itself or through the decorator `with_settings`.
 """
 
 from __future__ import annotations
@@ -59,6 +63,7 @@ def prepare_process(command: str, function: str, log_level: str | None) -> None:
     """Export the app's settings into the environment, and configure logging. `LazyCommand` calls this first.
 
     `command` and `function` name the command's implementation: a module of this package, and a function in it.
+    `log_level` is the value of --log-level, or None if the command has no such option.
     """
     if command not in LONG_RUNNING_COMMANDS:
         # Scripts read the output of such a command, so whatever the application prints goes to stderr instead.
@@ -69,21 +74,24 @@ def prepare_process(command: str, function: str, log_level: str | None) -> None:
         stores_results = command in _STORING_COMMANDS or f"{command}.{function}" in _STORING_COMMANDS
         _export_app_settings(stores_results=stores_results)
     if log_level is not None or command in _COMMAND_GROUPS:
+        # `prints_data` also keeps our log records from the application's log handlers that write to stdout.
         configure_logging(log_level or "WARNING", prints_data=command not in LONG_RUNNING_COMMANDS)
 
 
 def _export_app_settings(*, stores_results: bool) -> None:
     """Add Django's settings to the environment, and those of the app in --app.
 
-    With `stores_results`, a Django project without a handler is an error, unless --app supplies one.
+    With `stores_results`, a Django project without a handler is an error, because results would be stored without the
+    user's rows. With --app, that app becomes the handler, so there is no such error.
     """
-    app_option = named_app()
+    app_option = named_app()  # the value of --app, if it was given
     os.environ.update(
         read_settings(partial(set_up_django_and_read_variables, stores_results=stores_results and not app_option))
     )
     if app_option:
-        from receiver.commands.application import resolve_app_option, use_app  # only now is an App needed
+        from receiver.commands.application import resolve_app_option, use_app  # only needed with --app
 
+        # `use_app` imports the app and exports its settings itself. `read_settings` only supplies the error handling.
         read_settings(lambda _: use_app(resolve_app_option(app_option)))
 
 
@@ -97,7 +105,10 @@ def export_django_handler() -> None:
 
 
 def current_options() -> Mapping[str, Any]:
-    """Parse the command's options again, so that they reflect the current environment. Raises UsageError."""
+    """Parse the command's options again, so that they reflect the current environment. Raises UsageError.
+
+    `receiver work` needs this, because it loads Django's settings late, and those can set an option's variable.
+    """
     # `LazyCommand` has put a function that does this into the context's `obj`.
     options: Mapping[str, Any] = click.get_current_context().obj()
     return options
@@ -109,6 +120,8 @@ def read_settings(loader: Callable[[Mapping[str, str]], T]) -> T:
     If the loader needs Orbit's address and Orbit is embedded, this starts it first.
     """
     variables = get_orbit_variables_or_exit() if loader in {load_settings, load_consume_settings} else os.environ
+    # A loader may import the application's modules. `importing_application` takes our log handler away meanwhile,
+    # because their `logging.basicConfig` would do nothing if a handler were already installed.
     with exit_on_error(), importing_application():
         return loader(variables)
 
@@ -162,9 +175,9 @@ def run_or_exit(coroutine: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE)
         separate_loops()  # only under gevent: keep our event loop from being visible to other greenlets
         return loop.run(coroutine)
     except InvalidConfiguration as error:
-        coroutine.close()
+        coroutine.close()  # if it was never started, Python would otherwise warn that it was never awaited
         fail(str(error), EXIT_USAGE)
-    except expected_errors() as error:
+    except expected_errors() as error:  # those for which `explain_error` has a message
         fail(explain_error(error, variable), EXIT_FAILURE)
     except (OutputFailed, OSError, click.UsageError):
         # The program's entry point reports the first two, and click the third.
@@ -182,7 +195,8 @@ def with_settings(
 ) -> Callable[[Callable[..., Coroutine[Any, Any, None]]], Callable[..., None]]:
     """Return a decorator that turns an async function into a synchronous command.
 
-    The command reads the settings with `loader`, and runs the function with them as its first argument.
+    The command reads the settings with `loader`, and runs the function with them as its first argument. For the
+    settings of `consume`, it also looks the subscription up in Orbit if none is configured.
     """
     get_settings = read_subscribed_settings if loader is load_consume_settings else partial(read_settings, loader)
 
@@ -210,6 +224,7 @@ def print_stderr(text: str) -> None:
 
 def fail(message: str, code: int) -> NoReturn:
     """Print an error on stderr and end the process with this exit code."""
+    # `as_error` marks the line with the priority of an error if stderr goes to systemd's journal.
     print_stderr(as_error(f"error: {message}"))
     raise SystemExit(code)
 

@@ -20,6 +20,10 @@ A *delivery* is Orbit's record of sending one event to this receiver, and has a 
 *due* is to end its backoff, so that Orbit sends it now. Its *cause* is a text by which Orbit groups failures, such as
 an exception's class and line. Two causes are not failures that a fix would end: RETRYING (the task has itself asked for
 a later retry) and DISCARDED (it was given up).
+
+Every try goes through the `InboxQueue`, which stores events in this process and calls the *handler*, the user's
+function for a result. The queue answers with `Acknowledge` if the event is committed. Any other decision has an
+`error`. That is an `EventRefused` if the event or the handler is at fault, and otherwise a failure of the database.
 """
 
 from __future__ import annotations
@@ -80,6 +84,9 @@ class EarlyRetry:
 
     The tries use the receiver's own queue, so its limit on concurrency holds. An older Orbit refuses to list failed
     deliveries or to make them due. No harm is done, because it does not delay them either.
+
+    `tally` has the process's counters for the metrics. `admission` checks whether this process may still store events,
+    which it may not while a backup is being restored, for example.
     """
 
     def __init__(
@@ -126,17 +133,21 @@ class EarlyRetry:
         raise AssertionError("both loops only end with an exception")
 
     async def follow_requests(self, draining: asyncio.Event) -> Never:
-        """Carry out requested retries one by one, until cancelled. Safe to cancel."""
+        """Carry out requested retries one by one, until cancelled. Safe to cancel.
+
+        `draining` is set when the process begins to shut down. No further retry is started then.
+        """
         while True:
             await asyncio.sleep(REQUEST_POLL_INTERVAL_S)
             if not self._queue.health.outage:
-                # The request stays, and other log lines report an outage, a restore or a missing table.
+                # After an error, the request stays in the quarantine for a later round. Nothing is logged here,
+                # because other parts of the process report an outage, a restore or a missing table.
                 with suppress(DatabaseError, OrbitError):
                     await self._process_requests(draining)
 
     async def _keep_taking_over(self, every_s: float) -> Never:
         """Poll the quarantine for events whose task type another receiver did not know, and try each one once."""
-        seen: set[str] = set()
+        seen: set[str] = set()  # the open entries that need no further try by this loop
         while True:
             await asyncio.sleep(every_s)
             with suppress(OrbitError, DatabaseError):  # the probing loop reports Orbit's permanent errors
@@ -153,6 +164,7 @@ class EarlyRetry:
         """
         if not delivery_ids:
             return set()
+        # The quarantine keeps about MAX_EVENTS events, but can exceed that a little, so the limit leaves room.
         delivery_by_event = {
             entry.event_id: entry.delivery_id
             for entry in await self._quarantine.list_open(2 * MAX_EVENTS)
@@ -172,6 +184,7 @@ class EarlyRetry:
             events = fetch_events(self._client, self._subscription_id, event_ids[start : start + TAKE_OVER_BATCH_SIZE])
             known = [event async for event in events if self._queue.knows_task_type(event)]
             for event_id, decision in (await self._try_to_store(known)).items():
+                # A stored event and a refused one are both decided. Only a failure of the database is tried again.
                 if not isinstance(decision, Acknowledge) and not isinstance(decision.error, EventRefused):
                     undecided.add(delivery_by_event[event_id])
         return undecided
@@ -183,10 +196,13 @@ class EarlyRetry:
             await asyncio.sleep(PROBE_INTERVAL_S)
             try:
                 # Only ask Orbit if there may be failures: the last round found some, or the quarantine, which all
-                # receivers write to, has open entries. Without that table, `open_ids` is None, and Orbit is asked.
+                # processes write to, has open entries. Without that table, `open_ids` is None, and Orbit is asked.
                 open_ids = await if_migrated(self._quarantine.open_delivery_ids())
-                has_failures = (has_failures or open_ids != set()) and await self._probe_causes()
-                if open_ids:  # copy Orbit's discards, for readers of the quarantine that do not ask Orbit
+                may_have_failures = has_failures or open_ids != set()
+                has_failures = may_have_failures and await self._probe_causes()
+                # If a delivery was discarded in Orbit, mark its entry in the quarantine as discarded too, because not
+                # every reader of the quarantine asks Orbit.
+                if open_ids:
                     await self._quarantine.discard(
                         *await discarded_in_orbit(self._client, self._subscription_id, open_ids)
                     )
@@ -195,7 +211,8 @@ class EarlyRetry:
                     _log.warning("failed events not tried early", reason=str(error))
 
     async def _probe_causes(self) -> bool:
-        """Try one event of each cause. Return whether any were waiting."""
+        """Try one event of each cause, each in its own transaction. Return whether failed deliveries were waiting."""
+        # Orbit returns one group for each cause, with the id of one of its events.
         failures = await none_if_unsupported(self._client.list_failures(self._subscription_id))
         all_groups = failures.causes if failures else []
         groups = [group for group in all_groups if group.waiting and group.cause not in {DISCARDED, RETRYING}]
@@ -230,12 +247,13 @@ class EarlyRetry:
                 if isinstance(decision, Acknowledge):
                     report_stored(self._tally, decision, decided, started_at)
                 elif isinstance(decision.error, HandlerFailed) and not decision.error.unknown_type:
+                    # These events have failed before, so this only keeps an existing report of the failure current.
                     self._tally.record_handler_failure(decision.error.cause, new=False)
                 decision_by_event |= {entry.event.event_id: decision for entry in decided}
         return decision_by_event
 
     async def _is_paused(self) -> bool:
-        """Whether the subscription is paused. Nothing may be stored then, so each kind of retry checks this first."""
+        """Whether the subscription is paused. Nothing may be stored then, so this is checked before each try."""
         return not (await self._client.get_subscription(self._subscription_id)).enabled
 
     async def _make_due(self, cause: str | None) -> None:
@@ -262,12 +280,17 @@ class EarlyRetry:
         self._requests_for_others = for_others
 
     def _has_function(self, entry: QuarantineEntry, event: Event | UnparsedEvent) -> bool:
-        """Whether this process has the code for the event. Any process can refuse an invalid one again."""
+        """Whether this process has the handler that the event needs. A text that cannot be parsed needs none."""
         if entry.reason is Outcome.HANDLER_FAILED and not self._queue.has_handler:
             return False
         return isinstance(event, UnparsedEvent) or self._queue.knows_task_type(event)
 
     async def _run_requested_retry(self, entry: QuarantineEntry, event: Event | UnparsedEvent) -> None:
+        """Try to store one event whose request this process has leased.
+
+        If the event is stored or refused, that ends the request. If the database is unavailable or does not confirm the
+        COMMIT, the request stays, and any process can take it when the lease is over.
+        """
         try:
             # An event as old as those that pruning has removed is normally refused, but an operator has asked for this
             # one.
@@ -276,7 +299,7 @@ class EarlyRetry:
         except EventRefused as error:
             await self._record_refusal(entry, event, error.outcome, error)
         except Undecided as error:
-            if error.outcome is Outcome.INVALID:
+            if error.outcome is Outcome.INVALID:  # the database will always refuse these values
                 await self._record_refusal(entry, event, error.outcome, error.failure)
             else:
                 _log.warning(
@@ -284,11 +307,13 @@ class EarlyRetry:
                 )
         except DatabaseError:
             raise
-        except Exception as error:  # noqa: BLE001 - it would end every worker in turn; its text can contain secrets
+        except Exception as error:  # noqa: BLE001 - see below
+            # If this were raised, it would end the process, and then each other process that takes the request. Only
+            # its class and line are recorded, because its text can contain secrets.
             unexpected = Exception(f"unexpected {class_name(error)} at {line_of(error)}")
             await self._record_refusal(entry, event, Outcome.UNAVAILABLE, unexpected)
         else:
-            if applied is not None:
+            if applied is not None:  # None means that the quarantine's entry is gone
                 _log.info("requested retry stored", **_log_fields(entry), outcome=str(applied.outcome))
                 await self._request_redelivery(entry)
                 await self._quarantine.end_request(entry.delivery_id)
@@ -301,7 +326,8 @@ class EarlyRetry:
         A discarded event stays discarded, and its failure is not reported to Celery a second time.
         """
         refused = RefusedEvent.from_error(entry.delivery_id, event, outcome, error)
-        # The suffix is the only record that the task has given up by itself, so the new detail must keep it.
+        # `has_given_up` means that an `exactly_once` task has failed and will not retry itself. The suffix of the
+        # entry's `detail` is the only record of that, so the new detail must keep it.
         if entry.has_given_up:
             refused = dataclasses.replace(refused, detail=f"{refused.detail}: {GIVEN_UP_SUFFIX}")
         raised = error.error if isinstance(error, HandlerFailed) else None
@@ -311,7 +337,7 @@ class EarlyRetry:
         await self._quarantine.keep(refused, even_if_full=True)
 
     async def _request_redelivery(self, entry: QuarantineEntry) -> None:
-        """Have a stored event delivered again, because only that acknowledges it."""
+        """Ask Orbit to deliver an event that is stored now. The consumer then acknowledges it as a duplicate."""
         client, subscription_id = self._client, self._subscription_id
         try:
             # An event from before the subscription came by a replay and has no delivery, so the quarantine uses the

@@ -2,6 +2,16 @@
 
 The application's event loop only checks a request. Our own threads import the pages, read the database and fill the
 templates, so an outage holds neither that loop nor the threads of the application's views.
+
+A request passes these steps:
+
+1. `_Dashboard.__call__` asks the application's `authorize` who the user is, and whether they may change tasks.
+2. `_respond` finds the path below the mount point. For a POST, it reads the form and checks its CSRF token, which must
+   equal the one in a cookie.
+3. `_make_page`, in one of our threads, has `receiver.dashboard.hosted` carry the request out and render the answer.
+
+A `Page` is a finished HTTP response that belongs to no web framework. An *App* is this package's own alternative to a
+Celery app. Either kind of app only serves to find the receiver's settings.
 """
 
 from __future__ import annotations
@@ -110,9 +120,11 @@ class _Dashboard:
         last_segment = path.rpartition("/")[2]
         if root and path == root:  # the pages' relative links need the slash
             return RedirectResponse(f"./{quote(last_segment)}/", headers=_HEADERS)
-        # With `FastAPI(root_path=...)`, the root has a proxy's prefix that the path lacks.
+        # Usually, the path begins with the mount point, `root`. But with `FastAPI(root_path=...)`, the root has a
+        # proxy's prefix that the path lacks, as in `/api/tasks` and `/tasks/queues`. The last segment is used then.
         page_path = path.removeprefix(f"{root}/") if path.startswith(f"{root}/") else last_segment
-        if page_path in frame.STATIC_FILES:  # these must not wait behind pages during an outage
+        # Static files do not use our thread pool, where they would wait behind other requests during an outage.
+        if page_path in frame.STATIC_FILES:
             return _to_response(await run_in_threadpool(frame.static_file, page_path))
 
         token, is_post = csrf.token_for(request.cookies), request.method == "POST"
@@ -135,18 +147,20 @@ class _Dashboard:
         return response
 
     def _make_page(self, page_request: PageRequest, queued_at: float) -> Response:
+        """Answer a request in one of our threads. The wait since `queued_at` counts towards its time limit."""
         # Imported here, in our own thread, because it loads most of the receiver.
         from receiver.dashboard import hosted
 
         page = hosted.respond(page_request, self._read_environment, waited_s=time.monotonic() - queued_at)
-        for change in page_request.change_log:
+        for change in page_request.change_log:  # `respond` has added what the user's buttons have changed
             _log.info("dashboard action", by=page_request.user, change=change)
         if isinstance(page, hosted.ServerError):
             return _text_response(HTTPStatus.INTERNAL_SERVER_ERROR, page.message)
+        # What is not yet a `Page` is a fragment of HTML, which still needs the layout (the frame) around it.
         return _to_response(page if isinstance(page, Page) else frame.render_in_frame(page))
 
     def _read_environment(self) -> dict[str, str]:
-        """Return the variables with the receiver's settings.
+        """Return the environment variables with the receiver's settings, including those from Celery's settings.
 
         They are read for each request, because a factory can configure its Celery app after mounting this one.
         """

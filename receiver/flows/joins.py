@@ -2,13 +2,28 @@
 
 A task with `after`, or the body of a Celery chord, waits as a `blocked` row of the outbox. Its *join* is the row that
 counts the tasks it waits for, its *members*. To *release* the task is to unblock its row, so that the relay submits it
-to Orbit. `decision` has the rules, and `commit_hook` and `checks` are the callers.
+to Orbit. `decision` has the rules. The main callers are `commit_hook`, in the transaction that stores the members'
+results, and `checks`, which looks at open joins periodically.
+
+A chord's *header* is the group of its members, and its *body* is the callback that waits for them. After each update,
+the join gets one of these states:
+
+    WAITING    members are still unfinished
+    HELD       a member has failed or is missing, so the task waits until that succeeds or an operator decides
+    FAILED     all members of a chord have ended, but not all have succeeded; see `send_failure`
+    READY      the task should be released, but another transaction has locked its row; `checks` tries again
+    RELEASED   the task's row is unblocked
+
+A HELD or FAILED join stays open: if the failed member is retried and succeeds, the task is still released. `JoinState`
+has two more states, which this module never chooses.
 
 The caller holds the lock on the join until the COMMIT, so of members that finish together, exactly one is the last. A
 join is locked once for a whole batch of results, after the application's functions for them (result functions) ran.
 
-An application locks a blocked row when it submits the same key again, and a revocation's row when it cancels. It may
-then want a row that a result function has written. To avoid that deadlock, a release never waits for those two locks.
+So our transaction already holds the locks on the rows that those functions have written, and the application's own
+transactions may be waiting for them. Such a transaction can in turn hold the lock on a blocked row, if it has submitted
+the same key again, or on a revocation (the row that records a cancellation). If we waited for it, that would be a
+deadlock. So the release of a task with `after` never waits for those two locks.
 """
 
 from __future__ import annotations
@@ -55,8 +70,9 @@ async def count_members(
     """Apply the updates to the locked joins, and return those that have released their tasks.
 
     `may_be_replay` says that the members' results may be processed for a second time, as after a restore from a backup.
-    If such a replay has also written the waiting task, that may have run before under another key. Its release then
-    makes it `refused` instead of `waiting`, until it is compared with Orbit; see `receiver.records.outbox.replayed`.
+    Such a replay calls the result functions again, and one of them may have submitted the waiting task. Before the
+    restore, the same work may already have run under another key. So the release of such a row makes it `refused`,
+    which the relay does not send, until Orbit has been asked for the task; see `receiver.records.outbox.replayed`.
     """
     released = []
     for original in locked:
@@ -87,7 +103,8 @@ async def _record_updates(tx: Transaction, join: Join, updates: Mapping[str, Mem
     for member, update in sorted(updates.items()):
         old_state, is_added = known.get(member, (None, False))
         # A join for `after` has rows for all its members from the start, so a task without a row is no member. A chord
-        # only gets a member's row when that ends. A member from `add_to_chord` `is_added`, and is not counted.
+        # only gets a member's row when that ends. `should_update_member` ignores a repeated state, and any change after
+        # a success. `is_added` marks a member that Celery's `add_to_chord` has added later, which is not counted.
         if (old_state is not None or join.is_chord) and should_update_member(old_state, update.state):
             changed.append(
                 {"join_id": join.id, "member_id": member, "run": join.run, "added": is_added} | update._asdict()
@@ -101,7 +118,8 @@ async def _record_updates(tx: Transaction, join: Join, updates: Mapping[str, Mem
 async def _blocking_added_states(tx: Transaction, join: Join) -> Sequence[str]:
     """Return the state of a member from `add_to_chord` that is pending or has failed, if there is one.
 
-    Such members are not in the join's counts. They are only queried once all the others have finished.
+    Such members are not in the join's counts. They are only queried once all the others have finished. The list is
+    for `next_state`, so that it does not release the chord by its counts alone.
     """
     if join.is_chord and join.have_all_members_ended:
         for state in (PENDING, FAILED):
@@ -137,9 +155,12 @@ async def release(tx: Transaction, join: Join, *, may_be_replay: bool) -> bool:
 async def _keep_cancellations(tx: Transaction, join: Join, since: datetime) -> None:
     """Keep the cancellations of a task valid, although its release has made its row look new.
 
-    A cancellation only applies to rows that are older than it, so the join keeps the row's original time; see
-    `receiver.outbox.revoked`. Committed cancellations also get a new time. Workers of release 0.6.0 need that, because
-    they do not read the join's time, and it keeps retention from deleting a cancellation before its task.
+    A cancellation only applies to rows that are older than it. If a task is written at 10:00, cancelled at 10:05 and
+    released at 10:10, its row would escape. So the join keeps the row's original time, `since`; see
+    `receiver.outbox.revoked`.
+
+    Committed cancellations also get a new time. Workers of release 0.6.0 need that, because they do not read the join's
+    time. It also keeps retention from deleting a cancellation before its task.
     """
     await tx.execute(changes.NOTE_RELEASE, {"id": join.id, "since": since})
     for (queue_id,) in await tx.fetch(revocations.TRY_LOCK_OF_TASK, {"key": join.key, "since": since}):
@@ -147,8 +168,9 @@ async def _keep_cancellations(tx: Transaction, join: Join, since: datetime) -> N
 
 
 async def send_failure(tx: Transaction, join: Join) -> None:
-    """Send a copy of a chord's blocked task under another key, which tells it to fail or revoke the chord's body.
+    """Tell Celery that a chord has failed, by sending a copy of its blocked task under another key.
 
+    That key (`failure_key`) tells the copy to fail or revoke the chord's body, instead of starting it.
     The original row stays blocked, so that a retry of the failed member can still release it.
     """
     row = {"key": join.key, "queue_id": join.queue_id}
@@ -158,8 +180,12 @@ async def send_failure(tx: Transaction, join: Join) -> None:
 
 
 def _head_start_s(request: bytes, join: Join) -> int:
-    """Return by how many seconds a released row moves ahead in the order in which the relay submits rows."""
+    """Return by how many seconds a released row moves ahead in the order in which the relay submits rows.
+
+    That depends on the task's priority and delay, as for a new row; see `receiver.records.outbox.order`.
+    """
     try:
         return head_start_s(decode_request(request, join.queue_id), datetime.now(UTC).replace(tzinfo=None))
     except (InvalidJSON, msgspec.MsgspecError):
-        return 1  # the relay refuses a damaged row, and says so
+        # The request is damaged. Release it anyway, with a minimal head start: the relay will refuse and report it.
+        return 1

@@ -10,6 +10,15 @@ appends a *marker* to the literal, a comment with the UTC time. 12:00 at +02:00 
 
 When the statement is complete, `MarkedStatement` finds the column of each marker. For a TIMESTAMP, it replaces the
 literal with a CONVERT_TZ of the UTC time. It does not parse the SQL fully, but works on the list of its words.
+
+A *word* is a name, keyword or number, a whole string or comment, or one of `( ) , . =`, in lower case. Other operators
+are left out. For `UPDATE orders SET paid_at = '...'/*UTC ...*/ WHERE id = 7`, the steps are:
+
+1. `dbapi` runs COLUMNS with the statement's `names`, and passes the column types of `orders` to `text`.
+2. `_column_types` finds that the word `paid_at` names a TIMESTAMP column.
+3. `_split_into_parts` gives `UPDATE orders`, `SET paid_at = ...` and `WHERE id = 7`, of which the second assigns to
+   that column.
+4. `_marker_types` gives the marker in that part the type `timestamp`, and `text` replaces its literal.
 """
 
 from __future__ import annotations
@@ -35,7 +44,10 @@ COLUMNS: Final = Statement(
     " WHERE TABLE_SCHEMA IN (DATABASE(), %s) AND TABLE_NAME IN (%s) ORDER BY TABLE_NAME, ORDINAL_POSITION",
     ("names", "names"),
 )
-"""Reads the column types of every table that a statement may refer to. The parameter is `MarkedStatement.names`."""
+"""Reads the column types of every table that a statement may refer to.
+
+`MarkedStatement.names` is passed twice, as the possible names of databases and of tables. Other words match nothing.
+"""
 
 _MARKED: Final = re.compile(r"/\*UTC ([\d :.-]+)\*/")
 _TEMPORAL: Final = frozenset({"timestamp", "datetime", "date", "time"})
@@ -89,6 +101,8 @@ def _marker_types(words: Sequence[str], tables: Tables) -> Iterator[tuple[int, s
     """
     column_types = _column_types(words, tables)
     for part in _split_into_parts(words, column_types, _inserted_types(words, tables)):
+        # Start with the assigned column, or else with the part's first date or time column. Then walk through the part,
+        # and let each such column that it passes take over.
         types_in_part = (column_types[index] for index in part.word_indexes if column_types[index])
         nearest_type = part.assigned_type or next(types_in_part, None)
         for index in part.word_indexes:
@@ -134,19 +148,23 @@ def _split_into_parts(
     `inserted_types` one for each column that an INSERT fills.
     """
     parts = [_Part(None, [])]
-    levels = parts[:]  # the current part at the top level, and in each open parenthesis
-    clause = ""
+    # A stack with the current part at the top level, and in each open parenthesis. A parenthesis continues the part
+    # around it, unless a new one begins inside, as for a subquery. After the `)`, the outer part goes on.
+    levels = parts[:]
+    clause = ""  # the keyword of the current clause at the top level
     position = 0  # of the current item in the clause's list
     for index, word in enumerate(words):
         if word == "(":
             levels.append(levels[-1])
         elif word == ")" and len(levels) > 1:
             levels.pop()
+        # VALUES only counts before any other clause. Later, it can be the function in ON DUPLICATE KEY UPDATE.
         begins_clause = word in _CLAUSES or (not clause and word in {"values", "value"})
         if len(levels) == 1 and begins_clause:
             clause, position = word, 0
         list_depth = 2 if clause.startswith("value") else 1  # the items of VALUES are in parentheses
         is_in_list = len(levels) == list_depth
+        # A new part begins here. If it is an item of the clause's list, find the column that gets its value.
         if word in _CLAUSES or (is_in_list and word in {",", "("}):
             assigned_type = None
             if is_in_list:
@@ -154,6 +172,7 @@ def _split_into_parts(
                 # The longest start of an assignment has seven words: `, database . table . column =`.
                 if clause in {"set", "update"} and "=" in words[index : index + 7]:
                     assigned_type = column_types[words.index("=", index) - 1]
+                # In an INSERT, the item's position in the row says which column it fills.
                 elif clause in {"select", "values", "value"} and position < len(inserted_types):
                     assigned_type = inserted_types[position] if inserted_types[position] in _TEMPORAL else None
             levels[-1] = _Part(assigned_type, [])

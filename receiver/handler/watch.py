@@ -5,6 +5,14 @@ the event, so it can be doubled or lost. Hooks in SQLAlchemy and Django therefor
 also installs those of `awaits`, which detects a forgotten `await`, and of `background_work`, which traces the work of
 other threads back to the handler's call that started it. All are installed once for the process, and do nothing for
 code that does not belong to a call of a handler.
+
+A `CallScope` holds the state of one call of the handler:
+
+    call.dbapi               the connection that the handler is meant to use; its cursors are of our class `Cursor`
+    call.dbapi.application   describes that connection's MySQL session, with its server and database
+    call.dbapi.fail          keeps the event from being stored; `refuse` does the same, and also raises NotAllowed
+    call.dbapi.ended         the call is over, and the connection accepts no more statements
+    call.succeeded           the call is over without a failure, so its event may already be stored
 """
 
 from __future__ import annotations
@@ -49,7 +57,10 @@ def install_hooks() -> None:
 
 
 def report_late_write(call: CallScope, function: UserFunction) -> None:
-    """Report a use of the transaction after the handler has returned. A failed call needs no such report."""
+    """Report a use of the transaction after the handler has returned. A failed call needs no such report.
+
+    `call.dbapi` calls this for each statement that comes too late. `function.line` is where the handler is defined.
+    """
     if call.succeeded:
         line = _find_user_line(call)
         # In the thread of Django's async methods, the stack has no user code, so name the handler's definition.
@@ -59,6 +70,7 @@ def report_late_write(call: CallScope, function: UserFunction) -> None:
 @cache
 def _install_sqlalchemy_hook() -> None:
     def before(cursor: Any, statement: str, *rest: Any) -> None:
+        # The three events have different arguments, but the last is always SQLAlchemy's execution context.
         if not isinstance(cursor, Cursor) and rest[-1].dialect.name == "mysql":
             _check_outside_write(cursor, statement)
 
@@ -68,7 +80,8 @@ def _install_sqlalchemy_hook() -> None:
 
 @cache
 def _install_django_hook() -> None:
-    # Django's own `execute_wrapper` is for one connection of one thread, and these are not known here.
+    # Django's public `execute_wrapper` only applies to one connection of one thread, and we cannot know which ones a
+    # handler will use. So patch the method through which every cursor of Django executes.
     cursors = sys.modules["django.db.backends.utils"].CursorWrapper
     execute: Callable[..., Any] = cursors._execute_with_wrappers  # noqa: SLF001
 
@@ -87,9 +100,9 @@ def _check_outside_write(cursor: Any, sql: str) -> None:
     A reported `Mistake` is logged and shown by `receiver status`, but the write and the event go ahead. The user can
     switch these reports off with RECEIVER_ACCEPT_OUTSIDE_WRITES.
 
-    A call is `strict` if it goes through a Router or an App, and not straight to a single function. The write then
-    raises NotAllowed and fails the event, whatever that setting says, unless it is too late to keep the event from
-    being stored.
+    A call is `strict` if the configured handler is not a single function, but a Router (a table of functions by task
+    type) or an App. The write then raises NotAllowed and fails the event, whatever that setting says, unless it is too
+    late to keep the event from being stored.
     """
     # `work` stays None in the handler's own context. It is set in a thread to which the handler has passed work.
     call, work = CURRENT_CALL.get(), None
@@ -100,7 +113,8 @@ def _check_outside_write(cursor: Any, sql: str) -> None:
     is_accepted = call.mistakes.accept_outside_writes and not call.strict
     if is_accepted or not is_write(sql):
         return
-    # Only the server knows whether two addresses are the same.
+    # A write to another server or database is allowed. One server can have several addresses, so ask the
+    # other connection for its server's id and its database.
     server = database = None
     with suppress(Exception):  # after an error, the server is not MySQL, or the statement itself will fail too
         cursor.execute(f"SELECT {SERVER_ID}, DATABASE()")
@@ -138,4 +152,5 @@ def _find_user_line(call: CallScope, started_at: Sequence[str] = ()) -> str:
         awaiting.append(f"{frame.f_code.co_filename}:{frame.f_lineno}")
         coroutine = getattr(coroutine, "cr_await", None)
     parent = stack_lines(getattr(getcurrent().parent, "gr_frame", None))
+    # The list is ordered like a stack, the outermost call first. `line_among` takes its last line of user code.
     return line_among([*awaiting, *started_at, *parent, *stack_lines(sys._getframe())])  # noqa: SLF001 - documented

@@ -2,6 +2,9 @@
 
 `receiver.consume` updates one `Tally` for each event. `receiver.observe.monitor` exports it as metrics, and
 `receiver.observe.page` draws charts from it. It also notices when the user's handler keeps failing.
+
+An *event* reports a task's outcome, and the *handler* is the user's function for it. Orbit delivers an event until it
+is stored, for a limited number of *attempts*. A `Distribution` is a histogram with the given buckets.
 """
 
 from __future__ import annotations
@@ -27,7 +30,11 @@ PERIOD_S: Final = 15
 FAILURE_THRESHOLD: Final = 3
 """If the handler fails for this many new events in a row, it is reported. Other events may still succeed."""
 FAILURE_EXPIRY_S: Final = 90.0
-"""After this long without a failure, the handler no longer counts as failing, because the failed events are gone."""
+"""After this long without a failure, the handler no longer counts as failing, even if no event has succeeded since.
+
+Failed events that still wait are tried periodically (see `receiver.consume.early_retry`), and each failed try restarts
+this time. So it runs out when they are gone.
+"""
 
 _log: Final = get_logger(__name__)
 
@@ -60,6 +67,7 @@ class PeriodCounter:
     def counts(self, now: float, totals: Totals) -> list[Totals]:
         """Return the number of events in each period until now, the oldest first. `totals` are the present ones."""
         by_period: dict[int, Totals] = {}
+        # Going backwards, each period's count is the totals at its end minus those at its start.
         for period, before in reversed(self._totals_at_start):
             by_period[period] = Totals(totals.stored - before.stored, totals.others - before.others)
             totals = before
@@ -71,12 +79,14 @@ class Tally:
     """Counts events by outcome, and keeps these statistics.
 
     ages              seconds from a task's change to the COMMIT of its event, by Orbit's database clock and ours
-    durations         seconds from the start of a handler to the COMMIT
+    durations         seconds from when this process began to handle an event to the COMMIT
     last_applied_at   when an event last updated its task's view (the row with its latest state), as Unix time, or 0
     last_stored_at    when an event was last stored, as Unix time, or 0
     last_age_s        the age of that event
     last_attempts     the number of events that were not stored although it was their last attempt
     attempts_left     how many attempts each event that was not stored had left
+
+    `receiver.consume.deliveries` updates the last two directly.
     """
 
     def __init__(self) -> None:
@@ -84,6 +94,7 @@ class Tally:
         self.last_15_minutes = PeriodCounter(PERIOD_S, 60)
         self.last_24_hours = PeriodCounter(60 * PERIOD_S, 96)
         self._period_until = 0.0
+        """When the current period of PERIOD_S ends. Until then, `count` need not look for a new one."""
         self.ages = Distribution(AGE_BUCKETS_S)
         self.durations = Distribution(DURATION_BUCKETS_S)
         self.last_applied_at = 0.0
@@ -92,7 +103,9 @@ class Tally:
         self.last_attempts = 0
         self.attempts_left = Distribution(ATTEMPT_BUCKETS)
         self._failures_in_a_row = 0
+        """For how many new events the handler has failed since an event last updated a view."""
         self._last_failure = "", 0.0
+        """The cause of the handler's last failure, and its time by `time.monotonic()`."""
 
     def count(self, outcome: Outcome, events: int = 1) -> None:
         """Count events."""
@@ -105,7 +118,7 @@ class Tally:
 
     @property
     def totals(self) -> Totals:
-        """The number of events since the start."""
+        """The number of events since the start. An `acknowledged` outcome means stored, also for a duplicate."""
         stored = sum(number for outcome, number in self.outcomes.items() if outcome.acknowledged)
         return Totals(stored, self.outcomes.total() - stored)
 
@@ -117,7 +130,7 @@ class Tally:
 
     @property
     def handler_failure(self) -> str | None:
-        """The handler's last exception and line, while it is reported for FAILURE_THRESHOLD new events in a row."""
+        """The handler's last exception and line if it counts as failing now, or else None."""
         cause, at = self._last_failure
         return (
             cause if self._failures_in_a_row >= FAILURE_THRESHOLD and time.monotonic() - at < FAILURE_EXPIRY_S else None
@@ -126,13 +139,13 @@ class Tally:
     def record_handler_failure(self, cause: str, *, new: bool) -> None:
         """Record a failure of the handler.
 
-        Only a `new` failure counts towards FAILURE_THRESHOLD, because an event that has failed before says nothing
-        about the others.
+        Only a `new` failure counts towards FAILURE_THRESHOLD. A failure can only be new at an event's first delivery,
+        because one event that fails again and again says nothing about the others.
         """
         self._last_failure = cause, time.monotonic()
         self._failures_in_a_row += new
         if new and self._failures_in_a_row == FAILURE_THRESHOLD:
-            # The message says more than is known, but users' alerts match it.
+            # "Every event" overstates it, as only the last few are known. But users' alerts match this text.
             _log.error(
                 "handler fails for every event",
                 reason=cause,
@@ -141,7 +154,11 @@ class Tally:
             )
 
     def record_stored(self, event: Event, applied: Applied, started_at: float) -> None:
-        """Record that an event is committed. `started_at` is when its handling began, by `time.monotonic()`."""
+        """Record that an event is committed. `started_at` is when its handling began, by `time.monotonic()`.
+
+        `applied.duplicate` says that the event had been stored before. `applied.applied` says that it has updated its
+        task's view, which it does not if it arrives after a newer event of that task.
+        """
         self.durations.add(time.monotonic() - started_at)
         if not applied.duplicate:
             now = time.time()

@@ -10,6 +10,17 @@ left.
 On the connection that holds the lock, the leader also runs the *commit watch* (`commits`). That is a statement which
 returns at the server's next COMMIT, upon which the relay polls. A *lane* is a MySQL connection, and the *allowance*
 limits how many of them this process keeps open. `allowance.crowded` means that the server has run out of them.
+
+A relay is in one of these states, and `Leadership._step` moves it between them:
+
+    state                      what it does in each round
+    candidate                  asks for the lock, and becomes the leader if it gets it (`session_id` is then set)
+    leader with the watch      waits for a COMMIT, and then for the relay's poll (`PollTimer.notify_commit`)
+    leader without the watch   confirms its lock and tries to start the watch, while the relay polls on a timer
+
+A leader has no watch if the server does not suit it, as without gtid_mode=ON, or if the watch has failed a short time
+ago. It becomes a candidate again when the relay calls `resign`, so that a relay better placed to send the rows can
+lead, or `note_lost`. After a failed statement, or without a connection to spare, `run` leaves the election for a while.
 """
 
 from __future__ import annotations
@@ -74,20 +85,23 @@ class Leadership:
         self.session_id: int | None = None
         """MySQL's id of the connection while it holds the lock, and None while this relay is not the leader."""
         self._prepared_connection_id = 0
+        """The connection on which `_RAISE_SLOW_LOG_LIMIT` was sent. After a reconnect, it must be sent again."""
         self._resigning = asyncio.Event()
+        """Set by `resign`, and cleared by the next `_step`, which releases the lock."""
         self._has_lost_lock = False
+        """Whether `note_lost` has caused the pending resignation, so that `_step` pauses before it competes again."""
 
     @property
     def can_resign_now(self) -> bool:
         """Whether `resign` would take effect at once. A running wait for a COMMIT cannot be interrupted."""
-        # `holds_watch` means that the watch is between two waits, until the relay has polled.
+        # `holds_watch` means that `_step` is in `notify_commit`, which `resign` can end, and not in a statement.
         return self._poll_timer.holds_watch or not self.watch.is_watching
 
     def resign(self) -> None:
         """Give up the leadership, so that a relay that waits for the lock gets it."""
         self.session_id = None
         self._resigning.set()
-        self._poll_timer.release_watch()
+        self._poll_timer.release_watch()  # lets `_step` return from `notify_commit`
 
     def note_lost(self, session_id: int) -> None:
         """Resign because a poll has found that this session lacks the lock. Its connection has probably ended."""
@@ -96,9 +110,9 @@ class Leadership:
             self.resign()
 
     async def run(self, allowance: Allowance, draining: asyncio.Event) -> Never:
-        """Take part in the election until `draining` is set. Cancelling closes the connection, and so frees the lock.
+        """Take part in the election until `draining` is set, which begins the shutdown. Then wait to be cancelled.
 
-        `allowance` is the receiver's limit on its number of connections.
+        Cancelling closes the connection, and so frees the lock. `reason` says why this relay cannot lead for now.
         """
         while True:
             try:
@@ -110,7 +124,7 @@ class Leadership:
                 # The receiver is shutting down, and this method never returns. Wait until the caller cancels it.
                 await asyncio.Event().wait()
             else:
-                self.watch.give_up(reason)
+                self.watch.give_up(reason)  # logs the reason; the relay polls on a timer meanwhile
                 await asyncio.sleep(commits.RETRY_AFTER_S)
 
     async def _run_election(self, allowance: Allowance, draining: asyncio.Event) -> str | None:
@@ -134,15 +148,15 @@ class Leadership:
             self.session_id = None
             await lane.read(lambda tx: tx.fetch(_RELEASE_LOCK, {"name": self.lock_name}), budget_s=CALL_TIMEOUT_S)
             self.watch.stop()
-            # A poll has not seen our lock. Behind a proxy with several servers, that can happen every time. So pause
-            # before taking the lock again, instead of winning and losing it in a tight loop.
+            # The relay's poll, on another connection, has found that we do not hold the lock. Behind a proxy with
+            # several servers, that can happen every time. So pause, instead of winning and losing it in a tight loop.
             if self._has_lost_lock:
                 self._has_lost_lock = False
                 async with _keep_in_use(lane, allowance):
                     await asyncio.sleep(LOCK_RETRY_S)
-        # A new leader must trigger a poll without waiting for a COMMIT, because the previous leader may have left rows.
         was_candidate = self.session_id is None
-        # A leader without a watch also repeats this in each round, which keeps its session from timing out.
+        # A candidate asks for the lock. A leader without a watch repeats the same statement in each round, which keeps
+        # its session from timing out.
         if was_candidate or not self.watch.is_watching:
             can_start_task = self._can_start_task()
             wait_s = WAIT_TIMEOUT_S if can_start_task else 0
@@ -151,10 +165,13 @@ class Leadership:
                 budget_s=WAIT_TIMEOUT_S + CALL_TIMEOUT_S,
             )
             if self.session_id is None:
+                # Another relay leads. If we have waited in line for the lock, the next round can begin at once.
                 async with _keep_in_use(lane, allowance):
                     await asyncio.sleep(0 if can_start_task else LOCK_RETRY_S)
                 return
             await self.watch.start(lane)
+            # A new leader must poll without waiting for a COMMIT, because the previous one may have left rows. Without
+            # a watch, `note_activity` shortens the timer's pause. With one, `should_poll` below is true at once.
             if was_candidate and not self.watch.is_watching:
                 self._poll_timer.note_activity()
         should_poll = self.watch.is_watching and (was_candidate or await self.watch.wait(lane))
@@ -165,7 +182,7 @@ class Leadership:
                 async with asyncio.timeout(WAIT_TIMEOUT_S):
                     if should_poll:
                         await self._poll_timer.notify_commit()
-                    elif not self.watch.is_watching:
+                    elif not self.watch.is_watching:  # nothing to do but to keep the lock until the next round
                         await self._resigning.wait()
 
     async def _acquire_lock(self, transaction: Transaction, wait_s: int) -> int | None:

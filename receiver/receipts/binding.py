@@ -10,6 +10,15 @@ transaction back, as after a deadlock.
 
 The connection takes the place of its engine after a session has chosen that engine. So `get_bind` can be anything, and
 a scoped session stays covered when `remove()` or another app context of Flask replaces it.
+
+`receiver.receipts.sessions` makes one `Binding` for each call of the function. It calls `cover` for the function's
+session, runs the function inside `activate`, and calls `reset_after_rollback` if the real transaction does not commit.
+While the function runs, the listeners pass SQLAlchemy's events on to the binding:
+
+    a session needs a connection    connect               gives a covered session the guard's connection
+    a session adds an instance      on_instance_added     refuses one that a rolled-back call has added
+    a statement is sent             check_statement       refuses a session's write on another connection
+    a session's transaction ends    on_transaction_end    protects what an inner session has committed
 """
 
 from __future__ import annotations
@@ -47,12 +56,16 @@ class Binding:
         self.guard, self.is_active = guard, False
         self._engine, self._owner = guard.connection.engine, _thread_and_task()
         self._sessions: list[Session] = []
+        """The covered sessions."""
         self._registries: set[scoped_session[Any]] = set()
+        """The application's scoped sessions. Whichever session one of them hands out in our thread is covered too."""
         self._other_connections: WeakSet[Connection] = WeakSet()
         """The connections that covered sessions have to other engines."""
         self._read_only_outer: set[SessionTransaction] = set()
-        """The transactions of sessions that began when the connection had no open savepoint and no pending write."""
+        """The transactions of sessions that joined the connection when no other session had an open savepoint or an
+        uncommitted write on it. See `on_transaction_end`."""
         self._added: WeakSet[InstanceState[Any]] = WeakSet()
+        """The ORM instances that covered sessions have added in this call. A real rollback moves them to `stale`."""
         self._stale = stale
 
     @contextmanager
@@ -70,12 +83,16 @@ class Binding:
             for session in reversed(self._sessions):
                 with suppress(SQLAlchemyError):
                     session.rollback()
-            # The tasks that the function has sent are written on this connection afterwards. If this call is inside
-            # another `once`, its `check_statement` must not take those writes for the writes of a second session.
+            # SESSION_CONNECTIONS has the connections that sessions have used, and `check_statement` refuses writes on
+            # them. The tasks that the function has sent are still to be written on our connection. If this call is
+            # inside another `once`, that one's check would refuse them, so take the connection out of the set.
             SESSION_CONNECTIONS.discard(self.guard.connection)
 
     def can_cover(self, session: Session, engine: object) -> bool:
-        """Whether an inner call of `once` can use the connection with this session."""
+        """Whether an inner call of `once` can use the connection with this session.
+
+        It needs the same engine, thread and asyncio task, and its session must not have a transaction elsewhere.
+        """
         is_free = session in self._sessions or not session.in_transaction()
         return is_free and engine is self._engine and _thread_and_task() == self._owner
 
@@ -87,7 +104,10 @@ class Binding:
             self._registries.add(source)
 
     def reset_after_rollback(self) -> None:
-        """After the real rollback, correct the sessions, which believe that they have committed."""
+        """After the real rollback, make the sessions forget what they believe they have committed.
+
+        The instances that they have added are removed from them, and all others are read anew at their next use.
+        """
         for state in self._added:
             self._stale.add(state)
             if state.session is not None and (instance := state.obj()) is not None:
@@ -98,7 +118,8 @@ class Binding:
     def on_instance_added(self, session: Session, state: InstanceState[Any]) -> None:
         """Track an instance that a session adds, and refuse one that was added by a call that was rolled back.
 
-        An instance that was flushed before has no changes any more, so a repeated call would not write it.
+        Suppose that the caller passes a new `Order`, the function adds it, and a deadlock follows. SQLAlchemy regards
+        the order as saved, because it was flushed. So the repeated call would add it without sending an INSERT.
         """
         if state in self._stale:
             raise logged_error(
@@ -126,7 +147,7 @@ class Binding:
             if is_covered and not isinstance(bind, Connection):
                 self._other_connections.add(other)
             return other
-        self.guard.require_intact()
+        self.guard.require_intact()  # raises if the guard is broken
         # WRITING_TRANSACTIONS has the transactions that have written or locked rows since the guard's last savepoint.
         has_only_read = (
             not connection.in_nested_transaction() and connection.get_transaction() not in WRITING_TRANSACTIONS
@@ -144,7 +165,8 @@ class Binding:
         """When a transaction in `_read_only_outer` ends, keep later rollbacks from undoing what is written so far.
 
         For example, an outer session reads, an inner one writes and commits, and the outer one is then closed without
-        a commit. That is common, and must not undo the inner session's rows.
+        a commit. That is common, and must not undo the inner session's rows. So the guard's savepoint, to which a
+        ROLLBACK returns, is moved to the present.
         """
         if transaction in self._read_only_outer and not self.guard.is_broken:
             self._read_only_outer.remove(transaction)
@@ -166,7 +188,7 @@ class Binding:
             )
 
     def covers(self, session: Session) -> bool:
-        """Whether a session uses the connection."""
+        """Whether a session is covered. The current session of one of `_registries` becomes covered by this call."""
         owner_thread, _ = self._owner
         if session not in self._sessions and threading.get_ident() == owner_thread:
             for scoped in self._registries:
@@ -190,6 +212,7 @@ def _thread_and_task() -> tuple[int, object]:
 
 @event.listens_for(Session, "after_transaction_create")
 def _on_begin(_session: Session, transaction: SessionTransaction) -> None:
+    # Let `Binding.connect` choose the connections of a session's outermost transaction. Only this object is patched.
     if transaction.parent is None and (binding := current_binding()):
         default_connect = transaction._connection_for_bind  # noqa: SLF001 - no event lets us choose the connection
         vars(transaction)["_connection_for_bind"] = partial(binding.connect, transaction, default_connect)

@@ -1,10 +1,15 @@
 """Compares the return value of a function of `once` with the value that is read back from its stored form. No I/O.
 
-A later attempt of the task skips the function and gets the stored value, so `values` only accepts a form that gives the
-same value back. A record here is an instance of a dataclass, an attrs class, a Struct or a Pydantic model. A `Place` is
-a position inside a value, with its path, such as `$.items[0]`, and the types that its annotation allows (`hints`).
+A later attempt of the task skips the function and gets the stored value, so that must be the same value. The module
+`receiver.receipts.values` writes a candidate form, reads it back, and calls `changes`. It accepts the form if every
+difference is a *conversion*, one that the manual allows. For example, an OrderedDict that comes back as a dict is a
+conversion, but a tuple that comes back as a list is not.
+
+A *record* here is an instance of a dataclass, an attrs class, a Struct or a Pydantic model. A `Place` is a position
+inside a value, with its path, such as `$.items[0]`, and the types that its annotation allows (`hints`).
 `place.declares(value)` says that these name the value's exact class, and `place.is_open()` that they allow anything.
-`place.converted` is true inside a record, whose class converts its fields when it is read.
+`place.converted` is true inside a record, whose class converts its fields when it is read. `place.below` gives the
+place of an item or a field.
 
 `==` cannot tell: a class can leave fields out of it, NaN differs from itself, and a float equals a Decimal. So the two
 values are compared part by part. This is stricter than for a task's result, for which a list counts as a tuple.
@@ -37,7 +42,11 @@ class Change(NamedTuple):
 
 
 def changes(original: object, loaded: object, hint: object) -> Iterator[Change]:
-    """Yield the differences. `hint` is the function's return annotation. It can run any code of the values."""
+    """Yield the differences. `hint` is the function's return annotation.
+
+    Comparing calls the values' own methods, such as `__eq__`, and so can raise whatever those raise. With
+    `name_keys=False`, no path shows the keys of a dict, which can be the user's data.
+    """
     return _compare(original, loaded, Place("$", alternatives(hint), converted=False, name_keys=False))
 
 
@@ -103,13 +112,16 @@ def _compare(original: Any, loaded: Any, place: Place) -> Iterator[Change]:
 
 def _compare_dicts(original: dict[Any, Any], loaded: dict[Any, Any], place: Place) -> Iterator[Change]:
     for number, (key, other) in enumerate(_pair_items(original, loaded), 1):
-        step = step_to(number, None)
+        step = step_to(number, None)  # such as `[member 2]`, which does not show the key
         yield from _compare(key, other, place.of_keys()._replace(path=f"the key of {place.path}{step}"))
         yield from _compare(original[key], loaded[other], place.below(step, key if isinstance(key, str) else None))
 
 
 def _pair_items(original: Any, loaded: Any) -> Iterator[tuple[Any, Any]]:
-    """Pair the items of two sets, or the keys of two dicts, of one length. Those without an equal go in order."""
+    """Pair the items of two sets, or the keys of two dicts, of one length.
+
+    An item is paired with the loaded one that equals it. The rest, such as NaN, are paired in the order of iteration.
+    """
     equals = {item: item for item in loaded}
     others = (item for item in loaded if item not in original)
     for item in original:
@@ -120,12 +132,12 @@ def _compare_records(original: Any, loaded: Any, place: Place) -> Iterator[Chang
     cls = type(loaded)
     if type(original) is not cls:
         if not is_record(loaded):
-            # The record has come back as plain JSON, which is only in order if the annotation names no record class.
+            # The record has come back as plain JSON, which is only allowed if the annotation names no record class.
             needs_record = any(isinstance(hint, type) and fields_of(hint) is not None for hint in place.hints)
             yield _class_change(original, loaded, place, is_conversion=not needs_record)
             return
-        # It has come back as another record class. Only for a base class, where the annotation does not ask for the
-        # original's own, does the comparison go on with the fields.
+        # It has come back as another record class. If that is a base class, and the annotation does not name the
+        # original's own class, this is a conversion, and the base's fields are compared. Otherwise, stop here.
         if place.declares(original) or not isinstance(original, cls):
             yield _class_change(original, loaded, place, is_conversion=_is_declared_conversion(original, loaded, place))
             return
@@ -162,10 +174,12 @@ def _is_same(original: Any, loaded: Any) -> bool:
     if isinstance(original, float | Decimal) and str(original) == str(loaded):
         return True  # also for NaN
     if isinstance(original, datetime | time) and original.isoformat() == loaded.isoformat():
-        return True  # in the hour that a zone repeats, a datetime equals none of another zone
+        # `==` would not do. In the hour that repeats when daylight saving time ends, Python regards a datetime as
+        # different from every datetime in another zone, even from one with the same offset.
+        return True
     if hasattr(original, "tolist"):
         return bool(original.tolist() == loaded.tolist())  # the `==` of an array gives another array
     cls: Any = type(original)
-    if cls.__eq__ is object.__eq__ and hasattr(original, "__dict__"):  # it only equals itself
+    if cls.__eq__ is object.__eq__ and hasattr(original, "__dict__"):  # its `==` only compares identity
         return bool(vars(original) == vars(loaded))
     return bool(original == loaded)

@@ -5,7 +5,8 @@ row that commits with the function's rows, and by which a later attempt skips it
 
 A `Run` is the current attempt of a task in our worker. A `Note` is stored beside a receipt and describes the call, so
 that a later attempt can check that it is making the same call. A `Transaction` hides whether Django or SQLAlchemy is
-used.
+used. A `SessionSource` wraps the argument `session`; with Django, there is none. A call with a `key` is called a *step*
+of its task.
 """
 
 from __future__ import annotations
@@ -95,7 +96,8 @@ def once(
             " `await sync_to_async(once(function))(...)`"
         )
     step_key = "" if key is UNSET else key_text(key)
-    # The digest is computed before the call, because the function may change the object in `content`.
+    # The note stores this hash of `content`, so that a later attempt notices if the same key has other data. It is
+    # computed before the call, because the function may change the object in `content`.
     digest = digest_of(content)
 
     def call(*args: Any, **kwargs: Any) -> Any:
@@ -103,6 +105,7 @@ def once(
             return _dispatch_call(_atomic_class()(), function, args, kwargs, key=step_key, digest=digest)
         from receiver.receipts.sessions import SessionTransaction
 
+        # `passed` is a session that the caller has given as an argument, or None.
         passed, args, kwargs = source.extract_passed_session(args, kwargs)
         return _dispatch_call(SessionTransaction(source, passed), function, args, kwargs, key=step_key, digest=digest)
 
@@ -116,7 +119,8 @@ def once(
     wrapper = call_async if is_async else call
     update_wrapper(wrapper, function, updated=("__dict__",) if inspect.isfunction(function) else ())
     # Celery reads `__signature__` to check a task's arguments, and to decide which arguments an errback gets. It must
-    # not see the parameter `session`, which `once` fills in. A wrapper with a key is a step, and not a task.
+    # not see the parameter `session`, which `once` fills in, and which `source.signature` therefore lacks. Otherwise,
+    # only a wrapper without a key needs a signature, because one with a key is a step, and never a task's function.
     if source is not None and source.signature is not None:
         vars(wrapper)["__signature__"] = source.signature
     elif not step_key:
@@ -124,6 +128,8 @@ def once(
             vars(wrapper)["__signature__"] = inspect.signature(function)
     if not step_key:
         # By this mark, a task's definition sees that its whole function is inside `once`, and so is safe to repeat.
+        # The mark refers to the wrapper itself. Another decorator around it copies the attribute, but can have side
+        # effects of its own, and can be told apart because the copy does not refer to it.
         vars(wrapper)[MARKER_ATTRIBUTE] = wrapper
     return wrapper
 
@@ -139,7 +145,7 @@ def _call_while_handling(error: BaseException | None, call: Callable[[], Any]) -
     try:
         raise error
     except BaseException:  # noqa: BLE001 - the caller's own
-        error.__traceback__ = traceback
+        error.__traceback__ = traceback  # undo what the `raise` has added to the caller's exception
         return call()
 
 
@@ -153,22 +159,26 @@ def _dispatch_call(
     digest: str | None,
 ) -> Any:
     """Call the function with a receipt if this is the outermost `once` of a running task, and otherwise without one."""
+    # `outer` is the transaction of an enclosing call of `once` that has a receipt, or None.
     run, outer = current_run(), CURRENT_TRANSACTION.get()
     # Outside of a task of our worker, there is no receipt, and the call is a plain transaction.
     if run is None:
         _warn_under_celery_worker(function)
-        # In an eager Celery task, as in tests, also warn if a worker could not store the return value as it is.
+        # An eager Celery task runs in its caller's process, as in tests. If this call would get a receipt in a worker,
+        # also warn if the worker could not store the return value as it is.
         if eager.is_outermost_call():
             return eager.call_and_check_value(
                 partial(transaction.call_without_receipt, function, args, kwargs), function
             )
     elif outer is None:
+        # The outermost call in a task gets the receipt.
         _refuse_iterators(function, (*args, *kwargs.values()))
         # The note only needs to name the function if several functions could compete for the task's one receipt without
         # a key. That is impossible with a key, or if the task's whole function is inside `once`.
         note = Note(content=digest) if key or run.is_wholly_in_once else _note_without_key(run, function, digest)
         return OnceCall(run, transaction, function, key, note).call_or_skip(args, kwargs)
     elif key or not transaction.is_part_of(outer):
+        # An inner call can only join the outer transaction. It cannot be a step, which must commit by itself.
         raise logged_error(
             f"once: {name_of(function)} was called inside another once, with a key or in another thread, asyncio task"
             " or engine, so it cannot commit by itself; remove the outer once, and give each step a key"
@@ -179,9 +189,11 @@ def _dispatch_call(
 def _note_without_key(run: Run, function: Callable[..., Any], digest: str | None) -> Note:
     """Return the note for a call without a key. It names the function, and says whether the call follows a failure.
 
-    A task normally has one receipt without a key. But a helper that records a failure must not take it from the work
-    that has failed, or a retry would skip that work. So such a call gets a receipt of its own; see `notes`. A call
-    follows a failure if it is in an `except` block, or if another function without a key has been rolled back.
+    All calls without a key normally share the task's one receipt. Suppose that `charge()` is rolled back, and the task
+    then commits `record_failure()`. A retry would find that receipt and skip `charge()`. By the note, the retry sees
+    that the receipt is that of other work, and gives `charge()` one of its own; see `notes`.
+
+    A call follows a failure if it is in an `except` block, or if another function without a key has been rolled back.
     """
     identity = identity_of(function)
     follows_failure = sys.exception() is not None or bool(run.failed_without_key - {identity})

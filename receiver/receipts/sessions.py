@@ -5,6 +5,19 @@ It takes a connection from the application's pool, and begins the real transacti
 commits into savepoints. (`_bind` is something else: SQLAlchemy's word for the engine or connection of a session.) A
 receipt is the row that commits with the function's rows, so that a later attempt skips the function.
 
+`receiver.receipts.call` drives a `SessionTransaction` in this order:
+
+    begin            takes the connection
+    execute          inserts the receipt
+    call             runs the function, with the `Binding` and the guard in force
+    prepare_commit   inserts into the outbox the tasks that the function has sent
+    execute          stores the return value in the receipt
+    commit           sends the real COMMIT
+    roll_back        always comes last, also after a COMMIT, because it gives the connection back
+
+After a deadlock or a lost connection, the caller skips to `roll_back`, and starts again with `begin` on the same
+object. A call that needs no receipt uses only `call_without_receipt`.
+
 With an async engine, this code runs in SQLAlchemy's greenlet, where each statement awaits. It is safe to cancel:
 SQLAlchemy discards a connection whose statement was interrupted, and after an interrupted COMMIT, the receipt shows
 whether it has taken effect.
@@ -43,6 +56,7 @@ _ADVICE: Final = {
     1142: "once needs SELECT, INSERT and UPDATE on receiver_receipts",
     1146: "once needs a session for the receiver's database, in which `receiver init` has created receiver_receipts",
 }
+"""What is added to MySQL's errors for a missing privilege (1142) and a missing table (1146)."""
 
 _standard_log: Final = getLogger("receiver.once")
 
@@ -62,16 +76,21 @@ class SessionTransaction:
 
     def __init__(self, source: SessionSource, passed: Any = None) -> None:
         self.sleep_on_loop: Callable[[float], None] | None = _sleep if source.is_async else None
+        """How the caller waits between two tries without blocking the event loop. None for a blocking engine."""
         self._source, self._passed_session = source, passed
         self._owns_session = passed is None and not source.is_scoped
+        """Whether this object makes the session from a sessionmaker, and so must close it."""
         self._session_argument = passed
         """The session that the function gets. It can be async, while `_session` is always the blocking one."""
         self._connection: Connection | None = None
         self._binding: Binding | None = None
+        """Set from `call` until a confirmed COMMIT. If `roll_back` still finds it, work has to be undone."""
         self._had_autocommit = False
+        """Whether `begin` has switched autocommit off, so that `_release` must switch it on again."""
         # The functions that write the tasks which the function has sent. They run just before the COMMIT.
         self._task_writers: list[deferred_tasks.Writer] = []
         self._stale_instances: WeakSet[Any] = WeakSet()
+        """The ORM instances that rolled-back tries have added. The `Binding` of a later try refuses them."""
 
     @property
     def is_open(self) -> bool:
@@ -129,10 +148,10 @@ class SessionTransaction:
             self.roll_back()
 
     def begin(self) -> None:
-        """Take a connection from the application's pool."""
+        """Take a connection from the application's pool, and begin the real transaction on it."""
         if not self._has_mysql_engine:
             raise logged_error("once needs a session that is bound to an Engine for MySQL, to commit a task's receipt")
-        if (run := current_run()) is not None:
+        if (run := current_run()) is not None:  # the attempt of a task, if our worker is running one
             _warn_if_other_database(self._bind.engine.url.database, run.database)
         if self._session.in_transaction():
             # The session has only read. End that transaction, because it has an old snapshot, and may hold the only
@@ -167,7 +186,7 @@ class SessionTransaction:
     def prepare_commit(self) -> None:
         """Write the tasks that the function has sent."""
         assert self._binding is not None
-        self._binding.guard.require_intact()
+        self._binding.guard.require_intact()  # raises if MySQL has rolled the transaction back
         for write in self._task_writers:
             write(self._connection)
 
@@ -175,6 +194,8 @@ class SessionTransaction:
         """Send the COMMIT. After any error, the outcome is unknown."""
         assert self._connection is not None
         try:
+            # For SQLAlchemy, the transaction may already be over, although the guard has kept MySQL's open. SQLAlchemy
+            # then needs a new `begin` before it sends a COMMIT.
             (self._connection.get_transaction() or self._connection.begin()).commit()
         except BaseException:
             self._connection.invalidate()  # SQLAlchemy would return it to the pool without a ROLLBACK
@@ -247,7 +268,8 @@ class SessionTransaction:
         """
         session = self._session
         is_mysql = self._bind.dialect.name == "mysql"
-        # Whoever has begun a transaction with work in it also ends it.
+        # The open transaction of an outer `once`, or of a caller that has work in it, is not ours to end. The block
+        # then gets a savepoint in it. Otherwise, the block commits the session's whole transaction.
         caller_owns_transaction = session.in_transaction() and (is_nested or (self._has_mysql_engine and self.is_open))
         savepoint = session.begin_nested() if caller_owns_transaction else None
 
@@ -269,7 +291,10 @@ class SessionTransaction:
             raise
 
     def _release(self, connection: Connection, *, is_unfinished: bool, discard: bool) -> None:
-        """Roll back and return a connection to its pool. With `discard`, or after any error, close it for good."""
+        """Roll back and return a connection to its pool. With `discard`, or after any error, close it for good.
+
+        `is_unfinished` says that the function was called on this connection, and that no COMMIT was confirmed.
+        """
         is_clean = False
         try:
             with suppress(SQLAlchemyError):
@@ -301,12 +326,16 @@ class SessionTransaction:
 @lru_cache(256)
 def _statement(sql: str, database: str | None) -> TextClause:
     """Convert our SQL for SQLAlchemy. Receipts stay in the engine's database, even if the task uses a tenant's."""
+    # `text` would take a colon in the database's name for the start of a parameter, so it is escaped.
     return text(qualify_tables(to_named_style(sql), database.replace(":", r"\:")) if database else to_named_style(sql))
 
 
 @lru_cache(256)
 def _warn_if_other_database(session_database: str | None, receiver_database: str | None) -> None:
-    """Only warn, because the receipts still commit with their rows, and a proxy can rename a database."""
+    """Warn if the receipts go into another database than the receiver's. The cache keeps the warning from repeating.
+
+    It is no error, because the receipts still commit with their rows, and a proxy can rename a database.
+    """
     if session_database and receiver_database and session_database.lower() != receiver_database.lower():
         _standard_log.warning(
             "once writes its receipts into the database %r, but retention only removes those in the receiver's, %r",

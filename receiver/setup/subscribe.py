@@ -3,6 +3,9 @@
 `receiver init --subscribe` creates one for each receiver name and queue. The other commands look it up with
 `with_subscription`. A subscription's *window* limits how many events can be unacknowledged at a time.
 
+The *receiver name* is the setting RECEIVER_NAME (`settings.consumer_name`). All processes with one name share one
+subscription, and a receiver with another name gets its own copy of the results.
+
 At its first start, a receiver writes a *binding* into its subscription, which has the receiver's name. `receiver bind`
 can change that name, and Orbit then lists the old one in `earlier_names`. Before there is a binding, the name is only
 known from the idempotency key with which the subscription was created.
@@ -47,13 +50,14 @@ async def subscribe(settings: Settings) -> Subscription:
 
 async def _subscribe(settings: Settings, client: OrbitClient) -> Subscription:
     queue_id = settings.credentials.queue_id
-    # Orbit finds an earlier subscription by this idempotency key, so it must never change. Orbit compares the request
-    # with the one that created the subscription, so a window that was changed since then causes no conflict, and stays.
+    # If a subscription was already created with this idempotency key, Orbit returns it instead of creating another. So
+    # the key's form must never change. Orbit answers IDEMPOTENCY_CONFLICT if our request differs from the original one.
+    # If an operator has changed the window since, that causes no conflict, and the window stays as it is.
     key = f"{_KEY_PREFIX}{settings.consumer_name}.{queue_id}"
     types = [event_type for event_type in EventType if event_type.value in RESULT_EVENT_TYPES]
     request = CreateSubscription(queue_id=queue_id, event_types=types)
     for subscription in (await _list_visible_subscriptions(client)).subscriptions:
-        # The receiver was renamed to this name, so its subscription was created with the old name's key. The new key
+        # If the receiver was renamed to this name, its subscription was created with the old name's key. The new key
         # would create a second subscription, without the results that wait in the first.
         if subscription.earlier_names and subscription.binding and subscription.binding.name == settings.consumer_name:
             return subscription
@@ -75,7 +79,10 @@ async def list_other_receivers(settings: Settings) -> list[str]:
 
 
 async def _list_visible_subscriptions(client: OrbitClient) -> SubscriptionPage:
-    """Return the subscriptions. The page is empty without events:read, which subscribing does not need."""
+    """Return the subscriptions, or none if the credential lacks the permission events:read.
+
+    Subscribing does not need that permission, so it must not fail for lack of it.
+    """
     try:
         return await client.list_subscriptions()
     except HTTPError as error:
@@ -85,10 +92,11 @@ async def _list_visible_subscriptions(client: OrbitClient) -> SubscriptionPage:
 
 
 async def with_subscription(settings: ConsumeSettings, client: OrbitClient | None = None) -> ConsumeSettings:
-    """Return the settings with their subscription. If none is configured, ask Orbit for that of the name and queue.
+    """Return the settings with their subscription. If ORBIT_SUBSCRIPTION_ID is not set, look it up in Orbit.
 
-    With a separate Orbit, this only needs events:read, and changes nothing. Raises OrbitError, and InvalidConfiguration
-    unless there is exactly one. Without a `client`, it opens its own. Safe to cancel.
+    Exactly one subscription of the queue must belong to the receiver's name, or this raises InvalidConfiguration. It
+    also raises OrbitError. With a separate Orbit, it only needs the permission events:read, and changes nothing.
+    Without a `client`, it opens its own. Safe to cancel.
     """
     if settings.subscription_id:
         return settings
@@ -104,6 +112,7 @@ async def with_subscription(settings: ConsumeSettings, client: OrbitClient | Non
     matching = [subscription_id for subscription_id, receiver in names.items() if receiver == name]
     if len(matching) == 1:
         return dataclasses.replace(settings, subscription_id=matching[0])
+    # There are several or none. Each `reason` ends the message below, so "set it" refers to ORBIT_SUBSCRIPTION_ID.
     if matching:
         reason = f"the receiver {name} has several subscriptions; set it to one of {', '.join(matching)}"
     # `keys` has the idempotency key of each subscription. An older Orbit does not send it.

@@ -37,16 +37,18 @@ if TYPE_CHECKING:
 def write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> Any:
     """Execute the statements in `before`, and then insert the task's `row` into the outbox.
 
+    `session` is anything with SQLAlchemy's `execute`: a session, a connection or a `_ConnectionExecutor`.
     `before` has the writes that must commit with the task, such as the parts of a large message. If `row` is None,
     there are only those. Return the result of the INSERT, or None. Raises what the session raises.
     """
     try:
-        # `build_insert` changes its row, so it gets a copy. The original is written again if a savepoint undoes this.
+        # `build_insert` changes its row, so it gets a copy. The caller may need the original, to write the task again
+        # after the application has rolled back to a savepoint.
         return _write(session, None if row is None else dict(row), before)
     except BaseException:
-        # An INSERT from `build_insert` warns if it is never executed, because its task would be lost silently. That can
-        # happen here, as after a cancellation or a timeout in the pool. But the caller gets the exception, so switch
-        # the warning off.
+        # An INSERT from `build_insert` warns if it is never executed, because its task would be lost silently. An error
+        # can leave ours unexecuted, as a cancellation or a timeout in the pool does. That loss is not silent, because
+        # the caller gets the exception. So this call switches the warning off for the INSERT that was built last.
         excuse_newest_statement()
         raise
 
@@ -58,8 +60,11 @@ def commit_after_transaction(
 ) -> None:
     """Commit tasks for a session whose transaction has ended. Raises SQLAlchemy's errors.
 
-    This uses the connection that the session still holds, because the pool may have no second one. If the session is
-    bound to a connection with a transaction of its own, the tasks join that.
+    The module `deferred` calls this for tasks that were sent too late for that transaction, as by a listener of
+    `after_commit`. Each item of `writes` has the arguments `row` and `before` for `write`.
+
+    `connections` has the connections that the session still holds, by their engines. They are used because the pool may
+    have no second one. If the session is bound to a connection with a transaction of its own, the tasks join that.
     """
     with ExitStack() as stack:
         executor = _ConnectionExecutor(session, dict(connections), stack)
@@ -70,7 +75,8 @@ def commit_after_transaction(
 class _ConnectionExecutor:
     """Has the `execute` of a session, but runs each statement directly on the connection that the session would use.
 
-    A second session would call the application's listeners again.
+    A second session would not do, because it would call the application's listeners again. The connections and
+    transactions that this opens are put on `stack`, so they are committed and closed when that ends.
     """
 
     def __init__(self, session: Session, connections: dict[Engine | Connection, Connection], stack: ExitStack) -> None:
@@ -92,6 +98,7 @@ def _write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionW
     # CURRENT_CALL is set in a function that handles a task's result. That runs on the receiver's own connection, which
     # is always in the workers' database.
     uses_current_database = shared is False or CURRENT_CALL.get() is not None
+    # `database` is the name of the workers' database, or None if it does not matter or is unknown.
     database = None if uses_current_database else _configured_database(needed=bool(shared))
     for sql, values in before:
         text = tenants.qualify_tables(sql, database) if shared and database else sql
@@ -102,10 +109,11 @@ def _write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionW
     if database is None:
         return session.execute(insert)
     if shared:
+        # This option makes SQLAlchemy put the database's name before the table's.
         return session.execute(insert, execution_options={"schema_translate_map": {None: database}})
     # The application has not said which outbox it wants, so it must be warned if this is not the workers' database. To
     # save a query in the usual case, the INSERT itself tests that: in any other database, it gives NULL to the column
-    # `handler` (the task's name), which MySQL refuses. The plain INSERT then follows, with the warning.
+    # `handler` (the task's name), which MySQL refuses. Only then does the plain INSERT follow, with the warning.
     handler_or_null = func.IF(func.lower(func.database()) == func.lower(database), row["handler"], null())
     try:
         return session.execute(insert.values(handler=handler_or_null))

@@ -12,6 +12,9 @@ are called its *runs*, and a task is always shown by its last run.
 
 The worker of an `exactly_once` task only hands the payload back as its result. The task's function, its *body*, runs
 later, in the transaction that stores this result.
+
+Orbit may also have an *announcement* under the same Celery id: an internal task of ours that tells Celery how the
+user's task has ended. A task's *view* is its row with the latest state that the receiver has stored.
 """
 
 from __future__ import annotations
@@ -114,6 +117,8 @@ async def _find_by_orbit_id(reader: TaskReader, text: str) -> Task | None:
         return task
     if refused := await reader.quarantine.search(orbit_id, None):
         return (await reader.tasks_from_quarantine(refused[:1]))[0]
+    # Last, ask the inbox. The id is either that of a task that Orbit has removed, whose view names its last event, or
+    # that of an event. At most one event is found. Its task is read from Orbit if that still has it.
     view = await reader.inbox.view(orbit_id)
     for stored in await reader.inbox.events([orbit_id if view is None else view.last_event_id]):
         event = summarize_event(stored)
@@ -129,6 +134,7 @@ async def _find_by_celery_id(reader: TaskReader, text: str) -> Task | None:
 async def _find_by_key(reader: TaskReader, text: str) -> Task | None:
     if not _is_key(text):
         return None
+    # A row that is SUBMITTED has been handed to Orbit, so its task is looked up there instead.
     if rows := [row for row in await reader.outbox.find_by_keys([text]) if row.entry.state != RowState.SUBMITTED]:
         return (await reader.tasks_from_outbox(rows[:1]))[0]
     if runs := await _list_runs_with_key(reader, text):
@@ -162,7 +168,12 @@ async def find_earlier_step(reader: TaskReader, text: str) -> Task | None:
 
 
 async def _follow_to_last_run(reader: TaskReader, task: Task) -> Task:
-    """Return the task by its last run, if `task` was replaced, or is an internal task that has not failed."""
+    """Return the task by its last run. A search can also find an earlier run, or an announcement.
+
+    `is_replaced` says that a retry or Celery's `replace` has taken the run's place, and `is_internal` that it is an
+    announcement that has not failed. Any other task is returned as it is. So is one whose shown state was not decided
+    in Orbit (`status.place`), as when its result is in the quarantine.
+    """
     run = task.facts.run
     if run is None or task.status.place is not Location.ORBIT:
         return task
@@ -199,6 +210,8 @@ async def read_history(reader: TaskReader, task: Task) -> TaskHistory:
     # An application can use an id again, so the run need not be the last one that Orbit finds by it.
     is_last = bool(runs) and (run is None or runs[-1].task_id == run.task.task_id)
 
+    # Orbit's history of a Celery id has the failure and the unabridged call, but it describes the last run. For any
+    # other run, and for a task without Celery, the failure is taken from the run's own attempts.
     call = task.call
     if celery_history is not None and is_last:
         failure = celery_history.failure or None
@@ -206,14 +219,16 @@ async def read_history(reader: TaskReader, task: Task) -> TaskHistory:
             call = celery_history.call
     else:
         failure = _last_failure(attempts)
-    # If the result could not be stored, show that error instead. But if a body has given up, Orbit already has its
-    # failure, from the task that reported it to Celery, and that is kept.
+    # If the result could not be stored, show that error instead. The exception is a body that has failed and will not
+    # be retried (`has_given_up`): if Orbit has its failure from the announcement, that is kept.
     if (refusal := task.facts.refusal) is not None and not (failure and refusal.has_given_up):
+        # Without its prefix, the cause reads `Class at file:line`, so the first word is the exception's class.
         exception = strip_outcome_prefix(refusal.cause).partition(" ")[0]
         failure = CeleryFailure(task_id=refusal.task_id or "", exception=exception, message=refusal.message or "")
 
     result_entries, is_exactly_once = await _read_result_timeline(reader, task)
-    # A worker only passes an `exactly_once` task on. Its body runs when the result is stored, perhaps elsewhere.
+    # A worker only hands an `exactly_once` task back, so the last run's entries and its worker are not shown. The
+    # entries in `result_entries` show when the body ran.
     worker_runs = runs[:-1] if is_exactly_once and is_last else runs
     worker_attempts = attempts if is_last and not is_exactly_once else []
     audit_logs = await _read_audit_logs(reader, runs[-MAX_AUDITED_RUNS:])
@@ -224,6 +239,7 @@ async def read_history(reader: TaskReader, task: Task) -> TaskHistory:
 
     flow = task.facts.flow and await reader.flows.with_members(task.facts.flow)
     receipts = await _count_receipts(reader, task)
+    # First the members that keep the task from starting until an operator acts, then the unfinished ones.
     members = (*flow.held_by, *flow.pending) if flow else ()
     return TaskHistory(
         task=task,
@@ -255,8 +271,8 @@ async def _count_receipts(reader: TaskReader, task: Task) -> int:
     if not (key := _key_of(task.facts)):
         return 0
     rows = RowReader(reader.lanes, reader.settings.scope, QUERY_TIMEOUT_S)
-    # A Celery task that is retried or sent again has a derived key, but shares the receipts of its first task (its
-    # lineage).
+    # A Celery task that is retried or sent again gets a generated (derived) key of its own. But its receipts are stored
+    # under the key of the first run, which is called its lineage.
     lineages = await histories.find_lineages(rows, [key]) if is_derived(key) else {}
     counted = await rows.fetch_if_migrated(
         histories.COUNT, task_key=lineages.get(key, key), most=MAX_RECEIPTS_COUNTED + 1
@@ -289,12 +305,14 @@ async def _read_result_timeline(reader: TaskReader, task: Task) -> tuple[list[Ti
     run, refusal = task.facts.run, task.facts.refusal
     view = await reader.inbox.view(run.task.task_id) if run is not None and run.task.state in OVER else None
     result = (view and view.result) or ""
-    # Orbit marks such a run as `uncommitted` until its result is acknowledged. Afterwards, the marker HANDED_BACK in
-    # the stored result shows it. An ordinary Celery task's result can have that marker too, but then it `has_end`.
+    # Orbit marks such a run as `uncommitted` until its result is acknowledged. Afterwards, the marker HANDED_BACK at
+    # the start of the stored result shows it. An ordinary Celery task's result can have that marker too, but it then
+    # also has Celery's final states (`has_end`), because the function has already run in the worker.
     is_exactly_once = run is not None and bool(
         run.task.uncommitted or (result.startswith(f"{HANDED_BACK}{run.task.task_id}") and not has_end(result))
     )
-    if refusal is None and run is not None and run.delivery:  # it may have failed before it was stored
+    # `facts.refusal` is None once the result is stored. The quarantine's entry may still tell of earlier, failed tries.
+    if refusal is None and run is not None and run.delivery:
         refusal, _ = await if_migrated(reader.quarantine.read(run.delivery.delivery_id)) or (None, "")
     shows_storing = view is not None and task.facts.refusal is None and (is_exactly_once or refusal is not None)
     stored_at = view.updated_at if view is not None and shows_storing else None

@@ -7,6 +7,11 @@ counts the tasks that it has. Those in the outbox, and those whose result is not
 A task is *urgent* if it does not end without an operator, and *held* if it waits for another task that has not
 succeeded. Its *place* is where its state was decided: in Orbit, in the outbox, or by a result that is not stored.
 *Announcements* are our internal tasks that report an outcome to Celery, and are not counted as the user's.
+
+`figures` is Orbit's answer with its counts. `figures.causes` counts failed tasks and those that need a review.
+`figures.kinds` counts the due, delayed and running tasks of each *kind*, which is a handler (Orbit's name of a task's
+function) with its versions. A `QueueDirectory` maps a kind to the name of its queue, or to UNKNOWN_QUEUE, and knows the
+queues' workers. A queue is *unserved* if it is certain that no worker takes its tasks.
 """
 
 from __future__ import annotations
@@ -44,7 +49,9 @@ if TYPE_CHECKING:
 MAX_UNFINISHED_READ: Final = 200
 """Tasks that Orbit cannot count are read one by one. This is the limit for each source of unfinished tasks."""
 MAX_FAILED_READ: Final = 25
-"""The limit for each kind of failed or held tasks. These cost more, and older ones appear as newer ones are fixed."""
+"""The limit for each of the filters below. It is lower, because a failed or held task costs more to read. The tasks
+beyond it appear once the newer ones are fixed.
+"""
 
 _PERMANENT_FAILURES: Final = TaskFilter(state=DisplayState.FAILED, place=Location.RESULT, is_urgent=False)
 """Tasks whose result was given up, such as an `exactly_once` task that has failed for the last time."""
@@ -53,6 +60,7 @@ _ATTENTION_FILTERS: Final = (
     TaskFilter(state=DisplayState.FAILED, place=Location.OUTBOX),
     TaskFilter(cause=HELD),
 )
+"""What Orbit's counts lack: results that cannot be stored, tasks that have failed in the outbox, and held tasks."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -138,21 +146,23 @@ async def read_summary(reader: TaskReader) -> TasksOverview:
         and reader.queues.is_unserved(queue.name)
         and not (is_all_paused or queue.name in reader.queues.paused)
     ]
+    # `queues` does not count announcements, so check separately whether those wait without a worker.
     if not (is_all_paused or unserved):
         unserved = find_unserved_internal_queues(reader.queues, figures)
     paused = ["every queue"] if is_all_paused else sorted(reader.queues.paused)
     return TasksOverview(
-        groups,
-        queues,
-        unserved,
-        figures,
-        [*await _read_failing_schedules(reader), *await _read_failing_beat_entries(reader)],
-        paused,
-        find_missing_keys(reader.queues, figures),
+        groups=groups,
+        queues=queues,
+        unserved=unserved,
+        figures=figures,
+        failing_schedules=[*await _read_failing_schedules(reader), *await _read_failing_beat_entries(reader)],
+        paused=paused,
+        missing_keys=find_missing_keys(reader.queues, figures),
     )
 
 
 async def _read_failing_beat_entries(reader: TaskReader) -> list[str]:
+    """Return the names of the entries in the schedule of Celery's beat that have an error."""
     beat = BeatStore(reader.lanes, reader.settings.scope, budget_s=QUERY_TIMEOUT_S)
     return [entry.name for entry in await beat.entries(await beat.lease()) if entry.error]
 
@@ -216,7 +226,11 @@ def find_missing_keys(queues: QueueDirectory, figures: TaskFigures) -> list[str]
 
 
 def groups_from_causes(causes: TaskCauses) -> list[CauseGroup]:
-    """Return the groups that Orbit has counted. It does not know the names behind all handlers. No I/O."""
+    """Return the groups that Orbit has counted. No I/O.
+
+    Orbit counts by handler, which is usually the task's name. But each of SHARED_HANDLERS and ANNOUNCEMENTS serves
+    tasks of many names, so their groups get an empty name.
+    """
     groups = []
     for counted in causes.causes:
         if not counted.open:  # all of them have been retried
@@ -259,7 +273,11 @@ def groups_from_page(page: TaskPage) -> list[CauseGroup]:
 
 
 def count_by_queue(queues: QueueDirectory, figures: TaskFigures, pages: Iterable[TaskPage]) -> list[QueueCounts]:
-    """Add up Orbit's counts and the tasks in `pages`, which Orbit does not have yet or regards as ended. No I/O."""
+    """Add up Orbit's counts and the tasks in `pages`. No I/O.
+
+    Orbit does not count those tasks, because they are still in the outbox, or have ended in Orbit while their result is
+    not stored. A page's `next` says that its source has more tasks than were read.
+    """
     counts: Counter[tuple[str, DisplayState]] = Counter()
     capped: set[tuple[str, DisplayState]] = set()
     due_times: dict[str, list[datetime]] = {}
@@ -269,7 +287,7 @@ def count_by_queue(queues: QueueDirectory, figures: TaskFigures, pages: Iterable
         name = queues.name_of(TaskKind(kind.handler, kind.handler_version, kind.payload_version))
         for state, count in zip(UNFINISHED_STATES, (kind.due, kind.delayed, kind.running), strict=True):
             counts[name, state] += count
-            if count >= COUNTED:
+            if count >= COUNTED:  # Orbit stops counting there
                 capped.add((name, state))
         if kind.due_since:
             due_times.setdefault(name, []).append(parse_time(kind.due_since, "due_since"))
@@ -293,6 +311,7 @@ def count_by_queue(queues: QueueDirectory, figures: TaskFigures, pages: Iterable
             capped=frozenset(state for queue_name, state in capped if queue_name == name)
             | ({DisplayState.WAITING} if has_more else set()),
         )
+        # The known queues, and any other that has tasks. The unary plus drops a Counter's zero counts.
         for name in sorted({*queues.names, *(name for name, _ in +counts)})
     ]
 
@@ -300,11 +319,14 @@ def count_by_queue(queues: QueueDirectory, figures: TaskFigures, pages: Iterable
 def decide_verdict(
     problems: Sequence[Problem], summary: TasksOverview | None, warnings: Sequence[Problem] = ()
 ) -> Verdict:
-    """Say in one sentence how things stand. Without a summary, nothing is known of the tasks. No I/O."""
+    """Say in one sentence how things stand. Without a summary, nothing is known of the tasks. No I/O.
+
+    Only `problems` make the level PROBLEM. Whatever else the sentence mentions, such as `warnings`, makes it ATTENTION.
+    """
     groups = summary.groups if summary else []
     urgent = [group for group in groups if group.is_urgent]
-    # A problem that is only about some tasks names their sort in `tasks`: "held", "outbox" or "result". It is left out
-    # if an urgent group of that sort already shows those tasks.
+    # Avoid saying the same thing twice. If a problem is only about certain tasks, `problem.tasks` says which: "held",
+    # or their place, "outbox" or "result". It is left out if an urgent group already shows such tasks.
     listed_sorts = {HELD if group.cause == HELD else group.place.value for group in urgent}
     other_problems = [problem for problem in problems if problem.tasks not in listed_sorts]
     parts = []

@@ -3,6 +3,16 @@
 A row has the text of a result event and the digest of that text. It is *applied* if it has updated its task's *view*,
 the row with the task's latest state, and not applied if it arrived after a newer event. An event that the receiver has
 *refused* to store is in the *quarantine*, the dead-letter table.
+
+Each event has the *version* of its task, a number that grows with the task's changes. A correct view has the version,
+state and result of the task's newest event, names that event in `last_event_id`, and counts the applied events in
+`applied_events`.
+
+Two SHA-256 digests occur. That of the whole text shows whether a row was changed. That of the result alone
+(`result_sha256`) serves to compare an event with a view, even after `receiver prune` has removed the event's result.
+
+`parse_inbox_row` reads a row, and `check_row` compares it with its view. The problems that one row cannot show are
+found by the modules `examine` and `orbit_comparison`, and by the command itself.
 """
 
 from __future__ import annotations
@@ -129,7 +139,7 @@ class EventContent(Struct, frozen=True):
 
 
 class InboxRow(NamedTuple):
-    """A row of the inbox. `content` is None if the text is not a result event with the key of the row.
+    """A row of the inbox. `content` is None if the text is not a result event with the row's id and queue.
 
     `intact` is true if the text matches its digest, and `pruned` if `receiver prune` has stripped the result.
     `id_in_text` is the event id in the text, and is only set if it differs from the row's `event_id`.
@@ -146,8 +156,9 @@ class InboxRow(NamedTuple):
 class Fault(NamedTuple):
     """One problem and where it is. `detail` never contains the content of an event.
 
-    `key` is the task's idempotency key, if it is known. `receiver rebuild-view` uses the inbox row `stored`, the `view`
-    as it was read, and `counted`. That is the number to which it sets the view's `applied_events` for COUNT_WRONG.
+    `key` is the task's idempotency key, if it is known. Three fields are for `receiver rebuild-view`: `stored` is the
+    row of the inbox, `view` is the view as it was read, and `counted` is the number to which the command sets the
+    view's `applied_events` for COUNT_WRONG.
     """
 
     problem: Problem
@@ -165,7 +176,7 @@ _content_decoder: Final = msgspec.json.Decoder(EventContent)
 
 
 def parse_inbox_row(scope: Scope, event_id: str, text: str, sha256: str, applied: int) -> InboxRow:
-    """Read a row of the inbox."""
+    """Read a row of the inbox from its columns. A damaged text raises no error, but gives a row without `content`."""
     data = text.encode()
     content: EventContent | None
     id_in_text: str | None = None
@@ -180,6 +191,7 @@ def parse_inbox_row(scope: Scope, event_id: str, text: str, sha256: str, applied
         id_in_text, content = content.event_id, None
     if content is not None and (content.queue_id != scope.queue_id or content.event_type not in RESULT_EVENT_TYPES):
         content = None
+    # The text is either whole, or pruned but otherwise unchanged, or CHANGED.
     body = classify_body(text, sha256)
     return InboxRow(
         event_id, bool(applied), body is not BodyState.CHANGED, content, body is BodyState.PRUNED, id_in_text
@@ -204,6 +216,9 @@ def is_contested(fault: Fault, refused: Iterable[QuarantinedIds]) -> bool:
 
     If somebody changes a stored event together with its digest, the row looks right. The original event is then refused
     as a conflict when Orbit sends it again. A rebuild would overwrite the right view with the changed event.
+
+    So a fault is contested if a refused event is of the same task, has the same id, or conflicts with the fault's event
+    (`recorded_event_id`).
     """
     return any(
         (fault.task_id is not None and fault.task_id == refusal.task_id)
@@ -217,7 +232,8 @@ def is_contested(fault: Fault, refused: Iterable[QuarantinedIds]) -> bool:
 def check_row(stored: InboxRow, views: Mapping[str, View]) -> Fault | None:
     """Return what is wrong with a row of the inbox, or with the view of its task as far as this row shows it.
 
-    The view must have been read after the row. It can then have newer events, but not older ones.
+    Receivers may be storing events meanwhile, so `views` must have been read after the row. A correct view can then be
+    newer than the row, but never older.
     """
     content = stored.content
     if not stored.intact:
@@ -238,7 +254,8 @@ def check_row(stored: InboxRow, views: Mapping[str, View]) -> Fault | None:
 
 def _compare_with_view(stored: InboxRow, content: EventContent, view: View | None) -> tuple[Problem, str] | None:
     if view is None:
-        # Every view has at least one event that was applied. `receiver prune` can leave one that was not.
+        # Only an applied event proves that there should be a view. `receiver prune` can leave an event that was not
+        # applied without one.
         return (Problem.VIEW_MISSING, "the task has no view") if stored.applied else None
     if view.last_event_id == stored.event_id:
         return _check_last_event(stored, content.differing_columns(view))
@@ -251,6 +268,7 @@ def _compare_with_view(stored: InboxRow, content: EventContent, view: View | Non
 
 def _check_earlier_event(content: EventContent, view: View) -> tuple[Problem, str] | None:
     """Check an applied event that is older than its view."""
+    # This event and the view's last one were both applied, so the count must be at least 2.
     if view.applied_events == 1:
         return Problem.COUNT_WRONG, "the view counts 1 event, but the inbox has more that were applied"
     if content.state in _FINAL_STATES:
