@@ -63,6 +63,8 @@ def interrupted() -> Any:
         os.write(report, b".")
         while True:  # not `signal.pause`, which would miss a signal that came just before it
             time.sleep(0.01)
+            # In the child of a thread, Python 3.14 only notices a signal if it interrupts a call, or at one like this.
+            signal.pthread_sigmask(signal.SIG_BLOCK, [])
     os.read(running, 1)
     os.kill(child, signal.SIGINT)
     for end in (running, report):
