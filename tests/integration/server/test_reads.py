@@ -33,7 +33,7 @@ async def test_callers_at_the_same_time_share_statements_and_get_their_own_answe
     answers = await asyncio.gather(*(node.platform.reads.run(doubled, number) for number in range(100)))
 
     assert answers == [2 * number for number in range(100)]
-    assert asked == [1, 64, 35]
+    assert sorted(asked) == [1, 35, 64]  # the first batch can still wait for its connection when the second has one
 
 
 async def test_a_token_revoked_while_others_are_looked_up_is_refused_from_then_on(

@@ -72,6 +72,7 @@ PeriodicTask.objects.create(name="daily", task="large", crontab=far)
 """
 
 
+@pytest.mark.medium
 async def test_changes_are_followed_and_a_new_turn_neither_repeats_nor_puts_off_a_run(team):
     team.site.let_go()
     async with team.worker() as first:
