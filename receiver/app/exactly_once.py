@@ -11,6 +11,10 @@ deploy, the worker's code and the receiver's can differ in this option.
 
 The *versions* tell the receiver which body to call. For an App's task, they are its handler version and its payload
 version. For a Celery task, they are one of the tags in CELERY_BODIES.
+
+An *App* is our own registry of tasks, for use without Celery. A *handler* (`RegisteredHandler`) here is a task's
+function as a worker registers it with Orbit, and not the function for its result. Its `capability` has the task's name
+(in the field `handler`) and the two versions.
 """
 
 from __future__ import annotations
@@ -56,8 +60,9 @@ one task could commit twice: once on a worker with the new code, and once throug
 CELERY: Final = "celery"
 """The payload version of every Celery message. It is also the usual tag in the marker when one is handed back."""
 CELERY_WITH_END: Final = "celery-body"
-"""The tag if the task's state and next steps must commit together with its body. A receiver of release 0.6.0 does not
-know this tag, and so refuses the result."""
+"""The tag if the task's *end* must commit together with its body: its state for Celery's result backend, and the next
+tasks of its chain or chord. A receiver of release 0.6.0 cannot do that. It does not know this tag, and so refuses the
+result."""
 CELERY_ENCRYPTED: Final = "celery-encrypted"
 """The tag for an encrypted message. It means the same as CELERY, but a receiver of 0.6.0 refuses it too."""
 CELERY_BODIES: Final = (CELERY, CELERY_WITH_END, CELERY_ENCRYPTED)
@@ -100,6 +105,7 @@ def awaits_body(task_id: str, result: str | None) -> bool:
     """
     if result is None or not is_handed_back(task_id, result):
         return False
+    # HANDED_BACK is the text with which such a result begins, up to the task's id.
     return not result.startswith(HANDED_BACK + task_id + WITH_END)
 
 
@@ -205,7 +211,8 @@ def as_result_function(body: Callable[..., Any], handler: RegisteredHandler) -> 
     def call(tx: object, event: Event) -> object:
         # Log lines of the body name this task.
         enter_task(event.task_id, event.handler, event.labels)
-        # The version of an encrypted task names its key. The tasks that its body sends must be encrypted too.
+        # The handler version of an encrypted task has the id of its encryption key. `note_decrypted` records that the
+        # body gets decrypted data, so that the tasks that it sends are encrypted too.
         if key_id_in(handler.capability.handler_version) is not None:
             note_decrypted()
         bound = signature.bind_partial()

@@ -1,8 +1,13 @@
 """Warn of settings that probably do not do what their author meant.
 
-These are settings and task options that have no effect, such as misspelt ones, and a RECEIVER_RETENTION that can be
-read in two ways. Every receiver logs the first kind at its start, and `receiver work` also the second. `receiver
-doctor` prints both.
+There are two kinds of warning, and `receiver doctor` prints both:
+
+- A setting or a task option has no effect, for example because it is misspelt. Every receiver logs these at its start.
+- RECEIVER_RETENTION, which says how long finished tasks are kept, can be read in two ways. For example, "6m" means six
+  minutes, but its author may have meant months. `receiver work` logs this at its start.
+
+`handler` is the object to which the receiver passes each result, or None. It can be an `App`, which also has the
+definitions of tasks. Only then are there task options to check.
 """
 
 from __future__ import annotations

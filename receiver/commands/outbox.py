@@ -99,13 +99,19 @@ async def discard(settings: Settings, keys: Sequence[str], *, everything: bool) 
 
 @with_settings(load_settings)
 async def resubmit(settings: Settings) -> None:
-    """Have all submitted rows that have no stored result submitted again."""
+    """Have all submitted rows that have no stored result submitted again.
+
+    This is for a restore of Orbit's database, which may have lost tasks. Orbit recognises those that it still has.
+    """
     async with _open_outbox(settings) as (_, outbox):
         write_lines(f"resubmitted={await outbox.resubmit()}")
 
 
 def outbox_fields(entry: OutboxEntry) -> Members:
-    """Return the fields that are printed for a row of the outbox. `word` turns each into a JSON value."""
+    """Return the fields that are printed for a row of the outbox, as the `Members` of a JSON object.
+
+    `word` turns each into a JSON value.
+    """
     values = entry._asdict() | {"created_at": format_time(entry.created_at), "queue_id": entry.queue}
     del values["due_at"], values["chosen_queue_id"]
     return {name: word(value) for name, value in values.items() if value}

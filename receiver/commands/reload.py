@@ -51,6 +51,7 @@ class _WorkerProcess:
         """Ask for the drain, and return the exit code. Call it only once."""
         os.close(self._write_fd)
         try:
+            # HARD_S, the few seconds that a process may take to stop after a second signal, serves as a margin.
             return self._process.wait(timeout_s + HARD_S)
         except subprocess.TimeoutExpired:  # the child enforces its own timeout, unless it hangs in an import
             self._process.kill()

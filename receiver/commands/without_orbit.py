@@ -1,7 +1,8 @@
 """Detect whether a project uses Orbit at all, from its settings and its database.
 
 A project can use only `first_time`, which deduplicates messages in the project's own database and needs no Orbit.
-`receiver doctor` asks here first, so that it does not report Orbit's settings as missing in such a project.
+`receiver doctor` asks here first, so that it does not report Orbit's settings as missing in such a project. Orbit
+is the task server. It is *embedded* if its tables are in the project's database.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ def _django_has_orbit() -> bool:
         return True
     try:
         with importing_application():
-            return bool(app.handlers) or app.celery is not None
+            return bool(app.handlers) or app.celery is not None  # `handlers` has the tasks that the project defines
     except InvalidConfiguration:
         return True  # a module that cannot be imported may have tasks
 
@@ -68,7 +69,7 @@ def database_has_orbit() -> bool:
 
 
 async def _has_receiver_rows() -> bool:
-    async with Lane(load_dsn(os.environ), name="receiver-doctor") as lane:
+    async with Lane(load_dsn(os.environ), name="receiver-doctor") as lane:  # one MySQL connection
         reader = RowReader(lane, {}, CALL_TIMEOUT_S)
         for table in (receiver_state, receiver_inbox, receiver_outbox):
             if await reader.fetch_if_migrated(select_any(table.name)):

@@ -1,7 +1,11 @@
 """The App of a Django project: `from receiver.django import app`. Its tasks are in each installed app's tasks.py.
 
+An `App` is our registry of task definitions, through which the application also submits, cancels and looks up tasks.
 `DjangoApp` overrides the methods with which an `App` reaches the database, so that they use Django's connection, and so
 its open transaction.
+
+To submit a task is to insert a row into the *outbox*, the table from which a receiver sends tasks to Orbit. In these
+methods, `name` is the task's name, and `key` is its idempotency key.
 """
 
 from __future__ import annotations
@@ -36,12 +40,16 @@ class DjangoApp(App):
     def write_task(self, name: str, payload: object, key: str, options: Options) -> None:
         """Write a task into the outbox, as part of the caller's `atomic` block.
 
-        If a task with this key is already there, only the payloads are compared, because a deploy may change options.
+        If the outbox already has this key, the INSERT fails unless both rows are the same task. For that, their
+        payloads must agree, but not their options, because a deploy may change those.
         """
         outbox.write(with_payload_comparison(outbox.build_project_row(name, payload, key, options), key))
 
     def _cancel_task(self, _name: str, key: str, queue_id: str | None) -> None:
-        """Write a revocation with Django's connection, in its transaction if it has one."""
+        """Write a revocation with Django's connection, in its transaction if it has one.
+
+        A *revocation* is a row that cancels the task with this key. A worker looks for one before it runs a task.
+        """
         values = build_revocation(key, queue_id, getattr(settings, QUEUE_VARIABLE, None))
         outbox.execute([(revocations.INSERT, values)], connections[database_alias()])
 
@@ -70,7 +78,7 @@ class DjangoApp(App):
         return receiver_name()
 
     def discover(self) -> None:
-        """Import each tasks.py, and add the tasks of other frameworks. Raises SettingsError.
+        """Import each tasks.py, and add the tasks of Celery and `django.tasks`. Raises SettingsError.
 
         This waits until the app is used to run something, so that web servers and migrations do not pay for it.
         """

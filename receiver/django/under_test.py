@@ -24,7 +24,7 @@ def create_test_tables(using: str, **_: object) -> None:
 
 
 def empty_test_outbox(using: str, **_: object) -> None:
-    """Empty our tables between tests, which may reuse keys. Django itself only empties the tables of models."""
+    """Empty our tables between tests, which may reuse idempotency keys. Django only empties those of models."""
     connection = connections[using]
     if is_under_test(using) or _is_sqlite_test_database(using):
         with connection.cursor() as cursor:
@@ -55,5 +55,6 @@ def _is_sqlite_test_database(using: str) -> bool:
 
 
 def _is_receiver_alias_in_tests(using: str) -> bool:
-    testing = hasattr(sys.modules.get("django.core.mail"), "outbox")  # only Django's test environment sets it
+    # Only Django's test environment sets `mail.outbox`, its list of sent emails. That is unrelated to our outbox table.
+    testing = hasattr(sys.modules.get("django.core.mail"), "outbox")
     return testing and using == database_alias()

@@ -8,7 +8,8 @@ Python frees the coroutine at once, unless a reference cycle holds it, as the tr
 For that case, `collect_unawaited_coroutines` runs the garbage collector after the handler and before the COMMIT.
 
 A *call* (`CallScope`) is one call of the user's handler for one result event. `call.dbapi` is its connection:
-`dbapi.ended` says that the handler has ended, and `dbapi.fail` keeps the event from being stored.
+`dbapi.ended` says that the handler has ended, and `dbapi.fail` keeps the event from being stored. The handler runs in
+the transaction that stores the event, and gets that as its argument `tx`, a `Transaction` or `SyncTransaction`.
 """
 
 from __future__ import annotations
@@ -35,7 +36,8 @@ if TYPE_CHECKING:
     from receiver.handler.transaction import CallScope
 
 _HARMLESS: Final = frozenset({"sleep", "AsyncSession.flush"})
-"""Coroutines whose missing `await` does not fail the event. No row is lost, and handlers for 0.2.0 may omit it."""
+"""Coroutines whose missing `await` does not fail the event. No row is lost, and handlers that were written for
+release 0.2.0 may omit that `await`."""
 
 _call_by_coroutine_id: Final[dict[int, CallScope]] = {}
 """The handler call of each suspect coroutine, while `collect_unawaited_coroutines` runs the garbage collector."""

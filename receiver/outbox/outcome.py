@@ -56,8 +56,9 @@ def classify_answer(
 
     - The payload is the same. Then only the options differ, which a release of the application may have changed.
       Payloads whose texts always differ, such as encrypted ones, are compared by `digest`, a digest of the arguments.
-    - The row `has_derived_key`: a handler has submitted it, and its key was computed from the handler's event. When the
-      handler is called again after a restore, the payload may differ, but the first task is the one that counts.
+    - The row `has_derived_key`: the user's handler for a result event has submitted it, and its key was computed from
+      that event. When the handler is called again after a restore of the database, the payload may differ, but the
+      first task is the one that counts.
     """
     if not isinstance(result, OrbitError):
         return SendResult(RowState.SUBMITTED, task_id=result.task.task_id)

@@ -40,6 +40,8 @@ class UnclaimedRows:
         self._pending: dict[str, dict[DueTask, SendResult]] = {}
         """The outcomes that wait for the next batch, by the column `queue_id`."""
         self._throttle = Throttle(self._start_write)
+        """Forms the batches: the first request after a silence starts a write at once, and those that follow soon
+        after it share one later write."""
         self._write_tasks: set[asyncio.Task[None]] = set()
         self._write_lock = asyncio.Lock()
         """Allows one write at a time, so that writes that wait for a row lock do not take all connections."""

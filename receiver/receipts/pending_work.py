@@ -27,7 +27,7 @@ WRITING_TRANSACTIONS: Final[WeakSet[Any]] = WeakSet()
 SESSION_CONNECTIONS: Final[WeakSet[Connection]] = WeakSet()
 """The connections that sessions have taken from their engines, unlike those of `engine.begin()`.
 
-`binding` reads this, to refuse a write through a second session while a function of `once` runs.
+The module `binding` reads this, to refuse a write through a second session while a function of `once` runs.
 """
 _STREAMS: Final[WeakKeyDictionary[Any, Any]] = WeakKeyDictionary()
 """The latest unbuffered cursor of a transaction. Any other statement would discard the rest of its rows."""

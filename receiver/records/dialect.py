@@ -17,7 +17,8 @@ from typing import Final
 from orbit.mysql.connection.session import for_server, is_oceanbase
 
 _CREATES_GROWING_TABLE: Final = re.compile(r"CREATE TABLE (receiver_inbox|receiver_task_views) ")
-# Both columns are in the primary key, the only unique one, so error 1062 means the same as without partitions.
+# Both columns are in the primary key, the only unique one, so a duplicate key (error 1062) means the same as without
+# partitions.
 _PARTITIONS: Final = " PARTITION BY KEY (consumer_name, queue_id) PARTITIONS 16"
 
 
@@ -25,4 +26,4 @@ def ddl_for(sql: str, version: str) -> str:
     """Return one of our DDL statements for the server that has this version. MySQL gets it unchanged."""
     if is_oceanbase(version) and _CREATES_GROWING_TABLE.match(sql):
         sql = sql.removesuffix(";") + _PARTITIONS
-    return for_server(sql, version)
+    return for_server(sql, version)  # replaces MySQL's collation with OceanBase's, if that is the server

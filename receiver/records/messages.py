@@ -23,7 +23,9 @@ INSERT: Final = f"INSERT INTO receiver_messages ({_COLUMNS}) VALUES ({_SOURCE}, 
 READ_CONTENT: Final = (
     f"SELECT content_sha256 FROM receiver_messages WHERE source = {_SOURCE} AND message_key = {_KEY} FOR SHARE"
 )
-"""A locking read, because at REPEATABLE READ the caller's snapshot can be older than the row."""
+"""After the INSERT has found a duplicate, read the digest of the first message's content, so that `first_time` can
+refuse another message with the same key. This read locks, because at REPEATABLE READ the caller's snapshot can be older
+than the row."""
 
 SQLITE_CREATE: Final = f"CREATE TABLE IF NOT EXISTS receiver_messages ({_COLUMNS}, PRIMARY KEY (source, message_key))"
 SQLITE_INSERT: Final = (

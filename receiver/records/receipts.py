@@ -59,9 +59,10 @@ SHORT_VALUES: Final = (
     f" AND attempt_id <> %(attempt_id)s AND LENGTH(value) <= {_SHORT_VALUE_BYTES} ORDER BY step LIMIT {PAGE_SIZE}"
 )
 """Read a page of the receipts that other attempts have written, if their values are short. `after` is the last `step`
-of the previous page."""
+of the previous page. A later attempt caches these, so that it can skip their steps without a query for each."""
 SAVEPOINT: Final = "SAVEPOINT receiver_once"
 ROLLBACK_TO_SAVEPOINT: Final = "ROLLBACK TO SAVEPOINT receiver_once"
+"""These two stand in for a commit and a rollback by the step's function, which must not end the real transaction."""
 PREPARE_KILL: Final = "PREPARE once_kill FROM %(kill)s"
 EXECUTE_KILL: Final = "EXECUTE once_kill"
 """PREPARE_KILL and EXECUTE_KILL end the MySQL session of an earlier attempt that still has the lock on a receipt. The

@@ -32,7 +32,7 @@ _log: Final = get_logger(__name__)
 
 
 async def warn_of_limit(lane: Lane, settings: ConsumeSettings) -> None:
-    """Log a warning if this process can use up its account. Safe to cancel."""
+    """Log a warning if this process can use up its account. `lane` is a MySQL connection. Safe to cancel."""
     limit = 0
     with suppress(NotCommitted):  # advice must not stop a start, and the checks after it notice an outage
         limit = int((await lane.read(lambda tx: tx.fetch(_LIMIT), budget_s=CALL_TIMEOUT_S))[0][0] or 0)

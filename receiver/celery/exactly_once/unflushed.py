@@ -2,10 +2,13 @@
 
 Some applications commit their SQLAlchemy session in a hook such as `after_return`, which Celery calls in the task's
 thread. With `exactly_once`, the task's function runs in the transaction that stores its result, and its hooks run in a
-later task. They find another session there, so those changes would be lost silently.
+separate, internal task after the commit. They find another session there, so those changes would be lost silently.
 
 The module `body` runs the function inside `watching`, calls `note_return` when it returns, and `report_unwritten` after
 the signal `task_postrun`. Importing this module registers two listeners for all sessions, which only act in `watching`.
+
+`CURRENT_CALL` describes the receiver's running call of the task's function. Its `dbapi` is the connection of the
+transaction that stores the result.
 """
 
 from __future__ import annotations
@@ -44,8 +47,8 @@ class SessionTracker:
     def note_return(self) -> None:
         """Note which sessions have changes when the task's function returns.
 
-        This cannot wait. `task_postrun` is sent next, without a state, and a listener that sees no success may discard
-        the changes.
+        This cannot be left to `report_unwritten`. Before that, Celery sends the signal `task_postrun`, whose argument
+        `state` does not say SUCCESS here. A listener that commits only after a success may then discard the changes.
         """
         if self._sessions_with_changes():
             # A session that the task has dropped needs no warning, because no hook could have committed it. But a

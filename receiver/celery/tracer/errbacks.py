@@ -1,9 +1,15 @@
 """Send an errback as a task of its own if it has `exactly_once`, `once` or a concurrency key.
 
-Celery calls an errback of the form `(request, exc, traceback)` inline, as a function in the failed task's process.
-These options cannot work there: it would have no transaction, no record that it has run and no key of its own, and
-every attempt would call it again. So its three arguments are serialized into a message, and `restore_arguments`
-rebuilds them just before it runs. Waiting tasks have this format, so it may only be extended.
+An *errback* is a task that Celery calls when another task fails (`link_error`). If it has the form
+`(request, exc, traceback)`, Celery calls it *inline*: as a plain function in the failed task's process, and again in
+every attempt. Three of our features cannot work there, because each needs a task of its own:
+
+- `exactly_once` runs the function in the transaction that stores the task's result.
+- `once` records for the task that its function has committed, so that a further attempt skips it.
+- A concurrency key is a lock: the tasks with the same key run one at a time.
+
+So the errback's three arguments are serialized into a message, and `restore_arguments` rebuilds them just before it
+runs. Such messages can still be in the queue after an upgrade, so their format may only be extended.
 """
 
 from __future__ import annotations
@@ -71,6 +77,7 @@ def _needs_own_task(celery: Any, errback: Any) -> bool:
     task = celery.tasks.get(errback.task)
     if task is None or errback.subtask_type:
         return False  # Celery sends it anyway
+    # The concurrency key can be an option of this one signature, or of the task's definition.
     has_key = (
         concurrency.is_valid_key(errback.options.get(concurrency.OPTION))
         or concurrency.effective_option(task) is not None
@@ -79,7 +86,7 @@ def _needs_own_task(celery: Any, errback: Any) -> bool:
 
 
 class _ErrbackProxy(TaskProxy):
-    """An errback's task with another function."""
+    """Looks like an errback's task to Celery, but calls the function that is its second argument instead."""
 
     __slots__ = ()
 

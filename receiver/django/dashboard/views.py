@@ -27,11 +27,12 @@ _READ_ONLY_REASON: Final = "You may only look. The buttons need the permission t
 
 
 def respond(request: Any, page: str, admin_site: Any, *, may_change: bool) -> Any:
-    """Return the response. This blocks, also under ASGI, where Django gives it a thread."""
+    """Return the response for the dashboard's path `page`. This blocks, also under ASGI, where it gets a thread."""
     request.current_app = admin_site.name
-    if missing := find_missing_requirements():  # gunicorn runs no system checks
+    # A server such as gunicorn runs none of Django's system checks, so a missing app or package must be reported here.
+    if missing := find_missing_requirements():
         return _render_in_admin(request, admin_site, HTTPStatus.INTERNAL_SERVER_ERROR, errors=missing)
-    from receiver.dashboard import frame, hosted  # they need the extra
+    from receiver.dashboard import frame, hosted  # imported late, because they need the packages just checked
 
     page_request = PageRequest(
         path=page,
@@ -43,6 +44,8 @@ def respond(request: Any, page: str, admin_site: Any, *, may_change: bool) -> An
         csrf=("csrfmiddlewaretoken", get_token(request)),
         zone=get_current_timezone(),
     )
+    # `project_variables` returns the receiver's settings, from the environment and from Django's settings. The answer
+    # is an error, a `Page`, or else a fragment of HTML for the admin's layout.
     answer = hosted.respond(page_request, project_variables)
     _log_changes(request.user, page_request.change_log)
     if isinstance(answer, hosted.ServerError):

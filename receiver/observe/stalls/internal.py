@@ -8,6 +8,10 @@ these starts with the cancelled tasks in Orbit, and then finds each chord's *joi
 cannot start with the joins, because no index separates the few released joins of chords from the many of `after`.
 
 A join is *released* once its members have ended and the task that waited for them was let go.
+
+A *run* (`FoundTask`) is one of Orbit's tasks as a search returns it. Orbit makes several *attempts* at one run by
+itself, whereas an operator's retry creates a new run that replaces the old one. `subscription_id` names the receiver's
+subscription to the results of Orbit's queue. A `Lane` is a MySQL connection.
 """
 
 from __future__ import annotations
@@ -67,6 +71,7 @@ async def find_failing_internal_tasks(client: OrbitClient, subscription_id: str)
     )
     retried = [run for run in unfinished if run.task.attempt_count > 1]
     failing = []
+    # A report names at most MAX_NAMED tasks, so only the attempts of that many are fetched.
     for run in sorted(retried, key=lambda run: -run.task.attempt_count)[:MAX_NAMED]:
         page = await client.list_attempts(run.task.task_id, limit=FOUND_MAX)
         if cause := repeated_failure(page.attempts):
@@ -82,7 +87,9 @@ async def find_cancelled_chords(
 ) -> list[CancelledChord]:
     """Return the chords whose internal task was cancelled, unless an operator has retried or dismissed them.
 
-    Raises OrbitError and NotCommitted. Safe to cancel.
+    After a retry, the search omits the cancelled run. After `receiver dismiss`, the join is not RELEASED any more.
+
+    Raises OrbitError, and NotCommitted if the database cannot be read. Safe to cancel.
     """
     cancelled = await list_internal_tasks(client, subscription_id, [TaskState.CANCELLED])
     runs = {run.task.key: run for run in cancelled if run.task.key}
@@ -101,12 +108,15 @@ async def find_cancelled_chords(
 async def list_internal_tasks(
     client: OrbitClient, subscription_id: str, states: list[TaskState], *, limit: int = MAX_ROWS
 ) -> list[FoundTask]:
-    """Return the newest internal tasks in these states, unless retried. Raises OrbitError. Safe to cancel."""
+    """Return the newest internal tasks in these states. Raises OrbitError. Safe to cancel.
+
+    Orbit's search leaves out the runs that an operator's retry has replaced.
+    """
     search = SearchTasks(
         subscription_id=subscription_id,
         states=states,
-        handlers=sorted(ANNOUNCEMENTS),
-        announcements=True,
+        handlers=sorted(ANNOUNCEMENTS),  # the names that internal tasks have in Orbit
+        announcements=True,  # otherwise, the search only finds those that have failed
         limit=min(limit, FOUND_MAX),
     )
     runs: dict[str, FoundTask] = {}
@@ -114,7 +124,8 @@ async def list_internal_tasks(
         async for page in search_pages(client, search, limit):
             runs |= {run.task.task_id: run for run in page if run.task.state in states}
     except HTTPError as error:
-        # A receiver also works without tasks:read, and with a node before 0.8.0, which cannot list these tasks.
+        # A receiver also works if its credentials lack the permission tasks:read, and with an Orbit server before
+        # release 0.8.0, which cannot list these tasks.
         if error.status not in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND, HTTPStatus.BAD_REQUEST}:
             raise
     return list(runs.values())

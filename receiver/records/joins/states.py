@@ -29,6 +29,7 @@ class JoinState(StrEnum):
     """Members of a chord have ended before the chord itself was written, as can happen in a replay after a restore. So
     the join does not know its size or its blocked task."""
     WAITING = "waiting"
+    """Some members have not finished yet, and nothing else keeps the task from starting."""
     HELD = "held"
     """A member has failed or is missing, so the task waits until it succeeds after all, or an operator decides."""
     FAILED = "failed"

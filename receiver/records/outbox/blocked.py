@@ -1,10 +1,18 @@
 """The SQL for the *blocked* rows of the outbox: tasks that are not sent to Orbit until other tasks have finished.
 
 There are two kinds: a task with the option `after`, and the callback of a Celery chord. What such a row waits for is
-counted in its *join*, a row of `receiver_joins`. A new row with `after` has no join yet, and carries the awaited keys
-after its request. A periodic *check* (`receiver.flows.checks`) makes the join, and counts the tasks that were missed.
-Whichever transaction completes the join releases the row, which is normally the one that stores the last result. The
-dashboard, `receiver status` and pruning also read these rows.
+counted in its *join*, a row of `receiver_joins`. The awaited tasks are its *members*.
+
+The column `request` has the JSON that will be sent to Orbit, and `request_bytes` the length of that. A new row with
+`after` has no join yet, so the keys of its members are appended to `request`. A periodic *check*
+(`receiver.flows.checks`) makes the join from them. It also counts the members that no stored result has counted, such
+as those that had finished before the join existed. Whichever transaction completes the join *releases* (unblocks) the
+row. That is normally the one that stores the last result. The dashboard, `receiver status` and pruning also read these
+rows.
+
+A chord's row is an *announcement*, an internal task that sends the callback. The column `handler`, which is a task's
+name in Orbit, then has one of the names in ANNOUNCEMENTS. In its payload, `headers` has the callback's name and Celery
+id, and `end` says what has ended: here, the chord.
 
 A row is identified by its idempotency key (`operation_key`) and its `queue_id`, which is empty if the row names no
 queue. In the parameters, `$queue_id` is a value of that column, `$own` is the receiver's queue, and `$most` limits the
@@ -56,7 +64,7 @@ LOCK_DUE: Final = sql(
     f" WHERE state = '{RowState.BLOCKED}' AND queue_id = $queue_id AND due_at <= UTC_TIMESTAMP(6)"
     f" AND {HAS_VALID_KEY} ORDER BY due_at LIMIT {MAX_ROWS_PER_ROUND} FOR UPDATE SKIP LOCKED"
 )
-"""Lock the rows whose check is due."""
+"""Lock the rows whose check is due. HAS_VALID_KEY skips a damaged key, which is not valid UTF-8."""
 URGENT: Final = sql(
     "(SELECT operation_key, queue_id, 0 FROM receiver_joins FORCE INDEX (by_state)"
     f" WHERE state = '{JoinState.READY}' AND queue_id IN ($own, '')"
@@ -83,7 +91,8 @@ TRY_LOCK_KEYS: Final = sql(
     f" AND {HAS_AFTER_KEYS} FOR UPDATE SKIP LOCKED"
 )
 """Lock a row that has no join yet, and read its awaited keys. In these names, TRY_ means that a row is skipped if
-somebody else has locked it. BLOCKED_ROW and RELEASABLE_ROW are WHERE clauses for a single row."""
+somebody else has locked it. BLOCKED_ROW and RELEASABLE_ROW are WHERE clauses for a single blocked row.
+RELEASABLE_ROW also requires that its join has been made, so that no awaited keys are left in `request`."""
 LOCK_ROW: Final = sql(f"SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY) {BLOCKED_ROW} FOR UPDATE")
 _SELECT_RELEASABLE: Final = (
     f"SELECT CAST(request AS BINARY), reason, created_at FROM receiver_outbox FORCE INDEX (PRIMARY) {RELEASABLE_ROW}"
@@ -134,7 +143,7 @@ TASKS_OF_KEYS: Final = sql(
     f"SELECT o.operation_key, o.task_id, {IS_CANCELLED} FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"
     " WHERE o.operation_key IN ($ids) AND ($queue_id = '' OR o.queue_id IN ($queue_id, '')) AND o.task_id IS NOT NULL"
 )
-"""Read the task id of each awaited key, and whether it was cancelled."""
+"""Read the task id of each awaited key in `$ids`, and whether it was cancelled."""
 AFTER_KEYS_PAGE: Final = sql(
     f"SELECT due_at, operation_key, {AFTER_KEYS} FROM receiver_outbox {_WHERE_BLOCKED}"
     " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"

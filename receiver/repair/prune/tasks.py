@@ -5,7 +5,8 @@ the number of events that were applied to it. `receiver prune --tasks` and reten
 call `describe_events` to form batches. For each batch, they call `lock_removable` and `delete_rows`.
 
 The *quarantine* is the table of refused events, and `has_quarantine` says whether the database has it. A *key* is a
-task's idempotency key. `scope` has the receiver's name and queue, which select its rows.
+task's idempotency key. `scope` has the receiver's name and queue, which select its rows. An event is *applied*
+if it has updated the view, which it does unless a newer event of its task was stored before it.
 """
 
 from __future__ import annotations
@@ -90,6 +91,7 @@ async def describe_events(rows: RowReader, event_ids: list[str], *, has_quaranti
         EventInfo(event_id, task_id.decode(errors="replace"), *rest)
         for event_id, task_id, *rest in await rows.fetch(event_sql.DESCRIBE, event_ids=event_ids)
     ]
+    # Both queries return pairs of an event id and a size. A view's size counts for its last event.
     related_sizes = await rows.fetch(view_sql.SIZES, task_ids=[event.task_id for event in events])
     if has_quarantine:
         related_sizes += await rows.fetch(quarantine.SIZES_BY_EVENT, event_ids=event_ids)

@@ -3,6 +3,10 @@
 The inbox has every stored result event. A task's *view* is a row with its latest state, the id of its last event, and
 the number of events that were applied to it. `receiver verify` reports the faults that are found here.
 
+An event is *applied* if it has updated its task's view. One that arrives after a newer event of its task is stored, but
+not applied. A `Scope` selects the rows of one receiver name and queue. NotCommitted is the error of a failed database
+call, even of one that only reads.
+
 A running receiver causes no false faults. An event and its view are committed together, storing deletes no rows, and a
 view only moves forward. So what is read later can be newer, but not older:
 
@@ -81,6 +85,8 @@ async def find_faults(
             event_counts.add(view.task_id, -view.applied_events)
             last_events.add(view.task_id + view.last_event_id, -1)
     async for rows in reader.event_pages(scope):
+        # A row's `content` is its decoded event, or None if the row is damaged. `check_row` reports a damaged row, and
+        # a view that is missing or contradicts the row. The balances find what no single row can show.
         views = await reader.views_of(scope, {row.content.task_id for row in rows if row.content})
         faults = [fault for row in rows if (fault := check_row(row, views)) is not None]
         yield await _without_pruned(reader, scope, faults)
@@ -96,7 +102,10 @@ async def find_faults(
 
 
 async def are_tables_consistent(dsn: DSN, scope: Scope, allowance: Allowance | None = None) -> bool:
-    """Whether the inbox and the views agree. Raises NotCommitted. Safe to cancel."""
+    """Whether the inbox and the views agree. Raises NotCommitted. Safe to cancel.
+
+    `allowance` is a limit on open connections, which the reader shares with the rest of the process.
+    """
     async with TableReader(dsn, allowance=allowance) as reader, aclosing(find_faults(reader, scope)) as fault_lists:
         async for faults in fault_lists:
             # TWO_ENDS means that a finished task got another result, because Orbit was restored. Both tables have
@@ -117,7 +126,7 @@ async def _recheck_suspect_views(
         may_be_miscounted = view.applied_events != 1 and not event_counts.fits(view.task_id)
         return may_lack_last_event or may_be_miscounted
 
-    pages = reader.view_pages(scope, again=True)
+    pages = reader.view_pages(scope, again=True)  # `again` keeps these rows out of the reader's progress counts
     while True:
         to_recount: dict[str, View] = {}
         while len(to_recount) < tasks_per_recount and (page := await anext(pages, None)):
