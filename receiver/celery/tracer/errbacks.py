@@ -78,11 +78,11 @@ def _needs_own_task(celery: Any, errback: Any) -> bool:
     if task is None or errback.subtask_type:
         return False  # Celery sends it anyway
     # The concurrency key can be an option of this one signature, or of the task's definition.
-    has_key = (
+    has_concurrency_key = (
         concurrency.is_valid_key(errback.options.get(concurrency.OPTION))
         or concurrency.effective_option(task) is not None
     )
-    return has_key or is_exactly_once(task) or is_wrapped_in_once(task)
+    return has_concurrency_key or is_exactly_once(task) or is_wrapped_in_once(task)
 
 
 class _ErrbackProxy(TaskProxy):

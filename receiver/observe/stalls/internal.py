@@ -69,10 +69,10 @@ async def find_failing_internal_tasks(client: OrbitClient, subscription_id: str)
     unfinished = await list_internal_tasks(
         client, subscription_id, [TaskState.WAITING, TaskState.LEASED, TaskState.RUNNING]
     )
-    retried = [run for run in unfinished if run.task.attempt_count > 1]
+    attempted_again = [run for run in unfinished if run.task.attempt_count > 1]
     failing = []
     # A report names at most MAX_NAMED tasks, so only the attempts of that many are fetched.
-    for run in sorted(retried, key=lambda run: -run.task.attempt_count)[:MAX_NAMED]:
+    for run in sorted(attempted_again, key=lambda run: -run.task.attempt_count)[:MAX_NAMED]:
         page = await client.list_attempts(run.task.task_id, limit=FOUND_MAX)
         if cause := repeated_failure(page.attempts):
             failing.append(FailingInternalTask(run, cause))
