@@ -1,7 +1,12 @@
 """Run an application's Celery tasks on MySQL instead of a broker: `broker_transport = "receiver.celery:Transport"`.
 
 The transport writes each message into the outbox, a table in the application's database. From there it goes to Orbit,
-the task queue. Our worker takes it and hands it to Celery's own tracer, so Celery still decides what a task does.
+the task queue. Our worker takes it and hands it to Celery's own tracer, so Celery still decides what a task does. The
+*tracer* is Celery's function that calls a task with its signals and hooks.
+
+An `App` is not Celery's app, but our own registry of the tasks that `receiver work` runs. `app_of` returns the App for
+a Celery app. `on_success` and `on_failure` register functions that run in the transaction that stores a task's result.
+`joining` lets sent tasks commit with a session of SQLAlchemy. The modules are:
 
 extension         plugs Celery into an App
 worker/           replaces Celery's worker: its settings, signals and bootsteps, revocations and rate limits
@@ -10,7 +15,7 @@ beat/             runs Celery's scheduler in one of the workers
 control/          remote control, through a table
 running/          runs a task in a worker
 backend           the result backend
-exactly_once/     runs a task that has this option in the transaction that stores its result
+exactly_once/     runs a task with the option `exactly_once` in the transaction that stores its result
 other_backends/   supports result backends other than ours
 results/          supports our result backend: a task's outcome, and chords
 tracer/           calls Celery's own request and tracer

@@ -1,4 +1,8 @@
-"""The hooks through which `receiver.App` supports Celery; `receiver.app.extension` says when each is called.
+"""The hooks through which `receiver.App` supports Celery.
+
+An `App` is our own registry of the tasks that `receiver work` runs. To support other frameworks, the App, the
+discovery of a Django project's tasks, and `receiver work` call the hooks of each registered `Extension`. This one
+attaches a Celery app to an App, as its attribute `celery`, and then copies Celery's tasks and settings into it.
 
 Every App loads this module. So each method imports what it needs only when it is called, and a process that has not
 imported Celery does not import it here either.
@@ -26,7 +30,10 @@ class CeleryExtension(Extension["App"]):
     """Does nothing for an App unless its attribute `celery` has a Celery app."""
 
     def app_for(self, found: object) -> App | None:
-        """Return the App that runs the tasks of a Celery app."""
+        """Return the App that runs the tasks of `found`, or None if that is no Celery app.
+
+        `found` is an object that the user has named, as in RECEIVER_HANDLER.
+        """
         if _APP_MODULE not in sys.modules or not isinstance(found, sys.modules[_APP_MODULE].Celery):
             return None
         from receiver.celery.apps import app_of
@@ -45,7 +52,7 @@ class CeleryExtension(Extension["App"]):
             from receiver.celery.apps import app_of, celery_apps
 
             for celery in celery_apps():
-                app_of(celery)
+                app_of(celery)  # with Django, this sets `project.celery`
         is_wanted = "receiver.celery" in str(getattr(django_settings(), "CELERY_BROKER_TRANSPORT", ""))
         if project.celery is None and is_wanted:
             raise SettingsError(
@@ -55,14 +62,18 @@ class CeleryExtension(Extension["App"]):
             )
 
     def add_tasks(self, app: App) -> None:
-        """Add Celery's tasks, queues and result functions."""
+        """Add the tasks, queues and `on_success` or `on_failure` functions that Celery has got since the last call."""
         if app.celery is not None:
             from receiver.celery.worker.tasks import registrar_for
 
             registrar_for(app).add_new()
 
     def permissions(self, app: App) -> Collection[Permission]:
-        """Return what the worker needs in Orbit. It must cancel tasks, because a retry cancels the one it replaces."""
+        """Return the extra permissions that the worker needs in Orbit, the task server.
+
+        When a Celery task calls `retry()`, a new task goes on with its work, and the worker ends the old one as
+        CANCELLED. Orbit only accepts that after a request to cancel it.
+        """
         from orbit.protocol.http.permissions import Permission
 
         return () if app.celery is None else (Permission.TASKS_CANCEL,)
@@ -89,7 +100,8 @@ class CeleryExtension(Extension["App"]):
     def only_sends_task(self, callback: object) -> bool:
         """Whether a callback of Django's `on_commit` does nothing but send a task that would join an open transaction.
 
-        That is the callback which Celery's `delay_on_commit` registers, if the task is transactional.
+        That is the callback which Celery's `delay_on_commit` registers, if the task is transactional. `@once` calls
+        such a callback before its COMMIT instead of after it, so that the task commits with the function's rows.
         """
         if "celery" not in sys.modules:
             return False
@@ -98,7 +110,10 @@ class CeleryExtension(Extension["App"]):
         return is_transactional_send(callback)
 
     def prepare_worker(self, app: App, options: WorkOptions) -> Companion | None:
-        """Return the object that applies the settings of Celery's worker. Raises InvalidConfiguration."""
+        """Apply the settings of Celery's worker when `receiver work` starts. Raises InvalidConfiguration.
+
+        The returned `Companion` runs Celery's own services, such as remote control, beside our worker.
+        """
         if app.celery is None:
             if options.beat:
                 from orbit.sdk.errors import InvalidConfiguration
@@ -112,5 +127,6 @@ class CeleryExtension(Extension["App"]):
         from receiver.celery.worker.lifecycle import Worker
 
         # As under Celery, a program that a finished task has left running is not killed with the child process.
+        # The registry has the tasks and options of Orbit's worker.
         registry_of(app).keeps_programs = True
         return Worker(app, options)

@@ -33,9 +33,12 @@ class LazyCommand(click.Command):
 
     def invoke(self, ctx: click.Context) -> Any:
         """Import the implementation, prepare the process, and call it. Raises MissingExtra."""
+        # "receiver" is the extra that the user is told to install if the import fails for lack of a library.
         implementation = load(self.work, "receiver")
         from receiver.commands.run import prepare_process
 
+        # `prepare_process` configures logging, and copies the application's settings, such as Django's, into the
+        # environment. What it does depends on the command, which it knows by the names of its module and function.
         module = implementation.__module__.rpartition(".")[2]
         prepare_process(module, implementation.__name__, ctx.params.get("log_level"))
         with self._parse_again(ctx) as fresh_context:

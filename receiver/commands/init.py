@@ -83,6 +83,7 @@ async def _create_tables(dsn: DSN, *, exist_ok: bool = False) -> None:
             raise
         print_stderr("the tables already exist and were not changed; after an upgrade, run: receiver migrate")
     else:
+        # The number should be 0, because the receiver's tables are designed to have no foreign keys.
         write_lines(f"receiver_schema_initialized=true foreign_keys={foreign_keys}")
 
 
@@ -92,6 +93,7 @@ def _subscribe(settings: Settings) -> None:
     write_lines(f"subscription_id={subscription.subscription_id}")
     if not subscription.enabled:
         print_stderr(f"the subscription is paused; to resume it, run: orbit sub resume {subscription.subscription_id}")
+    # The window limits how many results Orbit has in delivery at a time. The advice is to widen a small one.
     if advice := window_advice(subscription):
         print_stderr(advice)
     print_stderr(

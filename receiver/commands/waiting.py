@@ -96,6 +96,7 @@ def _load_services(variables: Mapping[str, str]) -> _Services:
 async def _wait_until_available(services: _Services, http: Address | None, reload_pipe: int | None) -> bool:
     """Wait while serving the health checks. Return False if the process was told to stop."""
     with shutdown_signals() as shutdown:
+        # `shutdown.drain` is set by a signal, or when --reload closes its pipe. `unless` then cancels the polling.
         drain_when_pipe_closes(reload_pipe, shutdown, HARD_S)
         async with (
             nullcontext() if http is None else monitoring(http, {"/livez": alive, "/readyz": services.readiness})
@@ -107,7 +108,7 @@ async def _wait_until_available(services: _Services, http: Address | None, reloa
 async def _check_database(dsn: DSN) -> str | None:
     """Return why the database is unavailable, or None if it answers. Raises an error that waiting would not cure."""
     try:
-        async with Lane(dsn, name="receiver-wait") as lane:
+        async with Lane(dsn, name="receiver-wait") as lane:  # one MySQL connection
             await lane.read(lambda transaction: transaction.fetch(_PING), budget_s=CALL_TIMEOUT_S)
     except DatabaseError as error:
         if not error.kind.is_transient:

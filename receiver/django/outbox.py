@@ -1,10 +1,15 @@
 """Submit a task if, and only if, Django's transaction commits.
 
 This is the transactional outbox for Django. A task is inserted as a row of `receiver_outbox` on Django's own
-connection, and a running receiver later submits it to Orbit. Only `submit` is public. The other functions serve the
-project's App, Celery and `django.tasks`. In them, `row` has the values of the task's INSERT, and `before` has
-statements that must run first in the same transaction, such as those that store a large message. `row` is None if the
-caller only has such statements, and no task.
+connection. The *relay*, a loop in each running receiver, later submits it to Orbit, the task server.
+
+Only `submit` is public. The other functions serve tasks that are defined with our own `App`, with Celery or with
+`django.tasks`. In them, `row` has the values of the task's INSERT, and `before` has statements that must run first in
+the same transaction, such as those that store a large message. `row` is None if the caller only has such statements,
+and no task.
+
+A task's `key` is its idempotency key. The parameter and the column `handler` have the task's name. They do not mean a
+*result handler*, which is the user's function that runs in the transaction that stores a task's result.
 
 Some projects have a database for each tenant, and switch one connection between them with `USE`. The setting
 RECEIVER_SHARED_OUTBOX says whether all tasks then go into the outbox of the configured database, or each tenant has its
@@ -43,7 +48,7 @@ __all__ = ["submit"]
 
 _HANDLER_PARAMETER: Final = "%(handler)s"
 _HANDLER_IF_SAME_DATABASE: Final = f"IF(LOWER(DATABASE()) = LOWER(%(database)s), {_HANDLER_PARAMETER}, NULL)"
-"""Replaces the task's handler name in the INSERT, to detect without another query that the connection has changed to
+"""Replaces the task's name in the INSERT, to detect without another query that the connection has changed to
 another database, such as a tenant's. The value is then NULL, which the column refuses.
 
 `tenants.is_wrong_database_error` recognises that error. LOWER is needed because some servers store the names of
@@ -99,7 +104,8 @@ def insert(row: dict[str, Any] | None, connection: Any, before: Sequence[Compani
     if row is None:
         execute(before, connection)
         return
-    if keys := after.required_keys(row):  # the tasks that this one is to wait for
+    # The task's option `after` has the keys of tasks that it is to wait for. Those must be in the outbox already.
+    if keys := after.required_keys(row):
         with connection.cursor() as cursor:
             cursor.execute(_qualify_if_shared(query_for_keys(keys, row["queue_id"]), connection), ())
             after.check_keys_exist(keys, cursor.fetchall())
@@ -117,6 +123,7 @@ def insert(row: dict[str, Any] | None, connection: Any, before: Sequence[Compani
         except IntegrityError as error:
             if not tenants.is_wrong_database_error(error):
                 raise
+            # MySQL has only undone the refused INSERT, so `before` is not repeated.
             execute([(sql, row)], connection)
             tenants.warn_once(_current_database(connection), database)
     note_write()  # a relay in this process then polls sooner

@@ -96,6 +96,8 @@ def install_thread_hooks() -> None:
 
 def _active_call() -> CallScope | None:
     """Return the handler call to which the running code belongs, unless that call has ended."""
+    # CURRENT_CALL is set in the handler's own code, and BACKGROUND_WORK in what it has handed to a thread. `call.dbapi`
+    # is the call's access to the transaction, and is ended when the call is over.
     call = CURRENT_CALL.get()
     if call is None and (work := BACKGROUND_WORK.get()) is not None:
         call = work.call

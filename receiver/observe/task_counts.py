@@ -3,9 +3,14 @@
 The metrics, `receiver status` and the web pages show these numbers. An operator must act on a task that *needs review*,
 because it is unknown whether it has done its work, on one that has failed without a start, and on a paused queue.
 
-Orbit keeps all of an app's tasks in one queue of its own, and counts the due ones by `Capability`: a task type's name
-and versions. Only the app knows the *queue name*, such as Celery's, of each capability. So the counts by queue name
-follow the rule by which workers choose their tasks, even for a task that was sent before its route changed.
+An `App` defines the tasks that a worker runs. Orbit, the task server, keeps all of an app's tasks in one queue of its
+own. It counts the *due* ones, which wait and whose delay has ended, by `Capability`: a task type's name and versions.
+Only the app knows the *queue name*, such as Celery's "mail", of each capability. A worker takes the capabilities of the
+queue names that it serves. So a task is counted under the name whose workers would take it now, even if it was sent
+before its route changed.
+
+The word "handler" has two meanings here. In Orbit's terms, as in `Capability.handler` and `App.handlers`, it is a type
+of task. The *result handler* is what the receiver calls for each result: either a plain function, or an App.
 """
 
 from __future__ import annotations
@@ -33,7 +38,8 @@ NOT_STARTED_CAUSES: Final = ("DEADLINE_EXCEEDED", "UNSTARTED_LEASE_EXPIRED", "HA
 async def count_waiting(client: OrbitClient, handler: object) -> dict[str, int] | None:
     """Count the due tasks by queue name. Safe to cancel.
 
-    Return None if the receiver's handler is not an App, or if Orbit does not answer in time.
+    `handler` is the receiver's result handler. Return None if it is not an App, and so knows no queue names, or if
+    Orbit does not answer in time.
     """
     if not isinstance(handler, App):
         return None
@@ -49,7 +55,8 @@ async def count_waiting(client: OrbitClient, handler: object) -> dict[str, int] 
 def count_by_queue_name(due: DueTasks, queues: Mapping[Capability, str | None]) -> dict[str, int]:
     """Add up Orbit's counts by queue name. An empty queue has 0, so that an autoscaler can tell it from missing data.
 
-    A task whose queue is None, such as the notice of a revocation, is for any worker, and is not counted.
+    A task whose queue is None is for any worker, and is not counted. An example is the internal task that tells
+    Celery's result backend which tasks were revoked.
     """
     counts = {name: 0 for name in queues.values() if name is not None}
     for kind in due.kinds:
@@ -89,8 +96,10 @@ async def count_reviews(client: OrbitClient, within_s: float) -> ReviewCount | N
 async def read_causes(client: OrbitClient, within_s: float) -> TaskCauses | None:
     """Return Orbit's counts of tasks by state and cause, or None if it refuses or is too slow. Safe to cancel.
 
-    An error is not reported here: a receiver works without tasks:read and with an older node, and other checks report
-    an outage.
+    Orbit only counts the newest tasks of each state, and lists the states that have more in `incomplete`.
+
+    An error is not reported here: a receiver also works without the permission tasks:read and with an Orbit that is too
+    old for this request, and other checks report an outage.
     """
     try:
         async with asyncio.timeout(within_s):

@@ -7,6 +7,10 @@ A process that only sends tasks has no credentials for Orbit, so it asks a worke
 counts the outbox rows whose tasks have no result yet. Without a worker, none of those is running.
 
 `queue_name` is the name of a Celery queue. `queue_id` is the id of the one queue in Orbit that has all of those.
+
+Orbit does not know Celery's queues. It counts the *due* tasks, whose delay has ended, by their *kind*, also called a
+capability: a handler (here, the name of a task type), a handler version and a payload version. The worker's `App`, its
+registry of tasks, knows which kinds belong to which Celery queue.
 """
 
 from __future__ import annotations
@@ -71,7 +75,9 @@ def count_in_worker(app: App, settings: ConsumeSettings, queue_name: str) -> int
 
 def _task_kinds_in_queue(app: App, queue_name: str) -> set[tuple[str, str, str]]:
     """Return each handler, handler version and payload version under which Orbit has the tasks of a Celery queue."""
-    # A call can name a queue that this worker does not know. Its task then has one of these shared handlers.
+    # Two sorts of call are not sent under their task's own name, but under a name that all tasks share: those that name
+    # another queue than their task's route, and those with a large message. The handler version then encodes the queue,
+    # as in "queue.mail". These kinds are computed here, because the App lacks them for a queue that it does not know.
     shared_handlers = (OTHER_QUEUE_HANDLER, LARGE_HANDLER)
     kinds = {(handler, version_for_queue(queue_name), PAYLOAD_VERSION) for handler in shared_handlers}
     for capability, handler_queue in app.queues_by_capability().items():
@@ -123,7 +129,8 @@ def _ask_worker(queue_name: str) -> int | None:
 def _count_without_worker(queue_name: str) -> int:
     """Count from the database alone: the submitted rows that have no stored result, plus the unsubmitted ones."""
     queue_id = _queue_id()
-    # Results are stored under a receiver's name, so list all names. `[""]` avoids an invalid, empty IN list.
+    # Results are stored under a receiver's name, so list all names: SCOPES returns each pair of a name and a queue that
+    # has stored results. `[""]` avoids an invalid, empty IN list.
     names = [consumer_name for consumer_name, _ in _fetch(SCOPES.text)] or [""]
     in_orbit = _count_rows(WITHOUT_RESULT, queue_name, queue_id, names=names)
     return in_orbit + _count_rows(NOT_RELAYED, queue_name, queue_id, age_us=0)
@@ -150,4 +157,5 @@ def _count_rows(query: str, queue_name: str, queue_id: str, **parameters: object
 
 
 def _fetch(query: str, **values: object) -> list[tuple[Any, ...]]:
+    """Query on a connection that this process keeps for sending tasks. A failure raises kombu's OperationalError."""
     return get_pool().fetch(query, values, OperationalError)

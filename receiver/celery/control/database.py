@@ -1,8 +1,12 @@
 """Write a Celery remote control command into the table `receiver_control`, and poll that table for its replies.
 
-`client` calls this in the process that sends the command. Each call opens its own connection, so it joins no
-transaction of the application, and no forked process shares it. It connects as a worker does, even with Django, whose
-connections refuse SQL in a thread with an event loop.
+A command, such as `celery inspect ping`, normally goes through the broker. Here, the workers poll the table for it, and
+write their replies into it too. A reply is addressed to the command's *ticket*, which is kombu's id for it. Each row
+names a queue of Orbit (the task server, not a queue of Celery), so that only that queue's workers get the command.
+
+The module `client` calls this in the process that sends the command. Each call opens its own connection, so it joins no
+transaction of the application, and no forked process shares it. It connects with PyMySQL and a DSN, as a worker does.
+It does so even with Django, whose connections refuse SQL in a thread with an event loop.
 """
 
 from __future__ import annotations
@@ -51,8 +55,11 @@ _AMBIGUOUS_QUEUE: Final = (
 def write_command(exchange: str, message: Message) -> None:
     """Commit a command. It overwrites an expired row if there is one, and adds a row otherwise.
 
-    Raises NotOffered if remote control cannot work with this database, and kombu's OperationalError, after which the
-    command may have committed.
+    Rows expire after a minute. Reusing them keeps the table small, although a sender never deletes one.
+
+    Raises NotOffered, our error for a feature of Celery that is not available, if the table or a privilege is missing
+    or the queue is ambiguous. Raises kombu's OperationalError for other failures, after which the command may have
+    committed.
     """
     queue_id = configured_queue()
     row = table.new_row_parameters(queue_id, exchange, serialize_message(message))
@@ -62,7 +69,7 @@ def write_command(exchange: str, message: Message) -> None:
         if queue_id == NO_QUEUE and cursor.execute(RECEIVED_QUEUES.sql()) > 1:
             raise NotOffered(_AMBIGUOUS_QUEUE)
         if cursor.execute(table.LOCK_EXPIRED.sql()):
-            (slot,) = cursor.fetchone()
+            (slot,) = cursor.fetchone()  # the expired row's primary key
             cursor.execute(table.OVERWRITE.sql(row | {"slot": slot}))
         else:
             cursor.execute(table.ADD.sql(row))
@@ -87,7 +94,9 @@ def read_replies(ticket: str) -> Generator[Message | None, None, None]:
                 if not rows:
                     yield None
                     if not is_on_primary(cursor.connection):
-                        break  # after a switchover, the replies are on another server
+                        # The server has become read-only, as after a switchover. The workers now write their replies
+                        # on another server, so connect again.
+                        break
 
 
 @contextmanager
@@ -100,6 +109,7 @@ def _own_cursor(*, autocommit: bool) -> Iterator[Any]:
             yield connection.cursor()
     except pymysql.MySQLError as error:
         if error.args and error.args[0] in _REQUIREMENT_BY_ERRNO:
+            # `as_typed` rewrites `receiver migrate` in the message to the form that works in this project.
             raise NotOffered(as_typed(f"remote control needs {_REQUIREMENT_BY_ERRNO[error.args[0]]}")) from error
         raise OperationalError(f"remote control cannot use the database: {error}") from error
 
@@ -119,6 +129,8 @@ def _dsn_of_django() -> DSN:
         for name in (DSN_VARIABLE, f"{DSN_VARIABLE}_FILE")
     }
     configured_dsn = Environment(variables).optional_secret(DSN_VARIABLE)
+    # A DSN in the environment or the settings wins. Without one, `register_database` builds it from DATABASES, and lets
+    # Django's backend supply the login for each connection.
     dsn = load_dsn(variables | register_database(database, configured_dsn))
     # During Django's tests, this is the name of the test database, so that no command reaches the real workers.
     return dsn.with_database(get_database_name(database))

@@ -103,6 +103,7 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
                 if task["id"] in task_ids
             }
         try:
+            # The application's own commands may use Django's connections, so check and close those as around a request.
             with fresh_connections():
                 return super().handle(method, arguments)
         except SystemExit:  # such as Celery's WorkerShutdown

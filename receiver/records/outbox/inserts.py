@@ -6,14 +6,17 @@ it. What counts as the same task depends on the sender:
 
 - For `outbox.task`, it is the whole request (`_BY_CONTENT`). Releases up to 0.4.0 had another default timeout, so for a
   task without a timeout, the digest that they would have stored is accepted too (`_BY_EITHER_CONTENT`).
-- For a task that is defined on an App, it is the name and the payload, because a release of the application may change
-  the options in the definition (`_BY_PAYLOAD`).
+- For a task that is defined on an App (our registry of tasks), it is the name and the payload, because a release of the
+  application may change the options in the definition (`_BY_PAYLOAD`).
 - For an encrypted task, it is the name and a digest of the arguments, because no two ciphertexts are equal
   (`_BY_DIGEST`).
-- If a handler submits a task and its key is derived from the handler's event, it is the name alone, because the payload
-  may differ when the handler is called again. This is `_BY_PAYLOAD` with zero bytes to compare.
+- A result handler (the user's function for a task's result) can submit a task with a key that is derived from that
+  result. Then it is the name alone, because the payload may differ when the function is called again. This is
+  `_BY_PAYLOAD` with zero bytes to compare.
 
-`receiver.outbox.request` computes the parameters. The column `handler` has the task's name.
+The outbox is the table of tasks that wait to be sent to Orbit, the task server. Its column `request` has the JSON for
+Orbit, with the task's name, payload (arguments), options and labels. The column `handler` has the task's name, and
+`operation_key` its idempotency key. `receiver.outbox.request` computes the parameters.
 """
 
 from collections.abc import Mapping, Sequence
@@ -50,6 +53,7 @@ PAYLOAD_PARAMETERS: Final = ("payload_bytes", "sorted_sha256", "written_sha256")
 """The parameters of `_SAME_PAYLOAD`: the length of the new payload, and its digests in two forms. `sorted_sha256` is
 for the JSON with sorted fields, and `written_sha256` for their original order, as release 0.4.0 has stored it."""
 UPSERT_PARAMETERS: Final = (*PAYLOAD_PARAMETERS, "digests_hex", "earlier_sha256")
+"""All parameters that only the comparisons use. They are no columns, so SQLAlchemy's INSERT takes them out of a row."""
 _BEFORE_DIGEST: Final = f'"{DIGEST_LABEL}":"'.encode()
 # Cut the first digest out of the stored request's label, and search for it among the new task's digests. The first is
 # the one for the encryption key with which the stored task was encrypted.
@@ -106,12 +110,17 @@ def upsert_for(row: Mapping[str, Any]) -> str:
 
 def insert_for(row: Mapping[str, Any]) -> str:
     """Return the INSERT whose parameters are a row of `receiver.outbox.request.build_row`."""
+    # A row only brings a state if it must not be sent yet: it waits for other tasks, or a replay has to check it first.
     state_and_reason = "%(state)s, %(reason)s" if "state" in row else f"'{RowState.WAITING}', NULL"
     return _INSERT.format(state_and_reason) + upsert_for(row)
 
 
 def query_for_keys(keys: Sequence[str], queue_id: str) -> str:
-    """Return a query that finds which of these keys exist. It has no parameters, whose style depends on the driver."""
+    """Return a query that finds which of these keys exist. It has no parameters, whose style depends on the driver.
+
+    A sender uses it to check that the tasks which a new one is to wait for (the option `after`) are in the outbox. An
+    empty `queue_id` means that the sender has named no queue, and matches any.
+    """
     key_literals = ", ".join(f"_utf8mb4 X'{key.encode().hex()}'" for key in keys)
     in_queue = f" AND queue_id IN ('', '{queue_id}')" if queue_id else ""
     return (
@@ -122,6 +131,7 @@ def query_for_keys(keys: Sequence[str], queue_id: str) -> str:
 
 def outbox_advice(error: BaseException, *, migrate: str = "`receiver migrate` or Django's migrate") -> str:
     """Return advice for a driver's error from the INSERT or a sender's other statements, or else an empty text."""
+    # MySQL's error 1048 is a NULL in a NOT NULL column, and 1146 is a missing table.
     match error.args:
         case (1048, str(message)) if "'request_sha256'" in message:
             return "the outbox has this key with other content: only if this is other work, give it its own key"

@@ -6,12 +6,17 @@ row:
 
 | row                           | `due_at`                                                               |
 |-------------------------------|------------------------------------------------------------------------|
-| waiting, new or released      | its place in the order: `created_at`, backdated by priority (`order`)  |
+| waiting, new or released      | its place in the order: `created_at`, backdated by priority (1)        |
 | waiting, claimed by a relay   | the end of the claim, LEASE_S after its start                          |
-| waiting again                 | the time of the failed try or the command, so that it goes last        |
+| waiting again                 | when a try failed or an operator retried it, so that it goes last      |
 | blocked by the option `after` | its next check, at most CHECK_LONGEST_S ahead                          |
 | blocked, a chord's callback   | NEVER_S ahead, because the chord's tasks release it as they finish     |
 | submitted, refused, discarded | when it got this state; a row that a replay sets aside keeps its place |
+
+(1) The module `order` computes by how much.
+
+A *chord* is Celery's group of tasks with a callback that runs after all of them. The option `after` lists the *keys*
+(idempotency keys) of tasks that must finish first. A row's own key is in the column `operation_key`.
 
 A relay *claims* rows so that no other relay sends them meanwhile. A *blocked* row waits for other tasks, and is
 *released* when those have finished. A receiver also *checks* a row with `after` from time to time, in case it has
@@ -75,9 +80,12 @@ stores although it is not valid UTF-8. We could not pass such a key back in a st
 def without_keys(column: bytes) -> bytes:
     """Return the request in the column `request`, whether or not keys follow it."""
     request, boundary, _ = column.partition(_KEYS_BOUNDARY)
-    return request + boundary[:1]
+    return request + boundary[:1]  # the boundary begins with the request's closing brace
 
 
 def valid_time(value: datetime | str) -> datetime:
-    """Read a column with a time. MySQL can store dates such as 0000-00-00, which count as the earliest time."""
+    """Read a column with a time. MySQL can store dates such as 0000-00-00, which count as the earliest time.
+
+    A `datetime` cannot hold such a date, so the driver returns it as a string.
+    """
     return value if isinstance(value, datetime) else datetime.min  # noqa: DTZ901 - the columns have no zone

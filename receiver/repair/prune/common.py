@@ -1,4 +1,9 @@
-"""What this package's cleanups share: a base class, and helpers for small transactions with pauses between them."""
+"""What this package's cleanups share: a base class, and helpers for small transactions with pauses between them.
+
+A *cleanup* deletes one kind of old row from the receiver's tables, for the command `receiver prune` or for a worker's
+periodic retention. The *outbox* is the table of the tasks that the application has sent to Orbit, the task server. A
+task's *key* is its idempotency key.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +53,11 @@ async def split_outbox_entries(rows: RowReader, entries: Sequence[OutboxEntry]) 
 
 
 async def can_still_run(client: OrbitClient, key: str) -> bool:
-    """Whether Orbit has a task with this key that has not succeeded, and so may run or be retried. Safe to cancel."""
+    """Whether Orbit has a task with this key that has not succeeded, and so may run or be retried. Safe to cancel.
+
+    A cleanup asks this before it deletes what such a run would need, such as the task's large message or the results
+    that it has waited for. Only Orbit knows, because an operator's retry there has no row of its own in the outbox.
+    """
     page = await client.find_tasks(key)
     # If there is a further page, it is not read, and counts as having such a task.
     return page.next is not UNSET or any(task.state is not TaskState.SUCCEEDED for task in page.tasks)

@@ -6,6 +6,9 @@ table of stored events, and the *outbox* that of sent tasks. *Retention* deletes
 
 Each event that Orbit no longer delivers should be in the inbox. Each view, which is the row with a task's latest state,
 should match Orbit's copy of its event. And Orbit should have each task that the outbox has submitted.
+
+Each finding is a `Fault`, which the command reports. `reader` reads the receiver's tables, and raises NotCommitted if
+a SELECT fails. `scope` is the receiver's name and the queue's id, which select this receiver's rows in those tables.
 """
 
 from __future__ import annotations
@@ -36,7 +39,8 @@ _DETAILS: Final = {
 """The states in which a delivery's missing event is a problem, with the text for each. Orbit still sends PENDING and
 LEASED deliveries by itself, and DISCARDED ones are not wanted."""
 
-_ID: Final = re.compile("[0-9a-f]{32}")
+_EVENT_ID: Final = re.compile("[0-9a-f]{32}")
+"""The form of an event's id. A damaged view can have any other text, which a request to Orbit must not contain."""
 
 _TASK_LOST_DETAIL: Final = (
     "Orbit has confirmed this task, but does not have it, as after a restore; run: receiver outbox resubmit"
@@ -49,7 +53,8 @@ async def compare_inbox(
     """Find events that are not stored, then views that disagree with Orbit. Yield the faults page by page.
 
     Events that an operator has discarded or pruned need not be stored. A page of deliveries is read before the inbox,
-    so an event that is stored meanwhile causes no fault. Raises OrbitError and NotCommitted.
+    so an event that is stored meanwhile causes no fault. `check` knows which absent events are not
+    lost, and which are lost for good. Raises OrbitError and NotCommitted.
     """
     # This request only tests whether Orbit can list its old events. If it is too old for that, the answer is None.
     old_events_page = await none_if_unsupported(client.list_replay(subscription_id))
@@ -61,7 +66,8 @@ async def compare_inbox(
     async for deliveries in delivery_pages(client, subscription_id):
         settled = [delivery for delivery in deliveries if delivery.state in _DETAILS]
         stored = await reader.stored_event_ids(scope, [delivery.event_id for delivery in settled])
-        # Exempt are the events that were pruned, discarded, or stored under an earlier name of the receiver.
+        # An event is exempt from having to be in the inbox if it was pruned, discarded, or stored under an earlier name
+        # of the receiver.
         exempt = await check.find_exempt([delivery.event_id for delivery in settled if delivery.event_id not in stored])
         faults = {
             delivery.event_id: Fault(
@@ -98,12 +104,13 @@ async def _compare_views(
     client: OrbitClient, subscription_id: str, reader: TableReader, scope: Scope
 ) -> AsyncIterator[list[Fault]]:
     """Compare each view with Orbit's copy of its last event. Yield the faults page by page."""
-    # An earlier subscription may have filled the same tables.
+    # Orbit returns events by subscription. An earlier subscription may have filled the same tables, so an event that
+    # ours does not have is looked up in the others.
     subscriptions = (await client.list_subscriptions()).subscriptions
     others = {subscription.subscription_id for subscription in subscriptions} - {subscription_id}
     # `verify` has read the views once before, so `again` keeps them from being counted twice.
     async for views in reader.view_pages(scope, again=True):
-        unknown = {view.last_event_id: view for view in views if _ID.fullmatch(view.last_event_id)}
+        unknown = {view.last_event_id: view for view in views if _EVENT_ID.fullmatch(view.last_event_id)}
         faults = []
         for source in (subscription_id, *others):
             async for event in fetch_events(client, source, list(unknown)):
@@ -126,7 +133,10 @@ async def _find_views_ahead(
     *,
     any_task_id: str,
 ) -> list[Fault]:
-    """Check views whose last events Orbit does not have. Return a fault for each that retention does not explain."""
+    """Check views whose last events Orbit does not have. Return a fault for each that retention does not explain.
+
+    Such a view is *ahead* of Orbit: it has an event that Orbit has lost, as after a restore of Orbit's database.
+    """
     keys_and_times = await reader.keys_and_times(scope, views_by_event)
     # Ask for `removed_until` only now, after the events, because retention goes on meanwhile. It comes with a page of
     # events that is not needed, so the filter by any one task keeps that short.
