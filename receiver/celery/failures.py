@@ -2,8 +2,10 @@
 
 - `failure_details` is for Orbit, the task queue, whose dashboard shows failures and groups them by their cause.
 - `serialize_exception` is for a result backend.
-- `failure_outcome` is for an announcement: the internal task that later runs Celery's hooks and errbacks for a failure
-  which Celery's tracer has not seen. `restore_exception` reads it back.
+- `failure_outcome` is for the failure of a task with the option `exactly_once`. The function of such a task, its
+  *body*, runs in the receiver's transaction that stores the task's result, and Celery's hooks and errbacks are not
+  called there. So if it fails for good, an internal task, an *announcement*, takes the exception to a worker, which
+  reads it with `restore_exception`, and calls them.
 """
 
 from __future__ import annotations
@@ -35,9 +37,9 @@ _run_methods: Final[set[CodeType]] = set()
 
 
 class Discarded(Exception):
-    """An operator has discarded the result for which an `exactly_once` body would have run.
+    """An operator has given up an `exactly_once` task, by discarding the result with which its body was to commit.
 
-    The body is the task's function, which has not committed. The task's failure hooks get this exception.
+    The body has not committed. The task's failure hooks get this exception.
     """
 
 
@@ -74,9 +76,11 @@ def _failing_line(error: BaseException) -> str:
 
     The frames that lead to the task's own function are ignored. Of an exception group, the first member counts.
     """
+    # `members` flattens an exception group. Any other exception is its own only member.
     frames = list(traceback.walk_tb(traceback_of(members(error)[0])))
     codes = [frame.f_code for frame, _ in frames]
     first_own_frame = _index_of_task_code(codes)
+    # `line_among` picks the last of these lines that is not in a library.
     return line_among([f"{frame.f_code.co_filename}:{number}" for frame, number in frames[first_own_frame:]])
 
 
@@ -124,7 +128,7 @@ def truncate_traceback(text: str | None) -> str | None:
 
 
 def failure_outcome(error: Exception) -> dict[str, object]:
-    """Return the field `end` of an announcement for a task that has raised this exception."""
+    """Return an announcement's field `end`, which says how the task has ended, for a body that has raised `error`."""
     exception = serialize_exception(error)
     traceback_text = "".join(traceback.format_tb(error.__traceback__))[-_MAX_TEXT_LENGTH:]
     # This is JSON within the payload's JSON, because an exception can have strings that Orbit refuses in a payload.

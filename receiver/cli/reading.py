@@ -22,7 +22,7 @@ The help texts use these terms:
   itself. A flow of either kind is *stalled* if no task that can still run would report to it.
 - A task *needs a review* if it is unknown what it has done, as after a crash of its worker.
 - A task with `exactly_once` runs in the receiver's transaction. If it fails for good, its event is refused.
-- `tasks:read` is a permission of the credential for Orbit.
+- `tasks:read` is a permission of the credential for Orbit. In `--platform`, the word "platform" means Orbit.
 """
 
 from __future__ import annotations

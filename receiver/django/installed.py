@@ -21,9 +21,9 @@ EMBEDDED_APP: Final = "receiver.django.embedded"
 ALIAS_SETTING: Final = "RECEIVER_DATABASE"
 DEFAULTS_SETTING: Final = "RECEIVER_TASK_DEFAULTS"
 DJANGO_TASK_HANDLER: Final = "django.task"
-"""The handler name that all Django tasks share in Orbit.
+"""The name that all tasks of `django.tasks` share in Orbit, the task queue, which calls a task's name its *handler*.
 
-A worker must name its handlers when it connects, and Django has no list of its tasks.
+A worker must list the names that it can run when it connects, and Django has no list of its tasks.
 """
 
 

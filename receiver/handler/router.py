@@ -1,7 +1,19 @@
 """`Router`, a handler that passes each result event to the user's function for its type of task and its state.
 
-`App` is a subclass, and overrides the private methods that do nothing here. The functions at the end of this module
-give the receiver access to the private members, which are hidden from users.
+A *handler* is what the receiver calls for a task's result (an *event*), inside the transaction that stores the event.
+The field `event.handler` means something else: it is Orbit's word for the task's name, here called its *type*.
+
+An event reaches its function in one of two ways:
+
+- The router is the configured handler. The receiver then does not call the router. It looks the function up with
+  `route`, runs it itself, and ends each transaction with the router's `FollowUpWriter`, if there is one.
+- The user's own handler wraps the router, and calls it. `Router.__call__` then takes these steps for one event.
+
+`App`, the class with which users define tasks, is a subclass, and overrides the methods that do nothing here. It needs
+them for *follow-up rows*, which commit with a result: a Celery task's result can carry the state for Celery's result
+backend and the next tasks of its chain, and other tasks can be waiting for a result.
+
+The functions at the end of this module give the receiver access to the private members, which are hidden from users.
 """
 
 from __future__ import annotations
@@ -26,9 +38,10 @@ STATES: Final = tuple(sorted(STATE_OF[name] for name in RESULT_EVENT_TYPES))
 
 
 class FollowUpWriter(Protocol):
-    """Writes the rows that follow from results, such as the next steps of flows, at the end of their transaction.
+    """Writes the rows that follow from results, such as the next tasks of a chain, at the end of their transaction.
 
-    `replayed` is true if one of the events was already stored before a restore of the database.
+    `replayed` is true if one of the events was stored once before, was lost when the database was restored from a
+    backup, and is now being stored again.
     """
 
     async def __call__(self, transaction: mysql.Transaction, events: Sequence[Event], *, replayed: bool) -> None:
@@ -90,8 +103,10 @@ class Router:
         from receiver.handler.running import run
         from receiver.handler.transaction import call_of
 
+        # `call` has the state of the wrapping handler's current call, and `call.dbapi.transaction` is the MySQL
+        # transaction that stores the event. A write through another connection would not commit or roll back with that.
+        # For a plain handler, such a write is only reported. In a `strict` call, it is refused.
         call = call_of(transaction)
-        # In a strict call, a write through another connection is refused, and not only reported.
         call.strict = True
         self.discover()
         if (function := route(self, event)) is not None:
@@ -103,7 +118,7 @@ class Router:
         return event
 
     def _follow_up_writer(self) -> FollowUpWriter | None:
-        """Return the writer of the follow-up rows for the transactions of one store. Only an App has one."""
+        """Return a new writer of follow-up rows, which the caller uses for all its transactions. Only for an App."""
 
     def _schedule_follow_ups(self, transaction: mysql.Transaction, event: Event) -> None:
         """Have an App's follow-up rows written for an event that a wrapping handler has routed."""
@@ -116,7 +131,11 @@ class Router:
         return by_state.get(event.state)
 
     def _ignores(self, event: Event) -> bool:
-        """Whether `ignore` was called with the name of the event's type. Ignoring "*" does not count."""
+        """Whether `ignore` was called with the name of the event's type. Ignoring "*" does not count.
+
+        An App asks this about a task with `exactly_once`, which runs when its event is stored. If this process lacks
+        that task's function, the event may only be stored without running it if the user has asked for that by name.
+        """
         return self._routes.get(event.handler or "", {}).get(event.state, False) is None
 
     def _declare_type(self, name: str) -> None:
@@ -144,7 +163,7 @@ def prepare_events(router: Router, events: Iterable[Event]) -> list[Event]:
 
 
 def follow_up_writer_of(router: Router) -> FollowUpWriter | None:
-    """Return the router's `FollowUpWriter` for the transactions of one store, if it has one."""
+    """Return a new `FollowUpWriter` if the router is an App, and else None."""
     return router._follow_up_writer()  # noqa: SLF001 - hidden from users only
 
 

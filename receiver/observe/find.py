@@ -41,7 +41,7 @@ class NoKeyIndex(TooLarge):
 
 
 class FailedResult(NamedTuple):
-    """A result that was delivered and is not stored."""
+    """A result that was delivered and is not stored. `handler` is Orbit's word for the task's name."""
 
     delivery_id: str
     task_id: str | None
@@ -94,11 +94,12 @@ async def add_flow_progress(
 ) -> list[OutboxEntry]:
     """Return the outbox entries, with the progress of each blocked one as its `reason`.
 
-    A blocked entry waits for other tasks. With `members`, the text also names some of those. Raises NotCommitted. Safe
-    to cancel.
+    An entry is a row of the outbox, the table of tasks that the application has committed. A blocked one waits for
+    other tasks, its *members*. With `members`, the text also names some of those. Raises NotCommitted. Safe to cancel.
     """
     blocked_flows = await flows.of_keys([entry.key for entry in entries if entry.state == RowState.BLOCKED])
-    # A flow is the state of one blocked entry. Its `join` has the key and the queue that identify the entry.
+    # A flow is the state of one blocked entry. Its `join`, the row that counts the members, has the key and the queue
+    # that identify the entry.
     reasons = {
         (flow.join.key, flow.join.queue_id): describe_progress(await flows.with_members(flow) if members else flow)
         for flow in blocked_flows
@@ -130,6 +131,7 @@ async def find_failed_results(
 
     Orbit knows all failed results, while the quarantine only has the first thousand. Raises OrbitError. Safe to cancel.
     """
+    # If the subscription has no failures at all, or Orbit is too old to list them (None), there is nothing to find.
     failures = await none_if_unsupported(client.list_failures(subscription_id))
     if not failures or not failures.causes:
         return []

@@ -1,10 +1,15 @@
 """Generate the idempotency key of a task that is submitted without one, and compare such tasks after a replay. No I/O.
 
-Such a task normally gets a random key, and so always runs. Tasks that a *result function* submits are different. That
-is the application's function for the result event of another task, and a *replay*, as after a restore from a backup,
-calls it again. What it submits then must be the tasks that Orbit already has. So there, the key is *derived* from the
-event. It is not derived from the payload, because an `AUTO_INCREMENT` number or a time in the payload would differ in
-the replay.
+Orbit, the task queue, creates only one task for each key. A task without a key normally gets a random one, and so
+always runs. Tasks that a *result function* submits are different. That is the application's function for the result
+event of another task, and a *replay*, as after a restore from a backup, calls it again. What it submits then must be
+the tasks that Orbit already has. So there, the key is *derived* from the event. It is not derived from the payload,
+because an `AUTO_INCREMENT` number or a time in the payload would differ in the replay.
+
+So the task of a replay can have the first task's key, but other arguments. It is not run, and the result remains that
+of the first arguments. `has_same_arguments` detects this, so that the replay can warn an operator.
+
+A task's `handler` is Orbit's word for the task's name.
 """
 
 from __future__ import annotations
@@ -23,8 +28,12 @@ if TYPE_CHECKING:
     from orbit.protocol.http.tasks import SubmitTask, Task
 
 DERIVED_PREFIX: Final = "de71bed0"
-"""Marks a key as derived, for the relay, which submits the outbox's rows to Orbit. The prefix has only hexadecimal
-digits, so that the key still has the format of an id. `django.tasks` hands it out as the id of the task's result."""
+"""Marks a key as derived, even after it was stored in the outbox, the table of tasks that are to be sent to Orbit.
+
+If Orbit already has such a key with another payload, the row counts as submitted, and not as a conflict. The prefix has
+only hexadecimal digits, so that the key still has the format of an id. `django.tasks` hands it out as the id of the
+task's result.
+"""
 _DERIVED_KEY: Final = re.compile(DERIVED_PREFIX + "[0-9a-f]{24}")
 
 DJANGO_TASK: Final = "django.task"
@@ -33,10 +42,10 @@ DJANGO_TASK: Final = "django.task"
 
 
 class DerivedKey(str):
-    """A key that was just derived. The first task that is written with it counts, whatever the payload of a later one.
+    """A key that was just derived. If the outbox already has it, the new task is a duplicate, whatever its payload.
 
-    It is a class of its own, because an application can also pass the same text as an explicit key, as in
-    `key=event.key`.
+    With an explicit key, another payload is an error. The prefix cannot tell the two apart, because an application can
+    pass the text of a derived key as an explicit one, as in `key=event.key`. So this is a class of its own.
     """
 
     __slots__ = ()

@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 class NoPrimary(Exception):
-    """A read has only reached a read-only server. For a caller that waits out outages, this counts as one."""
+    """A read has only reached a read-only server. `is_outage` counts this as an outage."""
 
 
 class OutageWaiter(NamedTuple):
@@ -28,8 +28,9 @@ class OutageWaiter(NamedTuple):
     sleep: Callable[[float], bool]
     """Sleeps for at most so many seconds, and returns whether to give up."""
     around_try: Callable[[bool], AbstractContextManager[object]] = nullcontext
-    """Returns a context manager for each try, given whether an earlier one has failed. It also surrounds the first try,
-    because a server that does not answer gives no error for a long time.
+    """Returns a context manager for each try, given whether an earlier one has failed. A Celery task uses it to pause
+    its time limits. It also surrounds the first try, because a server that does not answer gives no error for a long
+    time.
     """
 
 

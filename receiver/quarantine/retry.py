@@ -30,7 +30,10 @@ async def retry_event(store: Store, quarantine: Quarantine, delivery_id: str) ->
 
 
 async def retry_in_queue(queue: InboxQueue, quarantine: Quarantine, delivery_id: str) -> Applied | None:
-    """Store a quarantined event through `queue`, even a discarded one. Return None if it has no entry.
+    """Store a quarantined event through `queue`, even one that an operator has discarded.
+
+    Return None if the quarantine has no entry for this delivery. Otherwise, `Applied` says that the event is committed,
+    and whether it was a duplicate.
 
     Raises EventRefused if it is still refused, Undecided if the database did not store it within 30 s, the errors of
     the quarantine, and SettingsError if it needs a handler that `queue` lacks. Safe to cancel and to repeat: an event
@@ -46,9 +49,11 @@ async def retry_in_queue(queue: InboxQueue, quarantine: Quarantine, delivery_id:
         event = Event.parse(text.encode())
     except (InvalidJSON, InvalidValue) as error:
         raise InvalidEvent(str(error)) from None
+    # With `is_requested`, the event gets a transaction of its own, and is not skipped for having been discarded.
     applied = await queue.apply(event, deadline=lease_clock.now() + RETRY_TIMEOUT_S, is_requested=True)
-    # An entry counts as stored when the inbox has an event with its digest. If the event was invalid on arrival, this
-    # release may have stored its text in another form, so the entry gets the new digest.
+    # An entry counts as stored when the inbox, the table of stored events, has an event with the entry's digest. If an
+    # older release refused the event as invalid, this one may have stored its text in another form, and so with another
+    # digest. `accept` gives the entry that digest.
     if event.sha256 != entry.event_sha256:
         await quarantine.accept(delivery_id, event.sha256)
     return applied

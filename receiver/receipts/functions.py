@@ -1,9 +1,10 @@
 """Gives a function a name that can be stored, and tells whether the application still has a function of that name.
 
 `once` and `first_time` commit a *receipt* with a function's rows, so that a later attempt of the task skips the
-function. For a call without a key, the function's name is stored beside the receipt. A later attempt may call a
-function of another name, and the module `notes` must then decide whether to skip it. If the stored function is gone, a
-deploy has renamed it, and its work is done. If it still exists, the new one may be a second function of the same task.
+function. A call can pass a key that names its work. Without one, the function's name is stored beside the receipt.
+A later attempt may call a function of another name, and the module `notes` must then decide whether to skip it. If the
+stored function is gone, a deploy has renamed it, and its work is done. If it still exists, the new one may be a second
+function of the same task.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ from orbit.sdk.usercode.functions import called
 
 def identity_of(function: Callable[..., Any]) -> str:
     """Return the module and the name of the function below all decorators and partials."""
+    # `called` looks through partials, caches and callable objects, and `unwrap` through decorators. A decorator can be
+    # above or below a partial, so `called` is applied on both sides.
     inner = called(inspect.unwrap(called(function)))
     name = _name_of(inner.__code__) if hasattr(inner, "__code__") else inner.__qualname__
     return f"{getattr(inner, '__module__', None)}:{name}"
@@ -47,7 +50,7 @@ def still_exists(identity: str) -> bool:
 def _name_of(code: CodeType) -> str:
     """Return a function's qualified name, and for a lambda also the names that it uses.
 
-    The lambdas of one function share a name, and their lines would not do, because a deploy moves them.
+    The lambdas of one function share a name. Line numbers cannot tell them apart, because a deploy changes those.
     """
     used = (*code.co_names, *code.co_freevars) if code.co_name == "<lambda>" else ()
     return " ".join((code.co_qualname, *used))

@@ -1,7 +1,8 @@
 """The note that is stored beside a receipt, so that a later attempt can tell whether it makes the same call.
 
 A receipt is the row by which `once` and `first_time` know that a call has committed. Its note is a second row, with the
-digest of the call's content and, for a call without a key, the name of the function.
+digest of the call's content and, for a call without a key, the name of the function. Both `key` and `content` are
+optional arguments of the call: the key names the piece of work, and the content is the data that it was done for.
 
 Normally, all calls without a key share the task's one receipt, whatever their function. If a deploy renames the
 function between two attempts, the second attempt must still skip it.
@@ -46,6 +47,7 @@ class Note(NamedTuple):
     def columns(self, step: str) -> dict[str, str]:
         """Return the INSERT's values for the note, or none if it is empty. `step` is the receipt's id in its task."""
         members = {name: value for name, value in self._asdict().items() if value}
+        # The note's row needs an id of its own, which `note_step_of` derives from the receipt's.
         return {"note_step": note_step_of(step), "note": json.dumps(members)} if members else {}
 
     def is_of_other_function(self, stored: Note) -> bool:
@@ -65,7 +67,10 @@ NO_NOTE: Final = Note()
 
 
 def describe_key(key: str) -> str:
-    """Return what an error says about the text of a key. That of an encrypted task is a secret."""
+    """Return how an error message names a key.
+
+    If the running task has got decrypted data (`has_decrypted`), its key may contain a secret, and so is not shown.
+    """
     if not key or key.startswith(SEPARATE_KEY_PREFIX):
         return "no key"
     return "a key" if has_decrypted() else f"the key {key:.200}"

@@ -1,8 +1,9 @@
 """The SQL for reading, repairing and pruning `receiver_task_views`, which has one row, its *view*, for each task.
 
-A view has the state and the result of the task's event with the highest version. The transaction that stores events
-(`receiver.inbox`) has its own SQL. It creates the row, and only moves it to a higher version. `receiver rebuild-view`
-repairs the row from the events in the inbox, and pruning removes it together with them.
+An *event* reports a task's state and result, and the *inbox* is the table of stored events. A task can have several,
+and its view follows the one with the highest version. The transaction that stores events (`receiver.inbox`) has its own
+SQL. It creates the row, and only moves it to a higher version. `receiver rebuild-view` repairs the row from the events
+in the inbox, and pruning, the deletion of old tasks, removes it together with them.
 
 The column `applied_events` counts the events that have updated the view. To avoid deadlocks, every transaction locks
 the events first and then the views, each in the order of their keys.

@@ -1,7 +1,12 @@
 """Find the events that need not be stored again: those that are already stored, discarded or pruned.
 
-An *event* is a task's result, and the *inbox* is the table of stored events. A *replay*, which fetches from Orbit the
-events that the inbox lacks, skips these events, and the checks for lost events do not report them.
+An *event* is a task's result, and the *inbox* is the table of stored events. After the database is restored from a
+backup, the inbox lacks events that Orbit, the task queue, has already delivered. Checks report those as lost, and a
+*replay* fetches them again. An event is *exempt* from both if it is:
+
+- *stored* in the inbox;
+- *discarded*: it was refused and put into the quarantine (the dead-letter table), and an operator has given it up;
+- *pruned*: it is so old that it was deleted from the inbox on purpose.
 """
 
 from __future__ import annotations
@@ -56,7 +61,10 @@ async def read_exemptions(
 ) -> Exemptions:
     """Find out which of these events are stored or discarded, and up to when tasks were pruned.
 
-    Raises NotCommitted. Safe to cancel.
+    `lanes` is a MySQL connection or a pool of them. `scope` selects this receiver's rows, by its name (`consumer_name`)
+    and its `queue_id`. `earlier_names` are the names that it had before a rename, whose rows count too.
+
+    Raises NotCommitted if the database fails. Safe to cancel.
     """
     scopes = [{**scope, "consumer_name": name} for name in (scope["consumer_name"], *earlier_names)]
     stored: set[str] = set()
@@ -69,7 +77,8 @@ async def read_exemptions(
     if unstored := [event_id for event_id in event_ids if event_id not in stored]:
         for name_scope in scopes:
             discarded |= await Quarantine(lanes, **name_scope).discarded_among(unstored)
-            # Read these after the inbox, because a prune records its time before it deletes rows.
+            # Read these after the inbox, because a prune records its time before it deletes rows. In the other
+            # order, an event that is pruned in between would look lost. `if_migrated` gives None without the table.
             prune_times.append(
                 await if_migrated(lanes.read(partial(pruned_until, scope=name_scope), budget_s=CALL_TIMEOUT_S))
             )

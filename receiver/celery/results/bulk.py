@@ -29,9 +29,11 @@ def read_in_batches(query: str, ids: Sequence[str], **parameters: object) -> Ite
 
     A batch takes one round trip.
     """
-    # On a read-only server, this adds a row of NULLs, by which the connection notices that it is not on the primary.
+    # `own_connection` reads outside of any transaction of the caller, and avoids a read-only server, whose rows may be
+    # stale. On such a server, this addition returns a row of NULLs, which saves `fetch` a separate query to find out.
     query += f" UNION ALL SELECT NULL, NULL FROM DUAL WHERE {IS_READ_ONLY}"  # noqa: S608 - a constant
     for start in range(0, len(ids), _BATCH_SIZE):
+        # The backend's table can have several rows for one id. TASK_PART selects the one with the task's state.
         values = {"ids": tuple(ids[start : start + _BATCH_SIZE]), "part": results.TASK_PART, **parameters}
         for result_id, content in own_connection.fetch(query, values):
             yield result_id, content.decode()
@@ -49,7 +51,8 @@ def read_content(result_id: str) -> str | None:
 class _Prefetcher:
     """The contents that were read ahead during one call of a group's method. Each is used once.
 
-    `only_ready` is for a method that waits. Only a final state stays true for long enough then.
+    `only_ready` is for `join()`, which waits for one member after another. A state that is read ahead may be used much
+    later there, so only final states are read ahead. `contents` has None for a member that was found to have no row.
     """
 
     def __init__(self, group: Any, *, only_ready: bool) -> None:
@@ -58,7 +61,7 @@ class _Prefetcher:
 
     @cached_property
     def _unread_ids(self) -> dict[str, None]:
-        """The ids of the members that no batch has included yet, as an ordered set."""
+        """The ids of the members that no batch has included yet, as an ordered set, in the table's form of ids."""
         members = [member for member in self._group.results if isinstance(member, AsyncResult)]
         return dict.fromkeys(stored_id(member.id) for member in members)
 

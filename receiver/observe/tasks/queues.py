@@ -1,12 +1,22 @@
 """Map tasks to the application's queue names, such as Celery's, and say why a queue's tasks do not start. No I/O.
 
-Orbit keeps all of an application's tasks in one queue of its own, and only knows each task's *kind*: its handler and
-versions. Workers tell Orbit which kinds belong to which queue name. `TaskReader` builds a `QueueDirectory` from that
-for each page or command.
+Orbit, the task server, keeps all of an application's tasks in one queue of its own, and stores no queue name with a
+task. It only knows each task's *kind*, and gives a task to a worker that has asked for that kind. Workers tell Orbit
+which kinds belong to which queue name. `TaskReader` builds a `QueueDirectory` from that for each web page or command.
 
-Two sorts of handlers are ours. ANNOUNCEMENTS are internal tasks that report an outcome to Celery. CARRIERS run calls of
-any Celery task, such as one that was sent to another queue than its usual one, and have that queue's name in their
-handler version.
+A kind is a *handler*, which is Orbit's word for a task's name (not a result handler), and two versions. Because a
+worker must match the *handler version* too, that text is also used to steer a task to the right workers:
+
+| task                                        | handler              | handler version           |
+| ------------------------------------------- | -------------------- | ------------------------- |
+| `shop.charge`, in its usual queue           | `shop.charge`        | `v1`                      |
+| the same, with encrypted arguments          | `shop.charge`        | `encrypted-<key id>.v1`   |
+| the same, sent to the queue "mail" instead  | `celery.other-queue` | `queue.mail`              |
+
+The last handler is one of the CARRIERS, which can run any Celery task. It exists because a worker can ask for only
+1,000 kinds, too few for each task in each queue. The other carrier runs the tasks whose messages are too large for
+Orbit. ANNOUNCEMENTS are the handlers of internal tasks that tell Celery how another task has ended. They are not the
+user's tasks, so `kinds_in` leaves them out.
 
 Below, "queue" means such a name, except for the parameter `queue`, which is Orbit's one real queue. UNKNOWN_QUEUE is
 the name shown for tasks that no worker has reported. A worker that is `draining` is shutting down, and takes no new
@@ -68,7 +78,8 @@ class QueueDirectory:
 
     def kinds_in(self, name: str) -> list[TaskKind]:
         """Return the kinds of the user's tasks in a queue."""
-        # No worker knows this queue, but a sender may have named it. Its tasks then use the carriers.
+        # If no worker has reported this queue, a sender may still have named it. Its tasks then use the carriers, whose
+        # PAYLOAD_VERSION is that of all Celery messages.
         if name not in self.names and name not in {"", UNKNOWN_QUEUE}:
             return [TaskKind(carrier, version_for_queue(name), PAYLOAD_VERSION) for carrier in CARRIERS]
         return [

@@ -6,6 +6,10 @@ next pass.
 
 The outbox has a row for each task that the application has committed, under the task's idempotency key. A `queue_id` of
 '' (NO_QUEUE) means that the application has named no queue, so queries for a queue include those rows.
+
+A row is WAITING until a *relay*, a loop in the receiver, has sent its *request* (the task as JSON) to Orbit, the task
+queue. It is then SUBMITTED, and stays so when the task ends. A DISCARDED row was given up. A BLOCKED row waits for
+other tasks, as the callback of a Celery chord does. *Retention* is the workers' periodic job that deletes old tasks.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -45,7 +49,8 @@ LOCK: Final = replace(
 )
 """Lock the prunable rows that nobody else has locked. A DELETE must also lock a row's entry in the index `by_state`,
 and a query of the application can hold that lock without the row's. So the table is joined to itself through that
-index, which makes SKIP LOCKED test both locks."""
+index, which makes SKIP LOCKED test both locks. OceanBase, a server that is compatible with MySQL, gets the statement
+without that join."""
 SIZES: Final = sql(
     "SELECT operation_key, request_bytes FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys)"
 )

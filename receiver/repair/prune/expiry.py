@@ -1,8 +1,15 @@
 """Delete the expired rows of Celery's result backend. This follows Celery's own expiry, not the receiver's retention.
 
-The rows are in `receiver_results`, whose primary key is a result id and a `part`. The part says what the row holds: a
-task's state, a group, a chord's copy of a member's outcome, or a *piece* of a value that is too large for one row. Each
-row has a `due_at`, at which it is checked here:
+The rows are in `receiver_results`, whose primary key is a result id and a `part`. The part says what the row holds:
+
+- a task's state. One that is not final, such as one from `update_state`, is a *progress report*.
+- a saved group.
+- a chord's own *copy* of a member's final state, because another task can reuse the member's id before the chord ends.
+  The chord needs its members' values until it is *closed*: it has sent its callback, or was given up.
+- a *piece* of a value that is too large for one row. The value's own row then only refers to its pieces.
+
+Readers do not see a row after its `expires_at`, but it may still be needed. So each row also has a `due_at`, at which
+it is checked here:
 
 | a row whose `due_at` has come, and that               | what happens                             |
 | ----------------------------------------------------- | ---------------------------------------- |
@@ -46,8 +53,8 @@ pieces to the binary log again."""
 async def remove_expired(lane: Lane | LanePool, commit: Commit) -> None:
     """Process all rows that are due, if the table exists. Raises DatabaseError. Safe to cancel and to repeat.
 
-    `lane` is the connection for reading. `commit` runs a function in a transaction of an account that may delete, and
-    `run_paced` pauses after each, so that a busy database gets less work.
+    `lane` is the MySQL connection for reading. `commit` runs a function in a transaction of an account that may delete,
+    and `run_paced` pauses after each, so that a busy database gets less work.
     """
     rows = RowReader(lane, {}, CALL_TIMEOUT_S)
     fetch = partial(rows.fetch_if_migrated, statements.DUE_PAGE, now=await rows.now(), most=PAGE_SIZE)
@@ -74,7 +81,8 @@ async def _process_batch(rows: list[tuple[str, str]], tx: Transaction) -> list[t
 async def _delete_or_postpone(ids: list[str], part: str, tx: Transaction) -> list[tuple[str, str]]:
     """Delete or postpone these rows. Return the ids and parts of the pieces to which deleted rows have referred."""
     locked = await tx.fetch(statements.LOCK_DUE, {"ids": ids, "part": part})
-    # Check this only after the lock, because a member's value commits together with its entry in the chord.
+    # Check this only after the lock. A member's value commits together with the row that lists it as a member of its
+    # chord, so an earlier check could miss that row, and delete a value that the chord needs.
     needed = await _find_needed(tx, ids, part)
     writes: list[BoundStatement] = []
     pieces = []
@@ -114,6 +122,7 @@ async def _find_needed(tx: Transaction, ids: list[str], part: str) -> dict[str, 
 
 
 async def _delete_piece(result_id: str, part: str, tx: Transaction) -> None:
+    """Delete a piece, unless another transaction has locked it."""
     primary_key = {"id": result_id, "part": part}
     if await tx.fetch(statements.LOCK_PIECE, primary_key):
         await tx.execute(statements.DELETE, primary_key)

@@ -1,8 +1,15 @@
 """Delete the rows of Celery's auxiliary tables that no task can need any more.
 
-These are *bodies* (messages that are too large for the outbox, and are stored in parts), revocations (records that a
-task was cancelled), and the commands and replies of remote control. An installation works without these tables. So if
-one is missing or hidden from the account, there is nothing to delete.
+The *outbox* is the table into which the application writes each task, under its idempotency key. From there, the task
+is sent to Orbit, the task queue. The rows that are deleted here are:
+
+- *bodies*: Celery messages that are too large for the outbox, and are stored in numbered parts. A body's `key` is that
+  of its task.
+- *revocations*: records that the application has cancelled a task.
+- *control messages*: the commands and replies of Celery's remote control.
+
+An installation works without these tables. So if one is missing or hidden from the account, there is nothing to delete.
+`if_migrated` and `fetch_if_migrated` then give no result instead of an error.
 
 The application writes these tables, and must never get a deadlock from us. So rows are first locked without waiting,
 together with their entries in the index by time, and then each is deleted by its whole primary key.
@@ -34,7 +41,12 @@ REVOCATION_REACH: Final = timedelta(days=30)
 
 
 class LeftoverCleanup(Cleanup):
-    """Deletes the bodies, revocations and control messages that belong to no task any more."""
+    """Deletes the bodies, revocations and control messages that belong to no task any more.
+
+    From the base class, `_client` asks Orbit, `_rows` and `_outbox` read the database, and `_queue_id` is the queue of
+    Orbit whose rows are deleted. `_commit` runs a function in a transaction, and `_repeat` does so until the function
+    deletes nothing. `run_paced` pauses after a transaction, so that a busy database gets less work.
+    """
 
     async def remove_bodies(self, before: datetime) -> None:
         """Remove the messages from before this time whose tasks have left the outbox, and cannot run again."""
@@ -68,7 +80,7 @@ class LeftoverCleanup(Cleanup):
         part_sizes = await self._rows.fetch(bodies.SELECT_PART_SIZES, sha256=body.sha256)
         for parts in split_into_batches((part, size) for part, size in part_sizes):
             if not await run_paced(self._commit(partial(bodies.delete_parts, body, parts))):
-                return
+                return  # the body is locked, or was written again and so is needed again
 
     async def remove_revocations(self, before: datetime) -> None:
         """Delete the revocations from before this time that cannot apply to any unfinished task.
@@ -76,7 +88,8 @@ class LeftoverCleanup(Cleanup):
         A revocation can apply to a task that was sent up to `REVOCATION_REACH` after it. Age alone cannot decide,
         because a task can wait for years.
         """
-        # A revocation without a queue could also be meant for the tasks of another queue, if there is one.
+        # A revocation with NO_QUEUE names no queue of Orbit. If this database also serves other queues, it could be
+        # meant for one of their tasks, which are not checked below. So it is only deleted if ours is the only queue.
         queues = [self._queue_id] if await if_migrated(self._outbox.other_queues()) else [self._queue_id, NO_QUEUE]
         rows = await if_migrated(self._rows.fetch(revocations.OLDEST, queues=queues))
         # Round down to whole days, so that the whole outbox is read only once a day.
@@ -96,8 +109,9 @@ class LeftoverCleanup(Cleanup):
     async def _unfinished_tasks(self) -> AsyncIterator[OutboxEntry]:
         """Yield the outbox rows that have no result yet.
 
-        The states are read in the order in which a row passes through them, so a row that changes meanwhile is not
-        missed.
+        A row can be BLOCKED until other tasks end, REFUSED until an operator decides, WAITING to be sent, or sent but
+        without a result. These states are read in the order in which a row passes through them, so a row that changes
+        meanwhile is not missed.
         """
         unsent = [self._outbox.pages(state) for state in (RowState.BLOCKED, RowState.REFUSED, RowState.WAITING)]
         for pages in (*unsent, self._outbox.pages_without_result()):

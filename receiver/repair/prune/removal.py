@@ -1,9 +1,13 @@
 """Decide which rows of old tasks can be deleted together, so that the remaining rows stay consistent. No I/O.
 
-The inbox has the events of each task. The task's *view* is a row with its latest state, the id of its last event, and
-the number of events that were applied to it. `receiver verify` compares the two tables, so at every moment, a view must
-have its last event and the right count. An older event is therefore deleted first, and the count is reduced by one. The
-last event is deleted together with the view.
+The inbox is the table of stored *events*, the results that Orbit (the task queue) has reported. A task can have
+several, such as a request for a review and then its end. The task's *view* is a row with its latest state, the id of
+its last event, and the number of events that were *applied* to it. An event is *stale*, and is not applied, if the view
+already had a newer one.
+
+`receiver verify` compares the two tables, so at every moment, a view must have its last event and the right count. An
+older event is therefore deleted first, and if it was applied, the count is reduced by one. The last event is deleted
+together with the view.
 """
 
 from __future__ import annotations
@@ -22,9 +26,10 @@ T = TypeVar("T")
 
 
 class Cutoffs(NamedTuple):
-    """Retention deletes what has not changed since these times, by the clock of the receiver's database.
+    """Retention, the periodic deletion of old tasks, deletes what has not changed since these times.
 
-    `failed` applies to tasks that have failed or need a review, and `finished` to all others.
+    They are by the clock of the receiver's database. `failed` applies to tasks that have failed or need a review, and
+    `finished` to all others.
     """
 
     finished: datetime
@@ -79,6 +84,7 @@ def split_into_batches(sizes: Iterable[tuple[T, int]]) -> Iterator[list[T]]:
 def sort_originals_first(task_ids: Iterable[str], retry_of: Mapping[str, str]) -> list[str]:
     """Return the tasks in their given order, except that each retry comes after the tasks that it repeats.
 
+    A *retry* is an operator's new task for an earlier one, its *original*, and must not be deleted before that.
     `retry_of` maps a retry to its original. An original is in the result even if it is not in `task_ids`.
     """
     ordered: dict[str, None] = {}
@@ -120,6 +126,7 @@ def plan_removal(events: Iterable[OldEvent], views: Mapping[str, OldView]) -> Re
             if event.applied:
                 removal.counts[event.task_id] = removal.counts.get(event.task_id, view.applied_events) - 1
     for event in last_events:
+        # A count of 1 means that only the last event is left. With more, the view must stay for its other events.
         if removal.counts.get(event.task_id, views[event.task_id].applied_events) == 1:
             removal.counts.pop(event.task_id, None)
             removal.events.append(event.event_id)

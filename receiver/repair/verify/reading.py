@@ -142,6 +142,7 @@ class TableReader:
     def _filter_by_task(self, rows: list[InboxRow]) -> list[InboxRow]:
         if self._task_id is None:
             return rows
+        # A row has no `content` if its text is damaged, so that its task is unknown.
         return [row for row in rows if row.content is not None and row.content.task_id == self._task_id]
 
     def _rows(self, scope: Scope | None = None) -> RowReader:
