@@ -10,8 +10,9 @@ events that were refused, and the *outbox* that of the tasks which the applicati
 - `bind`: Orbit remembers which receiver name, database and handler use a subscription, and a receiver with other
   settings refuses to start. This command confirms a deliberate change.
 - `dismiss`: `receiver status` keeps reporting past problems that no command can repair. An operator clears these
-  reports after dealing with them. A "mistake" is a handler's write outside of its event's transaction. A "chord" is
-  Celery's group of tasks with a callback, and the worker "in charge" is the one that runs Celery's scheduler (--beat).
+  reports after dealing with them. A "mistake" is a misuse of a handler that can double or lose rows, such as a write
+  outside of its event's transaction. A "chord" is Celery's group of tasks with a callback, and the worker "in charge"
+  is the one that runs Celery's scheduler (--beat).
 - `prune` frees space. By default, old inbox rows only lose their results. With `--tasks`, they are deleted.
   `--messages` deletes the records by which the function `first_time` recognises a repeated webhook or broker message.
 - `rebuild-view` computes the views again from the inbox.
