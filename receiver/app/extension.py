@@ -1,5 +1,9 @@
 """The internal plugin interface by which another framework adds its tasks to an App. Celery and `django.tasks` use it.
 
+An App is our own registry of tasks. It is what the worker of `receiver work` runs, and it is also a result handler: the
+receiver calls it for each result that it stores. So to run a Celery app, the extension supplies an App that stands for
+it. A Django project has one App, which *discovery* fills by importing the project's modules with tasks.
+
 `receiver/__init__.py` registers both extensions. The App, Django's discovery and `receiver work` then call their hooks.
 Every process that imports `receiver` loads the extensions, so each imports its framework only when that is in use.
 """
@@ -45,7 +49,10 @@ class IgnoredSetting(NamedTuple):
 
 
 class Companion(Protocol):
-    """A framework's own services, which run beside the worker of `receiver work`."""
+    """A framework's own services, such as Celery's beat, which run beside the worker of `receiver work`.
+
+    The parameter `lanes` is a pool of MySQL connections to the application's database.
+    """
 
     hostname: str
     """The worker's name in the framework."""
@@ -77,11 +84,14 @@ class Extension(Generic[AppT]):
         """Give the App the tasks that the framework has got since the last call."""
 
     def permissions(self, app: AppT) -> Collection[Permission]:
-        """Return what the credential of `receiver work` needs for the framework."""
+        """Return the permissions in Orbit that the credential of `receiver work` needs for the framework."""
         return ()
 
     def ignored(self, app: AppT, checked: Collection[str]) -> Iterable[IgnoredSetting]:
-        """Return the options that were meant for us but have no effect. Skip the settings named in `checked`."""
+        """Return the options that were meant for us but have no effect, such as misspelt ones.
+
+        Skip the settings named in `checked`, which the caller has already examined.
+        """
         return ()
 
     def encryption_options(self, app: AppT) -> Mapping[str, object]:
@@ -103,6 +113,10 @@ EXTENSIONS: Final[list[Extension[Any]]] = []
 
 
 def register(extension: Extension[Any]) -> None:
-    """Let every App call this extension's hooks, and let users name the framework's objects in RECEIVER_HANDLER."""
+    """Let every App call this extension's hooks, and let users name the framework's objects in RECEIVER_HANDLER.
+
+    That setting names the result handler. If it names a Celery app, for example, the functions in `ADAPTERS` are asked
+    to convert it, and `app_for` answers with the App that stands for it.
+    """
     EXTENSIONS.append(extension)
     ADAPTERS.append(extension.app_for)

@@ -1,6 +1,7 @@
 """The *gate* of an App's worker: the hooks that Orbit's runner calls before and after each task.
 
-They do three things:
+An App is the object on which an application defines its tasks, and the runner is the loop that takes them from Orbit,
+the task server. The hooks do three things:
 
 - They keep a revoked (cancelled) task from running.
 - They apply `back_pressure` to `exactly_once` tasks.
@@ -8,7 +9,11 @@ They do three things:
 
 The *receiver* is the part of the process that stores results in the application's database. The function of an
 `exactly_once` task, its *body*, runs there, in the storing transaction. The worker only *hands back* the task's payload
-as its result. Back pressure makes the worker wait with that while the receiver has too many bodies to run.
+as its result. Back pressure makes the worker wait with that while the receiver has too many bodies to run. The backlog
+thus stays in Orbit, where queues take turns and can be paused.
+
+A *result function* is any function that the App has for a task's result, such as one with `@task.on_success`. It runs
+in the storing transaction too.
 
 Revocations are only checked in the worker, never before a body. The reason is that bodies run again when results are
 replayed after a restore of the database. If a revocation had come after the body's first run, a check would skip the
@@ -100,8 +105,9 @@ class AppGate:
             return False
         if result is None or not exactly_once.is_handed_back(task.task_id, result):
             return True
-        # The result has the marker of a hand-back, which our Celery backend uses too. Nothing waits for it if it only
-        # has states for that backend: no body to run, no next task to send, and no report to a chord.
+        # The result has the marker of a hand-back. Our Celery result backend uses the same marker for what it wants
+        # written when the result is stored. Nothing waits if that is only Celery's task states, such as SUCCESS: there
+        # is then no body to run, no next task to send, and no report to a chord.
         return has_only_states(result)
 
     async def _revocation_of(self, task: AssignedTask) -> Revocation | None:
@@ -110,7 +116,7 @@ class AppGate:
 
 
 def gate_of(app: App) -> AppGate:
-    """Return the gate that an extension has given the App, or else give it the usual one."""
+    """Return the App's gate, which the Celery integration may have set. If it has none, give it an `AppGate`."""
     registry = registry_of(app)
     if not isinstance(registry.gate, AppGate):
         registry.gate = AppGate(app)

@@ -1,6 +1,7 @@
 """`receiver rebuild-view`: repair views from the events in the inbox.
 
-A view is the row with the latest state of one task. A scope is one pair of receiver name and queue.
+The inbox is the table of stored events, which are the results of tasks. A view is the row with the latest state of one
+task. A scope is one pair of receiver name and queue, and a `Lane` is a managed MySQL connection.
 `receiver.repair.verify.rebuild` does the work, and explains why that is safe while receivers are running.
 """
 
@@ -32,7 +33,7 @@ async def rebuild_view(dsn: DSN, task_id: str | None, *, dry_run: bool, include_
     """
     warn_of_weak_tls(dsn)
     if task_id is not None:
-        task_id = await resolve_task_id(task_id)
+        task_id = await resolve_task_id(task_id)  # the user may have given Celery's id, but the tables have Orbit's
     changes = unrepairable = 0
     skipped_tasks: set[str] = set()
     async with TableReader(dsn, task_id=task_id) as reader, Lane(dsn, name="receiver-rebuild") as lane:

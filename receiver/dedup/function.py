@@ -1,7 +1,10 @@
 """The public function `first_time`, which tells whether a message, or a step of a task, is new or a duplicate.
 
-It only dispatches: to `messages` if it gets a `source`, and otherwise to `steps`. It also tells plain connections from
-async ones.
+A *step* is one transaction of a task, which a later attempt of that task must skip if it has committed.
+
+`first_time` only dispatches: it makes a `Message` if it gets a `source`, and otherwise a `Step`. The method `record` of
+either inserts a row for the key in the caller's transaction, and returns False if that row already exists. It takes the
+connections of Django and SQLAlchemy in a common wrapper, from `connections`.
 """
 
 from __future__ import annotations
@@ -55,7 +58,8 @@ def first_time(
     if source is _NOT_GIVEN:
         from receiver.dedup.steps import Step  # imported late, because it loads the code that runs tasks
 
-        # For a step without a key, `Step` notes the calling function, and refuses a call from a second line.
+        # A task has only one step without a key, so a second one would look like a duplicate. `Step` gets the caller's
+        # frame to note which function has made the call, and to refuse such a call from a second line.
         caller = sys._getframe(1)  # noqa: SLF001 - documented
         record = Step(() if key is _NOT_GIVEN else (key,), digest_of(content), caller).record
     elif key is _NOT_GIVEN:

@@ -127,6 +127,7 @@ def _parse_keys(texts: tuple[str, ...]) -> tuple[Key, ...]:
     for number, text in enumerate(map(str.strip, texts), start=1):
         if not _KEY_PATTERN.fullmatch(text):
             problem = f"key {number} is not {_KEY_BYTES} bytes in URL-safe base64; {HOW_TO_MAKE}"
+            # `as_typed` rewrites the command in the text to the form that works here, such as that with `manage.py`.
             raise SettingsError(KEYS_SETTING, as_typed(problem))
         key = Key(urlsafe_b64decode(text.rstrip("=") + "="))
         keys.setdefault(key.id, key)

@@ -1,5 +1,8 @@
 """Runs the callbacks that wait for the outcome of the transaction in which handlers have run.
 
+A handler is the application's function for a task's result, and runs in the transaction that stores this result. A
+`CallScope` is the state of one call of it: its connection, its thread, and the callbacks that it has registered.
+
 The receiver commits that transaction itself, unseen by SQLAlchemy and Django. These callbacks tell both libraries
 afterwards whether it has committed, so that their listeners, their plugins and Django's `on_commit` callbacks run.
 `Handler.finish` calls this after the COMMIT or the rollback.
@@ -31,7 +34,8 @@ CALLBACK_TIMEOUT_S: Final = 30.0
 IN_DOUBT_TIMEOUT_S: Final = 1.0
 """How long the receiver waits for a callback after an unconfirmed COMMIT.
 
-Django's callback then blocks until the old MySQL session can no longer commit, and should not hold up the retry.
+Our callback for Django can then block in its thread until the MySQL session of that COMMIT can no longer commit. The
+receiver should try the transaction again without waiting that long.
 """
 
 _log: Final = get_logger(__name__)
@@ -64,7 +68,11 @@ async def run_outcome_callbacks(calls: Sequence[CallScope], outcome: Transaction
 async def _run_callback(
     call: CallScope, callback: Callable[[], None], outcome: TransactionOutcome, *, in_thread: bool
 ) -> None:
-    """Run one callback within its time limit, in the call's thread or in a greenlet on the event loop."""
+    """Run one callback within its time limit, with the context variables of its handler call.
+
+    With `in_thread`, it runs in the thread that has run the call's blocking code, such as Django's ORM. Otherwise, it
+    runs on the event loop, in a greenlet, which is how SQLAlchemy runs plain functions for its async sessions.
+    """
     context = call.context.copy()
     try:
         async with asyncio.timeout(IN_DOUBT_TIMEOUT_S if outcome.committed is None else CALLBACK_TIMEOUT_S):

@@ -1,5 +1,9 @@
 """Store a handler's mistakes in the table `receiver_state`, where they outlive the process until they are dismissed.
 
+A handler is the application's function that runs in the transaction that stores an event, which is a task's result.
+`receiver_state` is a key-value table. Its rows belong to a `scope`, a pair of receiver name and queue, and are written
+through a `Lane`, a managed MySQL connection.
+
 A mistake is a misuse that does not fail the event, but can double or lose rows, such as a write outside of the event's
 transaction (see `receiver.handler.mistakes`). A running receiver records them, `receiver status` and the web pages show
 them, and an operator clears them with `receiver dismiss`.
@@ -52,7 +56,11 @@ _log: Final = get_logger(__name__)
 
 
 class RecordedMistake(NamedTuple):
-    """A mistake, with the event and the time at which it was last made."""
+    """A mistake, with the event and the time at which it was last made.
+
+    A `Mistake` is a `kind` and a `line`. The line is a `file:number` in the user's code, or for a mistake in the
+    configuration the handler's name.
+    """
 
     mistake: Mistake
     event_id: str
@@ -91,6 +99,7 @@ async def record_configured_handler(lane: Lane, settings: ConsumeSettings, earli
     NotCommitted. Safe to cancel.
     """
     name, previous_name = settings.handler_name, await read_configured_handler(lane, settings)
+    # Stop if the handler is unchanged, or if `receiver_state` cannot be used. `name` is empty without a handler.
     if (previous_name or "") == name or await state.why_unusable(lane) is not None:
         return
 
@@ -122,6 +131,7 @@ async def find_receiver_with_same_handler(
     names = [settings.consumer_name, *earlier_names]
     rows = RowReader(lane, settings.scope, state.CALL_TIMEOUT_S)
     other_receivers = await rows.fetch_if_migrated(state.OF_OTHER_RECEIVERS, name=_HANDLER_KEY, names=names)
+    # One handler can have several import paths. So `is_named` looks up whether the other's path leads to our object.
     return next((other for other, name in other_receivers if is_named(settings.handler, name)), None)
 
 

@@ -2,7 +2,11 @@
 
 The outbox is the table in which an application's transactions leave tasks, which a receiver then submits to Orbit. A
 task there is a problem if it waits too long, or was set aside. Some are set aside by a *replay*, which runs the result
-functions again after a restore, so that these submit their tasks a second time. `receiver.observe.problems` calls this.
+functions again after a restore, so that these submit their tasks a second time. A result function is the
+application's code for a task's result. `receiver.observe.problems` calls this.
+
+In a `Problem`, `command` is what the operator should run, and `section` is a heading in docs/operations.md. A
+`TaskList` has the idempotency keys of some tasks in `keys`, and descriptions of only the first few in `named`.
 """
 
 from __future__ import annotations
@@ -27,6 +31,7 @@ _ANNOUNCEMENT_HINT: Final = (
 
 
 def _format_task_count(count: int) -> str:
+    """Return a text such as "3 tasks". The summary stops counting at MAX_ROWS, so there can be more than that."""
     return "1 task" if count == 1 else f"{'At least ' if count >= MAX_ROWS else ''}{count:,} tasks"
 
 
@@ -99,7 +104,7 @@ def outbox_problems(outbox: OutboxSummary | None, *, late_s: float) -> Iterator[
     if outbox is None:
         return
     yield from _replay_problems(outbox)
-    # `outbox.refused` includes the rows that a replay has set aside, which were reported above.
+    # `outbox.refused` counts all rows that are set aside. That includes a replay's, which were reported above.
     if refused := outbox.refused - outbox.unchecked - len(outbox.held.keys):
         yield Problem(
             source="outbox",

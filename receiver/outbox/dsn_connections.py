@@ -2,6 +2,9 @@
 
 Synchronous code uses these when it has no connection of the application, for example to send a Celery task.
 `DSNConnections` is the pool for writing tasks and reading results. `single_connection` is for everything else.
+
+A task is sent by inserting its row into the *outbox*, a table from which a background loop, the *relay*, submits it to
+Orbit, the task server.
 """
 
 from __future__ import annotations
@@ -25,7 +28,12 @@ from receiver.records.outbox.inserts import CompanionWrite, insert_for, outbox_a
 
 
 class DSNConnections(OwnConnections):
-    """The pool for ORBIT_RECEIVER_DSN. Raises SettingsError, and its methods also raise InvalidDSN."""
+    """The pool for ORBIT_RECEIVER_DSN. Raises SettingsError, and its methods also raise InvalidDSN.
+
+    The base class does the pooling, and its `commit` calls `_connect` and `_insert`. Instances with the same
+    `database`, here the text of the DSN, share their idle connections. `error` is the base class of the driver's
+    errors. After one in `retry_on`, a call is tried once more, on a new connection.
+    """
 
     database: str
     error = pymysql.MySQLError
@@ -37,7 +45,8 @@ class DSNConnections(OwnConnections):
     def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[CompanionWrite] = ()) -> None:
         """Commit the statements in `before`, and then the outbox row unless it is None. Raise `failure` if MySQL fails.
 
-        This also wakes this process's relays, which submit the outbox's rows to Orbit.
+        Each item of `before` is a pair of SQL text and parameters, and all commit in one transaction with the row.
+        `note_write` then wakes this process's relays.
         """
         try:
             self.commit(row, before)
@@ -69,7 +78,7 @@ def _open(dsn: DSN, *, autocommit: bool, lock_s: int, answer_s: int) -> Any:
 
 @contextmanager
 def single_connection(dsn: DSN, *, autocommit: bool, lock_s: int, answer_s: int) -> Iterator[Any]:
-    """Connect for one block, which has its own deadlines or must not be repeated. Raises the driver's errors.
+    """Connect for one block that needs its own deadlines, or that the pool must not retry. Raises the driver's errors.
 
     `lock_s` limits each wait for a row lock or a metadata lock, and `answer_s` the wait for the server's answer.
     """

@@ -4,11 +4,13 @@ The transaction first inserts a receipt: a row that commits with the user's rows
 If that INSERT finds a duplicate key (error 1062), an earlier attempt has committed, and the function is skipped. A task
 with several transactions gives each a key, and each is then called a step.
 
+The modules of this package:
+
 decorator        `once` itself, which decides whether a call needs a receipt
 call             one call with a receipt: skip it, commit it, or repeat it
 stale_sessions   kills the MySQL session of an earlier attempt that still locks a receipt
-content          no I/O: the digest of a call's content
-notes            what is stored beside a receipt about its call
+content          no I/O: the digest of the argument `content`, which detects a key that is reused for other data
+notes            the note, a second row beside a receipt, with that digest and the name of the function
 functions        names a function in a note, and tells whether the application still has it
 transaction      the interface of a call's transaction
 atomic           that transaction on Django's connection
@@ -17,7 +19,7 @@ default_bind     which engine of a session gets our rows
 sources          where a call gets its session, and how that reaches the function
 binding          which sessions use the call's connection
 guarded          turns the function's COMMIT into a savepoint
-commits          warns about that COMMIT
+commits          warns that the function's own `commit()` only sets that savepoint
 pending_work     whether a session has uncommitted work before a call
 deferred_tasks   the tasks that the function has sent, until its COMMIT
 receipt_cache    a local copy of the receipts that earlier attempts have left
@@ -25,5 +27,5 @@ runs             what the calls of one attempt share, and when they must stop
 values           no I/O: how keys and return values are stored
 comparison       no I/O: whether a stored value comes back as it was
 unset            no I/O: which fields of a stored Pydantic model were never set
-eager            warns in an eager test about a value that a worker would change or refuse
+eager            warns in an eager Celery task, which has no receipt, about a value that storing would change or refuse
 """

@@ -24,7 +24,7 @@ _OWN_FIELDS: Final = ""
 
 
 def unset_fields(original: Any, loaded: Any) -> Tree:
-    """Return the fields that are set in `loaded`, but not in `original`."""
+    """Return the fields that are set in `loaded`, the value as read back from its JSON, but not in `original`."""
     loaded_parts = _parts_by_path(loaded)
     subtrees = {
         path: unset_fields(part, loaded_parts[path])

@@ -5,8 +5,11 @@ the comment of its table, so a step that adds a table needs only the privilege C
 completely or not at all (manual, "Atomic Data Definition Statement Support"). So after a crash at any moment, the
 highest version in a comment is correct, and the next run continues from there.
 
-A named lock keeps two migrations of one database apart. It belongs to the connection (the `Lane`), so a process that
-dies releases it, on OceanBase after up to a minute.
+A table's *shape* is its structure, such as its columns and keys. `SHAPES` has the expected shapes of the two tables of
+version 1, by their names. Before each step, the actual shapes are compared with those that the current version expects.
+
+A named lock keeps two migrations of one database apart. It belongs to the `Lane`, a managed MySQL connection, so a
+process that dies releases it. On OceanBase, a MySQL-compatible server that we support too, that takes up to a minute.
 """
 
 from __future__ import annotations
@@ -107,6 +110,7 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[MigrationSte
                 await lane.hang_up()
                 await _add_indexes(lane)
                 return applied
+            # The step that has just run is still missing. Without this check, the loop would run it again.
             if applied and missing[0] is applied[-1]:
                 raise MigrationRefused(f"the step to version {missing[0].version} has not set the version; report this")
             await execute_ddl(lane, missing[0].statement, budget_s=CALL_TIMEOUT_S)
@@ -124,7 +128,7 @@ async def _add_indexes(lane: Lane) -> None:
 
 
 async def execute_ddl(lane: Lane, statement: Statement, *, budget_s: float) -> None:
-    """Run a DDL statement with `Lane.define`, after adapting its collation and partitions to this server."""
+    """Run a DDL statement, which commits by itself, after adapting its collation and partitions to this server."""
     text = ddl_for(statement.text, await lane.read(read_version, budget_s=budget_s))
     await lane.define(statement if text == statement.text else Statement(text), budget_s=budget_s)
 
@@ -142,7 +146,7 @@ async def _check_and_read_version(transaction: Transaction, steps: Sequence[Migr
         if step.version <= version:
             expected |= step.shapes
     actual = await read_tables(transaction, expected)
-    if not actual.keys() & SHAPES.keys():
+    if not actual.keys() & SHAPES.keys():  # neither table of version 1 exists, and no step creates those
         raise MigrationRefused(
             "the database does not have the receiver's tables; run `receiver init --embedded`, or with a separate"
             " Orbit or none: receiver init"
@@ -166,6 +170,7 @@ async def _read_version(transaction: Transaction) -> int:
     """Return the highest version in a comment. If a step's table was dropped, return the version before that step."""
     version = 1
     for step in STEPS:
+        # Only the tables that steps have added have a version in their comment, so skip the two of version 1.
         for table in sorted(step.shapes.keys() - SHAPES.keys()):
             row = await transaction.fetch_one(_READ_COMMENT, {"table": table})
             if row is None:

@@ -1,7 +1,12 @@
 """The SQL of `receiver_quarantine`, the dead-letter table: one row for each delivery whose event was refused.
 
+An *event* is a task's result, and a *delivery* is Orbit's record of sending it to this receiver. The receiver stores
+events in the *inbox*, the table `receiver_inbox`. It refuses one that is invalid, that the application's handler fails
+on, or that conflicts with a stored event. For a conflict, `recorded_event_id` and `recorded_sha256` name that one.
+
     open ──▶ stored       the event has arrived again or was retried, and is now in the inbox
-    open ──▶ discarded    by an operator, or by a task that has given up; a retry can still store it
+    open ──▶ discarded    by an operator, or because an `exactly_once` task, whose function runs while its event is
+                          stored, has failed for the last time; a retry can still store it
 
 The state is computed. An event counts as stored when the inbox has it with the same digest, so nothing has to be marked
 after it has arrived again and was stored. The receiver's account cannot delete rows. When the table is full, a new
@@ -17,10 +22,11 @@ A row also holds an operator's *request* that a worker retries its event. No col
 - The worker that takes a request sets `last_seen_at` to the end of its lease.
 - The next refusal ends the request, and so does a discard.
 
-Locks are taken in this order: a discard locks its row here before it inserts Celery's failure notice into the outbox,
-and pruning locks a task's events and views before its rows here.
+Locks are taken in this order: a discard locks its row here before it inserts into the outbox the task that reports the
+failure to Celery. Pruning, the deletion of old tasks, locks a task's events and views (the rows with its latest state)
+before its rows here.
 
-`$scope` selects the rows of one receiver name and queue.
+`sql` makes each `$name` a parameter. `$scope` selects the rows of one receiver name (`consumer_name`) and queue.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -41,7 +47,8 @@ HAS_RESULT_OF_TASK: Final = sql(
     " AND (discarded_at IS NULL OR discarded_at >= $since) LIMIT 1"
 )
 """Find whether a task has a refused result that an operator can still retry: one that is not discarded, or was
-discarded after `$since`. Pruning then keeps the task's receipts. No index has `task_id`, so this is for rare cases.
+discarded after `$since`. Pruning then keeps the task's receipts, the rows by which `once` skips work that has
+committed. No index has `task_id`, so this is for rare cases.
 """
 DISCARDED_SIZES: Final = sql(
     "SELECT delivery_id, LENGTH(event) FROM receiver_quarantine FORCE INDEX (PRIMARY)"
@@ -52,6 +59,7 @@ REMOVE_DISCARDED: Final = sql(
     "DELETE /*+ INDEX(receiver_quarantine PRIMARY) */ FROM receiver_quarantine"
     " WHERE $scope AND delivery_id IN ($ids) AND discarded_at IS NOT NULL"
 )
+"""For pruning: delete the rows of these deliveries if they are discarded."""
 SIZES_BY_EVENT: Final = sql(
     "SELECT event_id, LENGTH(event) FROM receiver_quarantine FORCE INDEX (by_event)"
     " WHERE $scope AND event_id IN ($event_ids)"
@@ -170,6 +178,7 @@ SEARCH: Final = sql(
 `$member` is a piece of JSON, such as `"key":"order-17"`.
 """
 READ: Final = sql(f"SELECT {_COLUMNS}, event FROM receiver_quarantine AS q {_WHERE_DELIVERY}")
+"""Read one row with its whole event."""
 DISCARD: Final = sql(
     f"UPDATE receiver_quarantine SET {_CLEAR_REQUEST},"
     f" discarded_at = IF(discarded_at < {_REQUESTED_AT}, discarded_at, UTC_TIMESTAMP(6))"
@@ -192,6 +201,7 @@ TAKE_REQUEST: Final = sql(
 )
 """Lease a request for `$lease_s` seconds. This changes no row if another worker was faster."""
 END_REQUEST: Final = sql(f"UPDATE receiver_quarantine SET {_CLEAR_REQUEST}, {_RESTORE_DISCARDED_AT} {_WHERE_DELIVERY}")
+"""Record that a worker has carried out a request. The row may be open or discarded."""
 OPEN_WITH_MARKER: Final = sql(f"SELECT delivery_id {_FROM_OPEN} AND delivery_id IN ($ids) AND LOCATE($mark, event)")
 """Find those of these deliveries that are open, and whose event contains the text `$mark`.
 
@@ -201,6 +211,7 @@ event is stored, so a discard means that it has not run, and may have to be repo
 UNSTORED: Final = sql(
     f"SELECT /*+ INDEX(q PRIMARY) */ {_COLUMNS} {_FROM_SCOPE} AND delivery_id IN ($ids) AND NOT {_IS_STORED}"
 )
+"""Read the rows of these deliveries, unless their events are stored."""
 STATES: Final = sql(f"SELECT delivery_id, {_STATE} {_FROM_SCOPE} AND delivery_id IN ($ids)")
 """Read the `QuarantineState` of each of these deliveries."""
 SET_DIGEST: Final = sql(f"UPDATE receiver_quarantine SET event_sha256 = $event_sha256 {_WHERE_DELIVERY}")
@@ -209,6 +220,7 @@ SET_DIGEST: Final = sql(f"UPDATE receiver_quarantine SET event_sha256 = $event_s
 The two only differ if the event was invalid when it arrived, and a newer receiver writes its text differently.
 """
 SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_quarantine GROUP BY consumer_name, queue_id")
+"""List the pairs of receiver name and queue that have rows."""
 OPEN_IDS: Final = sql(
     f"SELECT delivery_id, reason, event_id, task_id, recorded_event_id {_FROM_OPEN} ORDER BY delivery_id"
 )
@@ -218,6 +230,7 @@ DISCARDED_AMONG: Final = sql(
     f"SELECT /*+ INDEX(q by_event) */ event_id {_FROM_SCOPE} AND event_id IN ($ids) AND discarded_at IS NOT NULL"
     f" AND NOT {_IS_STORED}"
 )
+"""Find those of the events `$ids` that are discarded and not stored. DISCARDED lists all discarded ones."""
 DISCARDED_BEFORE: Final = sql(
     f"SELECT discarded_at, {_COLUMNS} {_FROM_SCOPE} AND discarded_at >= $at"
     " AND (discarded_at > $at OR delivery_id > $after)"
@@ -254,4 +267,4 @@ TAKE_OVER: Final = sql(
     "UPDATE IGNORE receiver_quarantine AS q SET consumer_name = $name WHERE consumer_name IN ($others)"
     f" AND queue_id = $queue_id AND NOT {_IS_STORED}"
 )
-"""Move the unstored events of other receiver names to `$name`."""
+"""After a receiver was renamed to `$name`, move the unstored events of its earlier names, `$others`, to it."""

@@ -72,7 +72,8 @@ def refuse_revealing_names(celery: Any) -> None:
         is_named_after_call = str(name).startswith(f"{task}(") or (str(task).startswith("celery.") and "(" in str(name))
         if is_named_after_call and any(arguments):
             option = (entry.get("options") or {}).get(ENCRYPTED)
-            # The last argument is a function that returns the arguments, which may hold signatures of encrypted tasks.
+            # The arguments may hold signatures of encrypted tasks, which makes them secret too. `needs_encryption`
+            # takes a function that returns them, and `arguments.copy` serves as that.
             if encrypted.needs_encryption(celery, task, option, arguments.copy):
                 raise InvalidConfiguration(
                     f"the name of the periodic task {display_name(name)} has its arguments, which are to be encrypted;"

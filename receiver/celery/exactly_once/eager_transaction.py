@@ -39,12 +39,12 @@ class EagerTransaction:
         self.session = _SavepointSession(connection, join_transaction_mode="rollback_only", expire_on_commit=False)
 
     def execute(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> int:
-        """See `Transaction.execute`."""
+        """Run a statement and return its row count, or 0 if an empty list of parameters leaves nothing to run."""
         result = run_statement(self.connection, statement, parameters)
         return 0 if result is None else result.rowcount
 
     def fetch(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> list[tuple[Any, ...]]:
-        """See `Transaction.fetch`."""
+        """Run a statement and return its rows, as `Transaction.fetch` does."""
         result = run_statement(self.connection, statement, parameters)
         return [tuple(row) for row in result] if result is not None and result.returns_rows else []
 

@@ -65,7 +65,7 @@ class _ApplyChordCall(_RetryableCall):
 
 
 class _ChordPartReturnCall(_RetryableCall):
-    """A call of `on_chord_part_return`, which decrements the chord's counter.
+    """A call of `on_chord_part_return`, which decrements the chord's counter of unfinished tasks.
 
     It is not retried if its COMMIT may have succeeded, because that could count a task of the header twice.
     """

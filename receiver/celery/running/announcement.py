@@ -6,7 +6,13 @@ its result. An internal task, the *announcement*, is then sent with the original
 `announcing`. This module runs it.
 
 An `outcome` here is the field `end` of that message: a dict with Orbit's `state` and error `code`, and possibly the
-task's value, its exception, or the `signal` that has terminated it.
+task's value, its exception (`error`), or the `signal` that has terminated it. With our result backend, it can also have
+the ended task's idempotency `key`, and the flag COMMITTED. That flag says that an `exactly_once` task has already
+committed its state and its *next steps*, which are its callbacks and the next task of its chain.
+
+The base class rebuilds from the message what a Celery worker would have. `_request` is the worker's `Request` object.
+`_request_dict` is what the tracer gets, and has the next steps. `_stores_result` is false if the task has
+`ignore_result`, or no result backend.
 
 Three methods of the base class do the reporting. `_trace` runs the tracer with a stand-in for the task's function,
 which returns the known value or raises the known error. `_fail` and `_time_out` do what Celery's worker does for a
@@ -62,7 +68,8 @@ class AnnouncementRun(TracedRun):
         """
         if outcome.get(COMMITTED):  # the next steps are already sent, so hide them from the tracer
             self._request_dict.update(callbacks=None, chain=None, chord=None)
-        # Give the callbacks and errbacks the same ids as in any other attempt.
+        # Give nested callbacks and errbacks, such as chords, Celery ids that are derived from the task's key (through
+        # `link_id_seed`). They are then the same whether this announcement sends them or an operator's retry does.
         steps.freeze_nested_links(self._task.app, self._request_dict, steps.lineage_of(self._message, key).link_id_seed)
         with self._tracking_steps(key, collector.task_id), self._propagating_first_sent(outcome.get("key")):
             self._announce(outcome, final_states={states.SUCCESS})
@@ -100,8 +107,9 @@ class AnnouncementRun(TracedRun):
             request.time_start = time.time()  # or Celery would wait until the task begins
             request.terminate(_NO_POOL, outcome["signal"])
         elif outcome["state"] == "CANCELLED" or outcome["code"] == REVOKED:
-            # Let Celery find the id in its set of revoked tasks. `receive` then reports the revocation, and raises
-            # Withdrawn, which is meant to stop a task before it runs.
+            # `receive` makes the check that a Celery worker makes when a message arrives. Let that find the id in
+            # Celery's set of revoked tasks, so that Celery reports the revocation. `receive` then raises Withdrawn to
+            # keep the task from running, which is not needed here.
             revoked.add(request.id)
             with suppress(Withdrawn):
                 self.receive()

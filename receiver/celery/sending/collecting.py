@@ -1,7 +1,9 @@
 """Collect what Celery writes when a task finishes, so that all of it can commit in one transaction. No I/O.
 
-Celery's tracer stores a task's state and sends its next steps in separate writes, and a crash can fall between them.
-With our result backend, the backend and the transport add them to an `OutcomeCollector` instead. The worker then puts
+The tracer is Celery's wrapper around a task's function. It stores the task's state and sends its next steps in separate
+writes, and a crash can fall between them.
+
+With our result backend, the backend and the transport add both to an `OutcomeCollector` instead. The worker then puts
 this *outcome* into the task's result, and the transaction that stores the result writes it; see `receiver.flows`.
 
 A message belongs to the outcome
@@ -32,12 +34,12 @@ if TYPE_CHECKING:
     from receiver.records.outbox.inserts import CompanionWrite
 
 OutboxRows: TypeAlias = "tuple[dict[str, Any], list[CompanionWrite]]"
-"""A task's row for the outbox, and the statements that store its message if that is large."""
+"""A task's row for the outbox, the table of sent tasks, and the statements that store its message if that is large."""
 
 
 @dataclass(slots=True)
 class CollectedTask:
-    """A task to send with the outcome.
+    """A task to send with the outcome. `task` is its Celery message, converted into a request to Orbit.
 
     If it is the internal task that sends a chord's callback, `chord` is the id of the chord's header, the group that it
     waits for, and `size` is the number of tasks in that group.
@@ -65,13 +67,16 @@ class OutcomeCollector:
     secondhand: bool = False
     at: datetime | None = None
     is_retry: bool = False
-    """Whether this run is an operator's retry of an earlier task. While it runs, an operator can still declare the
-    original as succeeded. So the backend does not let a failure of the retry replace a stored success.
+    """Whether this run is an operator's retry of an earlier task, as opposed to Celery's `retry()`. While it runs, an
+    operator can still declare the original as succeeded. So the backend does not let a failure of the retry replace a
+    stored success.
     """
     has_ended: bool = False
     """Whether Celery has begun to mark the task as finished. Its hooks run after that."""
     has_succeeded: bool = False
+    """Set by the backend when it has marked the success. A hook that marks a failure after that drops nothing."""
     has_failed: bool = False
+    """Set by `note_end` at the first failure, which drops what was collected."""
     error: BaseException | None = None
     """The exception with which the task has failed."""
     is_over: bool = False
@@ -79,7 +84,7 @@ class OutcomeCollector:
     what it sends then is not collected.
     """
     states: dict[str, BackendState] = field(default_factory=dict)
-    """The rows for the result backend, by the stored id of their task."""
+    """The rows for the result backend, by their task's Celery id as the table has it (a digest, if it is unusual)."""
     members: list[MemberReport] = field(default_factory=list)
     """The reports that tasks of a chord's header have finished."""
     sent: list[CollectedTask] = field(default_factory=list)
@@ -87,8 +92,8 @@ class OutcomeCollector:
     """The ids of the chords whose callbacks this run has sent. The values of their members are not needed any more."""
     unsent_callback_ids: frozenset[str] = frozenset()
     """The task ids in the callback of a chord that has failed in this run. If the callback is a group, Celery revokes
-    these tasks. `revoking` drops those revocations, because they would still apply after an operator has repaired the
-    chord by retrying its failed member.
+    these tasks, although they were never sent. The module `revoking` drops those revocations. Otherwise, they would
+    keep the callback from running after an operator has repaired the chord by retrying its failed member.
     """
     began: float = field(default_factory=lease_clock.now)
 

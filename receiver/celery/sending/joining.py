@@ -72,6 +72,7 @@ class _Joining:
         self._token = blocks.INNERMOST.set(self._block)
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
+        # After a cancellation, the block stays open for other threads, because a view in a thread keeps running.
         self._block.end(has_raised=error_type is not None, is_cancelled=error_type is CancelledError)
         try:
             blocks.INNERMOST.reset(self._token)

@@ -10,7 +10,10 @@ from receiver.django.installed import EMBEDDED_APP, RECEIVER_APP
 
 
 class EmbeddedConfig(AppConfig):  # type: ignore[misc]  # - Django ships no types
-    """Says that the project's Orbit is in its own database. A web process imports nothing more for it."""
+    """Having this app in INSTALLED_APPS says that Orbit, the task queue, is *embedded* in the project's database.
+
+    It does not make a web process import any more code.
+    """
 
     name = EMBEDDED_APP
     label = "receiver_embedded"

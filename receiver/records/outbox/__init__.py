@@ -4,6 +4,9 @@ The *relay*, a loop in every receiver, submits the rows to Orbit. The state of a
 are written as waiting, become submitted, and are pruned. A blocked row waits for other tasks, which its *join* counts.
 A *refused* row is set aside until an operator or a replay decides about it, and a *discarded* row was given up.
 
+A row is named by its task's idempotency *key*. A task waits for others if it has the option `after`, or if it sends the
+callback of a Celery chord. Its join is a row in `receiver_joins`, and the tasks that it waits for are its *members*.
+
 A *replay* delivers results again, as after a restore from a backup. The application's code then submits, or *derives*,
 their follow-up tasks again. Those may have run already, so their rows are written as refused, and are then compared
 with Orbit.
@@ -41,13 +44,14 @@ These are all transitions. The statements in capitals are in `transitions`, and 
 3. Also when the task is cancelled, so that a worker drops it, and when an operator starts it (`flows.repairs.start`).
 4. The dashboard's buttons call the same functions as these commands of `receiver`.
 5. Or any state that the row has got while the relay was sending it: a discard then comes too late.
-6. Only that of an operator's repair (`successors`), or that of an awaited task which the relay has not marked yet.
+6. The row gets the id of the result's task, in two cases only. Either an operator's repair has made that task for the
+   key (see `successors`), or a join waits for the key, and the result came before the relay had marked the row.
 
 The order of locks is: joins, their members, the outbox, the revocations. An application locks the row of each key that
 it submits, in any order. So the relay, pruning and the release of a task with `after` skip locked rows. The relay holds
-no lock during a request to Orbit, and locks the value of `changed_payloads` after its rows.
+no lock during a request to Orbit, and locks the list that `changed_payloads` keeps in `receiver_state` after its rows.
 
-  states              the states, the meanings of `due_at`, and the two documents of `request`
+  states              the states, the meanings of `due_at`, and the format of the column `request`
   transitions         every statement that writes, apart from the clean-up of tests and the INSERT of senders
   inserts             that INSERT as text, and what its errors mean
   sqlalchemy_insert   the same INSERT for SQLAlchemy

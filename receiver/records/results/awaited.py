@@ -1,10 +1,15 @@
 """The SQL for a hint row in `receiver_results`, which says that a caller of `AsyncResult.get()` waits for a task.
 
-A worker lets Orbit deliver a result later, in a batch, if nobody needs it at once. It does not do so if it finds this
-row, which `receiver.celery.results.waiting` writes. This module does no I/O, and does not import Celery.
+A worker normally lets Orbit, the task server, deliver a result later, in a batch, if nobody needs it at once. So when
+`get` finds no value yet, `receiver.celery.results.waiting` writes this row. A worker that finds the row does not let
+the result be delayed. This module does no I/O, and does not import Celery.
 
-The row has no content. It needs no cleanup of its own: the table also holds pieces of large values, and pruning takes
-the row for a piece that nothing refers to, and deletes it. That also works in workers of release 0.7.0.
+The table belongs to our Celery result backend. Its primary key is `result_id`, the task's id in Celery, and `part`,
+which tells apart the task's state, the pieces of a large value, and this hint. A hint's `state` and `content` are
+empty.
+
+A hint needs no cleanup of its own. Pruning, the periodic deletion of old rows, examines each row from its `due_at` on.
+It takes a hint for a piece that nothing refers to, and deletes it. So even workers of release 0.7.0 delete hints.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -20,11 +25,11 @@ if TYPE_CHECKING:
 AWAITED: Final = "awaited"
 """The value of the column `part` that marks such a row."""
 
-# To a reader that has waited for so long, the delay of a batch no longer matters.
+# A hint's `expires_at` and `due_at`. Once `get` has waited for a minute, the delay of a batch no longer matters to it.
 _EXPIRY: Final = "ADDDATE(UTC_TIMESTAMP(6), INTERVAL 60 SECOND)"
 
-# The condition on `state` is for the query plan. If a query only uses the columns of the key, MySQL scans the whole
-# index of a table that it takes for small.
+# Every hint meets the condition on `state`, which is only there for the query plan. It adds a column that is not in the
+# key. If a query only uses the columns of the key, MySQL scans the whole index of a table that it takes for small.
 AWAITED_AMONG: Final = (
     f"FROM receiver_results FORCE INDEX (PRIMARY) WHERE result_id IN ($ids) AND part = '{AWAITED}' AND state = ''"
 )
@@ -32,7 +37,11 @@ AWAITED_AMONG: Final = (
 
 
 def write_awaited(result_ids: Collection[str]) -> CompanionWrite:
-    """Return the INSERT of hints for these ids. It locks them in sorted order, so that two readers cannot deadlock."""
+    """Return the INSERT of hints for these ids, as a `CompanionWrite`: a pair of SQL text and parameters.
+
+    The caller runs it. A hint that already exists stays as it is. The rows are inserted in sorted order, so that two
+    callers of `get` cannot deadlock.
+    """
     values = {f"id_{number}": result_id for number, result_id in enumerate(sorted(result_ids))}
     rows = ", ".join(f"(%({name})s, '{AWAITED}', '', '', {_EXPIRY}, {_EXPIRY})" for name in values)
     insert = (

@@ -158,7 +158,11 @@ async def find_abandoned_chords(
 
 
 async def _read_unsuccessful_rows(rows: RowReader, receiver_names: Sequence[str]) -> AsyncIterator[tuple[Any, ...]]:
-    """Yield the key, state and request of each outbox row that is not discarded and has no stored success."""
+    """Yield the key, state and request of each outbox row that is not discarded and has no stored success.
+
+    A success only counts if it was stored before this search has `begun`. The requests are read in batches of limited
+    size, and `run_paced` pauses after each, to spare the database.
+    """
     async for page in rows.pages(outbox.WITHOUT_SUCCESS, PAGE_SIZE, names=list(receiver_names), begun=await rows.now()):
         for keys in split_into_batches((key, size) for key, size, is_unsuccessful in page if is_unsuccessful):
             for row in await run_paced(rows.fetch(REQUESTS, keys=keys)):

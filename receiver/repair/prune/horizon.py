@@ -1,7 +1,11 @@
 """Ask Orbit which events it can still deliver.
 
-The inbox recognises a repeated delivery by the stored event. So pruning must not delete an event that can still arrive
-again. The *horizon* is this boundary.
+An event is a task's result. Orbit, the task server, tracks its sending to each subscriber in a *delivery*. The inbox,
+the receiver's table of events, recognises a repeated delivery by the stored event. So pruning, the deletion of old
+rows, must not delete an event that can still arrive again. The *horizon* is this boundary.
+
+*Retention* is the periodic pruning that also deletes the tasks in Orbit. A *handler* is the application's function that
+is called for each new event.
 """
 
 from __future__ import annotations
