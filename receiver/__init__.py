@@ -41,8 +41,8 @@ from receiver.app.extension import register as _register
 from receiver.celery.extension import CeleryExtension as _CeleryExtension
 from receiver.django.task_extension import DjangoTasksExtension as _DjangoTasksExtension
 
-# The extensions are registered here, because only this module may import both the App and the frameworks' packages,
-# and every use of an App imports it.
+# An extension is a plugin that adds the tasks of another framework to an App. They are registered here, because only
+# this module may import both the App and the frameworks' packages, and every use of an App imports it.
 _register(_DjangoTasksExtension())
 _register(_CeleryExtension())
 
@@ -76,6 +76,8 @@ if TYPE_CHECKING:
     from receiver.service import Receiver
     from receiver.setup.binding import BindingRefused
 else:
+    # Each of these modules is only imported when one of its names is first used. A subpackage, such as `outbox`, is
+    # found without an entry.
     __getattr__, __dir__ = lazy_exports(
         __name__,
         {

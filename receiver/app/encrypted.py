@@ -1,8 +1,10 @@
 """Encrypt and decrypt the payload and the result of an App's task that has the option `encrypted`.
 
+An `App` is our own way to define tasks, without Celery.
+
 The stored payload is a JSON object whose only field has the ciphertext. A worker registers each task function, its
-*handler*, under a name and a version, and Orbit only gives it tasks for those. The id of the encryption key is made
-part of that version, so a task only goes to a worker that has the key.
+*handler*, under a name and a version (its `capability`), and Orbit only gives it tasks for those. The id of the
+encryption key is made part of that version, so a task only goes to a worker that has the key.
 
 The encrypted result is wrapped with `build_result(TaskOutcome(), ...)`. That format of `receiver.flows.outcome` is
 meant for results with follow-up work, and is used here without any. The reason is that a receiver of release 0.6.0,
@@ -124,7 +126,10 @@ def decrypt_payload(version: str, stored: bytes) -> bytes:
 
 
 def read_payload(handler: RegisteredHandler, stored: bytes, labels: Mapping[str, str]) -> object:
-    """Return what a task's function gets for a stored payload. Raises WorkerFailure."""
+    """Decrypt a stored payload if necessary, and decode it into the argument of the task's function.
+
+    Raises WorkerFailure.
+    """
     try:
         return handler.read(decrypt_payload(handler.capability.handler_version, stored), labels)
     except msgspec.ValidationError as error:
@@ -159,13 +164,15 @@ def with_decryption(handler: RegisteredHandler) -> RegisteredHandler:
                 pending = await pending
         return encrypt_result(pending, context.task_id)
 
+    # With this decoder, the worker passes the stored JSON to `call` unparsed, because it must be decrypted first.
     return dataclasses.replace(handler, function=call, takes_context=True, payload=Decoder(msgspec.Raw))
 
 
 def encrypt_result(value: object, task_id: str) -> object:
     """Return the encrypted result for a task's value.
 
-    A value that is too large or is not JSON is returned as it is, so that the worker refuses it as for any other task.
+    A value that is too large or has no JSON (`Unfit`) is returned as it is, so that the worker refuses it as for any
+    other task.
     """
     with suppress(TooLarge, Unfit):
         text = text_of(value, _LIMITS)
@@ -196,7 +203,7 @@ def encrypting_failures(task_id: str) -> Iterator[None]:
     try:
         yield
     except BaseException as error:
-        for member in members(error):
+        for member in members(error):  # the exceptions in an ExceptionGroup, or else the exception itself
             if isinstance(member, WorkerFailure | WorkerCancelled) and member.details is not None:
                 with suppress(TooLarge, Unfit):  # the runner refuses such details
                     member.details = build_result(TaskOutcome(), task_id, **encrypt_failure_details(member.details))

@@ -2,6 +2,10 @@
 
 This serves `receiver work MODULE:APP` and the option --app (-A). The rest of a command reads its settings only from the
 environment, so the app's name and its database are put there first.
+
+The name goes into RECEIVER_HANDLER, the variable that names the *result handler*: what the receiver calls for each
+result, in the transaction that stores it. That works because an `App`, which defines tasks, is also the handler of
+their results. A Celery app is not, so `as_handler` wraps it in an App, which has it as `app.celery`.
 """
 
 from __future__ import annotations
@@ -40,7 +44,8 @@ def use_app(name: str) -> None:
     """
     app = _import_app(name, os.environ.get(HANDLER_VARIABLE))
     os.environ[HANDLER_VARIABLE] = name
-    os.environ.update(from_running_django(os.environ))  # the app's module may have named Django's settings
+    # The import may have set Django up. Django's settings then supply those of our variables that are not set yet.
+    os.environ.update(from_running_django(os.environ))
     celery_variables = {}
     if app.celery is not None:
         from receiver.celery.database import dsn_variable_from_celery
@@ -50,19 +55,22 @@ def use_app(name: str) -> None:
         except Exception as error:  # noqa: BLE001 - the application's modules can do anything
             raise SettingsError("Celery's settings", str(not_imported(error))) from None
         os.environ.update(celery_variables := dsn_variable_from_celery(os.environ))
+    # Our messages suggest commands to run, and `advice.program` is how those begin. Django may have set it already.
+    # Otherwise, `name_app` makes it `receiver -A NAME` in two cases: if the database comes from Celery's settings, so
+    # that a command cannot find it without the app, or if the user has given --app, whose value `named_app()` returns.
     if advice.program is None and (celery_variables or named_app()):
-        # Our messages suggest commands to run, and `advice.program` is how those begin. Unless Django has already set
-        # it, make it `receiver -A NAME` if the database comes from Celery's settings or the user has given --app.
         advice.name_app(name)
 
 
 def _import_app(name: str, handler_name: str | None) -> App:
     """Import the app, and check that `handler_name`, the value of RECEIVER_HANDLER, does not name something else."""
     try:
+        # `load_in_project` imports the object, and also sets Django up if the environment names its settings.
         app = as_handler(load_in_project(name))
     except NotFound as error:
         raise SettingsError(name, str(error)) from None
-    # `receiver replay` would otherwise store the app's results with a handler that does not know them.
+    # This command uses the app as the handler, but another one, such as `receiver replay`, goes by RECEIVER_HANDLER.
+    # If the two differed, it would store the app's results with a handler that does not know them.
     if handler_name and not (isinstance(app, App) and is_handler_named(app, handler_name)):
         raise SettingsError(
             HANDLER_VARIABLE, 'is not the App; remove it, and pass its results on with app.on("*")(handler)'

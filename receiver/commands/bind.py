@@ -1,5 +1,8 @@
 """`receiver bind`: tie a subscription to the current receiver name, database and handler.
 
+A *subscription* is how Orbit, the task queue, delivers a queue's results (*events*) to a receiver. The *handler* is the
+user's function that the receiver calls for each result, in the transaction that stores it.
+
 Orbit remembers this binding, and a receiver whose settings do not match it refuses to start. An operator runs this
 command to confirm a deliberate change: a new name, another database, or the removal of the handler.
 
@@ -33,12 +36,12 @@ async def bind(settings: ConsumeSettings) -> None:
     configure_logging("WARNING")
     async with connect_orbit_and_database(settings, "receiver-bind") as (client, lane):
         subscription = await find_subscription(client, settings)
-        await check_at_start(lane)
+        await check_at_start(lane)  # checks MySQL's settings and our tables; `lane` is the connection to MySQL
         updated = await rebind(client, lane, settings, subscription)
     if updated is None or updated.binding is UNSET:  # Orbit is too old to have bindings
         print_stderr(f"{NODE_CANNOT_BIND}; the database has only recorded whether there is a handler")
         return
-    old, new = subscription.binding, updated.binding
+    old, new = subscription.binding, updated.binding  # `old` is UNSET if the subscription had no binding
     write_lines(_format_binding(new))
     if old is not UNSET and old != new:
         print_stderr(f"before: {_format_binding(old)}")
@@ -51,7 +54,8 @@ async def bind(settings: ConsumeSettings) -> None:
             # An older Orbit keeps no earlier names. Then only the database has the old one, and a backup lacks it.
             if updated.earlier_names is UNSET:
                 print_stderr("this Orbit does not remember that name: do not restore a backup from before this command")
-        # After a mere rename, the events under the old name are still recognised, even if `database_id` is new.
+        # After a mere rename, the events under the old name are still recognised, even if `database_id` is new. But an
+        # old name is only remembered if a handler has run under it.
         keeps_stored_rows = old.name != new.name and old.location == new.location and old.handler
         if old.database_id != new.database_id and not keeps_stored_rows:
             print_stderr(

@@ -40,7 +40,11 @@ class InProcessNode:
 async def open_in_process_node(
     dsn: DSN, variables: Mapping[str, str], *, lanes: int, name: str
 ) -> AsyncIterator[InProcessNode]:
-    """Yield a node with its own token. Raises Unavailable, DatabaseError and SettingsError. Safe to cancel."""
+    """Yield a node with its own token. Raises Unavailable, DatabaseError and SettingsError. Safe to cancel.
+
+    The node gets a pool of `lanes` MySQL connections, which is called `name`. It reads its limits from the environment
+    `variables`.
+    """
     # The server's SQL differs between an embedded Orbit and a separate one, and is built when its modules are imported.
     # So a process can only have one kind. `settle` chooses it unless that was done before, and returns the choice.
     if choice.settle("embedded") != "embedded":

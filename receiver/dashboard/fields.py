@@ -1,8 +1,13 @@
 """Parse the fields of a dashboard request (its query string and form), and build links with such fields. No I/O.
 
-Most fields are the *conditions* that filter a list of tasks. Among them, `flows` is "only" or "no", for tasks that wait
-for other tasks, and `place` is where a task's state was decided, such as Orbit or the outbox. A list merges several
-sources, so the field `from` has one cursor for each, which says where the next page continues.
+Most fields are the *conditions* that filter a list of tasks. Three of them need an explanation:
+
+- `cause` is the text by which tasks with the same problem are grouped, such as an exception's class and line.
+- `flows` is "only" to show just the tasks that wait for other tasks, and "no" to hide them.
+- `place` is where a task's state was decided, such as in Orbit (the task queue), or in the outbox (the table of tasks
+  that are to be submitted to Orbit).
+
+A list merges several sources, so the field `from` has one cursor for each, which says where the next page continues.
 """
 
 from __future__ import annotations
@@ -75,7 +80,7 @@ def parse_text(fields: Mapping[str, str], name: str) -> str:
 
 
 def parse_count(fields: Mapping[str, str], name: str) -> int:
-    """Return a number that a page has passed on to the next, or 0."""
+    """Return a number that one request has passed on to the next, such as how many tasks it has changed, or 0."""
     text = fields.get(name, "")
     return int(text) if text.isascii() and text.isdecimal() and len(text) < 10 else 0
 

@@ -4,8 +4,14 @@ The record is a receipt: the same row in `receiver_receipts` that `once` writes 
 inserted in the caller's own transaction. A duplicate key means that an earlier attempt of the task has committed the
 step. A second row, the receipt's *note*, says which function has made a call without a key, and with which content.
 
+    with transaction.atomic():
+        if first_time(key=order.id):  # attempt 1 inserts the receipt, gets True, commits, and later crashes
+            charge(order)  # attempt 2 finds the receipt, gets False, and skips this
+
 A `Run` is the state that all calls of `first_time` and `once` share during one attempt of a task under `receiver work`.
-Its `scope` tells apart tasks that have the same idempotency key.
+A receipt is identified by the task's idempotency key and the column `step`, a digest of the caller's key and of
+`run.scope`. That *scope* is the task's name and the digest of its payload, so that two different tasks with the same
+idempotency key do not share receipts.
 """
 
 from __future__ import annotations
@@ -45,8 +51,9 @@ class Step:
         self._call_site = caller.f_code, caller.f_lineno
         self._follows_failure = sys.exception() is not None
         self._run = current_run(used_by="first_time")
-        # Without a run, no receipt can be written. That is harmless in a result function (ORIGIN is set), whose
-        # transaction commits only once anyway, and in a direct call of a task's function, which nothing repeats.
+        # Without a run, no receipt can be written. That is harmless in two cases. If ORIGIN is set, the caller is a
+        # result handler, which runs in the transaction that stores a task's result, and that commits only once anyway.
+        # And if the application has called a task directly or eagerly instead of sending it, nothing repeats that call.
         if self._run is None and ORIGIN.get() is None and not is_direct_call(caller):
             # Not a RuntimeError, which the caller may catch as a conflict of contents, and so miss the mistake.
             raise TypeError(_NEEDS_SOURCE)
@@ -59,23 +66,29 @@ class Step:
         """
         if (run := self._run) is None:
             return True
+        # This refuses if Orbit is too old to send the task's idempotency key, or in a hook of a failed Celery task.
         run.check_can_have_receipt("first_time")
         # A task has one receipt without a key. If the work has failed and an `except` block took that receipt to record
         # the failure, a retry would skip the work.
         if not self._key and self._follows_failure:
             raise logged_error(f"first_time got no key while an exception is being handled; {_GIVE_KEYS}")
+        # Two lines without a key would share that receipt too, so the run remembers the first line that has called.
         if not self._key and run.places_without_key.setdefault(run.scope, self._call_site) != self._call_site:
             raise logged_error(f"first_time got no key in two places of this task; {_GIVE_KEYS}")
+        # A call with a key is one of several steps. So if the worker is shutting down, an idempotent task can stop
+        # here, and go on in another worker.
         run.check_before_call(is_step=bool(self._key))
         return self._insert(run, connection, self._key, self._note)
 
     def _insert(self, run: Run, connection: Connection, key: str, note: Note) -> bool:
+        """Insert the receipt, with its note unless that is empty. Return False if the caller must skip the step."""
         step = receipts.step_of(run.scope, key)
         # `value` is where `once` stores the return value, as JSON. `first_time` has none.
         row = run.columns | {"step": step, "value": "null"} | note.columns(step)
         if connection.insert(receipts.INSERT_WITH_NOTE if any(note) else receipts.INSERT, row):
             # A worker that was frozen may have lost the task long ago, and retention may have deleted the receipts of
-            # the attempt that finished it. So the INSERT only proves anything if this attempt still has its lease now.
+            # the attempt that finished it. So the INSERT only proves anything if this attempt still has its lease now,
+            # the time for which Orbit has given it the task. Otherwise, this check raises.
             run.check_before_commit()
             return True
         # The receipt exists already. Read it and its note.
@@ -84,14 +97,19 @@ class Step:
         value_by_step = {row_step: value for row_step, _, value in rows}
         stored = Note.parse(value_by_step.get(receipts.note_step_of(step)))
         is_from_this_attempt = attempt_by_step[step] == run.context.attempt_id
-        # Without a key, the receipt can belong to another function. This one then gets a receipt of its own.
+        # Without a key, the stored note can name another function. That counts as the same work, renamed by a deploy,
+        # unless the other call has followed a failure, or this is a retry and the application still has both functions.
+        # (A retry is one that the task or an operator has asked for, not a new attempt after a crash.) For different
+        # work, `separate_key` makes a key from this function's name, so that it gets a receipt of its own.
         if separate_key := note.separate_key(stored, is_retry=run.is_retry and not is_from_this_attempt):
             return self._insert(run, connection, separate_key, Note(content=note.content))
         # This attempt has already written or skipped the step, so the task uses one key for two pieces of work.
+        # `mark_used` remembers that the step is skipped now, and returns False if it was skipped before.
         if is_from_this_attempt or not run.receipt_cache.mark_used(step):
             raise logged_error(
                 f"first_time got {describe_key(key)}, like an earlier call of it or of once in this attempt;"
                 f" {_GIVE_KEYS}"
             )
+        # If the step was committed with other data, the work is now divided differently, so this ends the attempt.
         run.require_same_content(stored.content, note.content, f"first_time got {describe_key(key)}")
         return False

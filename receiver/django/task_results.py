@@ -2,7 +2,11 @@
 
 `TaskCall` is the payload that `enqueue` writes, and `AttemptOutcome` is the result that a worker reports. The functions
 build a `TaskResult` for each stage of a task, and `read_result` does so from the receiver's tables. `api` is the
-package whose classes they use: Django's own or the backport.
+package whose classes they use: `django.tasks`, or its backport `django_tasks` for Django before version 6.
+
+`enqueue` writes a task into the *outbox*, the table from which it is submitted to Orbit, the task queue. Its row has
+the task's key (its idempotency key) and the *request* to submit. In Orbit, all these tasks are named
+DJANGO_TASK_HANDLER.
 """
 
 from __future__ import annotations
@@ -145,6 +149,7 @@ def read_result(api: TasksApi, result_id: str) -> TaskResult:
         raise api.TaskResultDoesNotExist(result_id)
     # The empty text is the queue's id, which does not matter here, because only the payload is needed.
     request = decode_request(task_progress.request or "", "")
+    # `handler_version` tells whether the payload is encrypted, because it then has the id of the encryption key.
     call = msgspec.json.decode(decrypt_payload(request.handler_version, bytes(request.payload)), type=TaskCall)
     result = ready_result(api, key, call)
     if (event := task_progress.event) is not None:

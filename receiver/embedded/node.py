@@ -49,6 +49,7 @@ class EmbeddedNode:
         close_in_forks(self._listener)
         self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
         self.token = Secret.new()
+        # This is sent to each child as it starts, and tells it to serve on our socket.
         self._request = Serve(
             dsn_variable=DSN_VARIABLE,
             log_level=log_level,
@@ -86,7 +87,7 @@ class EmbeddedNode:
     def _start(self, give_up: Callable[[], object]) -> str:
         child = ServerProcess(self._request, self._variables)
         try:
-            queue_id = child.answer(give_up)
+            queue_id = child.answer(give_up)  # waits until the child is ready, or has failed
             with self._lock:
                 if self._stopping.is_set():
                     raise GivenUp
@@ -101,7 +102,8 @@ class EmbeddedNode:
             exit_code = self._child.wait()
             if self._stopping.is_set():
                 return
-            # The node has found that the database was restored from a backup. `halt_after_restore` ends this process.
+            # The node has found that the database was restored from a backup. `halt_after_restore` ends this process
+            # at once, because a graceful shutdown would write its newer tasks and results into the restored database.
             if exit_code == RESTORED:
                 halt_after_restore()
             self._child.stop()

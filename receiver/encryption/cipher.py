@@ -1,7 +1,7 @@
 """Encrypt and decrypt the arguments and results of tasks with `encrypted=True`, using the keys in the settings.
 
 A *ciphertext* is ASCII: the id of its key, a colon, and in base64 a nonce followed by the cipher's output. Stored tasks
-have this format, so it may never change.
+have this format, so it may never change. The cipher is AES-256-SIV, which stays safe if a nonce is repeated.
 """
 
 from __future__ import annotations
@@ -57,10 +57,11 @@ def decrypt(ciphertext: str) -> bytes:
     key = next((candidate for candidate in configured_keys() if candidate.id == key_id), None)
     if key is None:
         missing = KeyMissing(f"{KEYS_SETTING}: lacks the key {key_id!a}, with which this was encrypted")
-        # If this fails the handling of a result, the receiver logs only the Advice, and not the exception's message.
+        # If a result cannot be stored because of an exception, the receiver does not log the exception's message. It
+        # only logs a note of the type `Advice`, a text that is known to have no user data.
         missing.add_note(Advice(f"it needs the encryption key {key_id!a}"))
-        # The failure's cause then reads `KeyMissing(SUBJECT)`. A damaged text can begin with anything, so only a
-        # plausible id is shown.
+        # The receiver also tells Orbit why that delivery has failed. For a `HasSubject`, that text has the `subject`,
+        # as in `KeyMissing(1a2b3c4d)`. A damaged ciphertext can begin with anything, so only a plausible id is shown.
         missing.subject = key_id if key_id.isalnum() else ""
         raise missing
     try:
@@ -94,5 +95,6 @@ def argument_digests(task_key: str, arguments: bytes) -> str:
 
 def _require_keys() -> tuple[Key, ...]:
     if not (keys := configured_keys()):
+        # `as_typed` rewrites a command in the message as this user must type it, such as with `manage.py`.
         raise InvalidConfiguration(as_typed(f"{KEYS_SETTING}: an encrypted task needs a key; {HOW_TO_MAKE}"))
     return keys

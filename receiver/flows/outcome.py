@@ -12,7 +12,9 @@ receivers: every release that knows Celery refuses a marked result whose format 
 cannot write an outcome never acknowledges it. For the same reason, unknown fields are refused. Stored results have this
 format, so it may only get further fields.
 
-A chord is a group of tasks (its *header*) with a callback (its *body*). The *outbox* is the table of tasks to send.
+A *canvas* is Celery's word for a workflow, such as a chain or a chord. A chord is a group of tasks (its *header*) with
+a callback (its *body*). The *outbox* is the table of tasks to send. A task with the option `exactly_once` returns its
+payload as a marked result, and its function then runs in the transaction that stores this result.
 """
 
 from __future__ import annotations

@@ -8,8 +8,12 @@ For a task with `after`, the application only writes the blocked row. A periodic
 `checks`, creates the join, and later *checks* it again to count members that it has missed. So the join may not exist
 yet. `lock_or_create` then inserts one in the state UNKNOWN, which is also the state of a lost chord.
 
-All functions raise NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat. To avoid deadlocks, a join
-is always locked before its row in the outbox. A `Lane` is a MySQL connection.
+The *outbox* is the table from which tasks are submitted to Orbit, and a task's *key* is its idempotency key. To
+*release* a blocked row is to let it be submitted. To *close* a join is to note that nobody needs its members any more.
+
+A `Lane` is a MySQL connection. All functions raise its errors: NotCommitted if nothing was changed, and
+CommitUnconfirmed if COMMIT got no answer. They are safe to cancel and to repeat. To avoid deadlocks, a join is always
+locked before its row in the outbox.
 """
 
 from __future__ import annotations
@@ -48,7 +52,8 @@ async def start(lane: Lane | LanePool, join: Join) -> bool:
         if is_blocked:
             # If no check has made the join yet, the row still has the members' keys after its request.
             await tx.execute(transitions.REMOVE_AFTER_KEYS, row)
-            # A task from a replay is normally compared with Orbit first. Here, the operator has decided that it runs.
+            # A replay (which processes old results again after a restore) may have written this row for work that Orbit
+            # already has. `release` would normally set such a row aside. Here, the operator has decided that it runs.
             await joins.release(tx, locked._replace(key=join.key), may_be_replay=False)
         # An UNKNOWN join was only created for the lock above, and must not stay open.
         if is_blocked or locked.state == JoinState.UNKNOWN:
@@ -81,6 +86,7 @@ async def discard(lane: Lane | LanePool, join: Join) -> bool:
         return is_discarded
 
     # `if_migrated` gives None if the tables of joins do not exist yet. Then there is only the row to discard.
+    # With `or_denied=False`, a missing privilege on them is still an error.
     is_discarded = await if_migrated(lane.run(discard_with_join, budget_s=CALL_TIMEOUT_S), or_denied=False)
     return await lane.run(discard_row, budget_s=CALL_TIMEOUT_S) if is_discarded is None else is_discarded
 

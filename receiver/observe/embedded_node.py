@@ -22,7 +22,10 @@ if TYPE_CHECKING:
     from receiver.settings import Settings
 
 TIMEOUT_S: Final = EXCHANGE_S - 0.5
-"""Long enough for the node to give up on an unresponsive database, and short enough to still answer our own client."""
+"""Long enough for the node to give up on an unresponsive database, and short enough to still answer our own client.
+
+The receiver's web server drops a request that it has not answered within EXCHANGE_S.
+"""
 
 _CHUNK_BYTES: Final = 64 * 1024
 

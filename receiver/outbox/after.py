@@ -1,8 +1,11 @@
 """The task option `after=[key, ...]`, which holds a task back until other tasks have finished. No I/O.
 
-Such a task is written into the outbox in the state `blocked`. The keys that it waits for are appended to its request,
-in the same column, as `receiver.records.outbox.states` describes. Later, `receiver.flows.checks` moves them into a
-*join*, a row that counts how many of these tasks have finished.
+The *outbox* is the table into which an application commits its tasks, and from which they are submitted to Orbit. A row
+has the task's *key* (its idempotency key), and its *request*, the JSON to submit.
+
+A task with `after` is written in the state `blocked`. The keys that it waits for are appended to its request, in the
+same column, because the application executes only one statement for a task, which can only write one table. Later,
+`receiver.flows.checks` moves them into a *join*, a row that counts how many of these tasks have finished.
 
 Rows of earlier releases have this format, so fields may only be added to it.
 """
@@ -63,7 +66,7 @@ def parse_after(key: str, option: object, any_end: object) -> After | None:
 
 
 def as_blocked_row(row: dict[str, Any], after: After) -> dict[str, Any]:
-    """Return a row of `build_row`, changed so that its task waits for `after`."""
+    """Return the values for the INSERT of an outbox row, changed so that its task waits for `after`."""
     return row | {
         "request_hex": row["request_hex"] + msgspec.json.encode(after).hex(),
         "state": RowState.BLOCKED.value,
@@ -74,8 +77,9 @@ def as_blocked_row(row: dict[str, Any], after: After) -> dict[str, Any]:
 def required_keys(row: Mapping[str, Any]) -> Sequence[str]:
     """Return the keys that this row waits for, which must be in the outbox before it is written.
 
-    During a replay, which calls the handler again for old results and sets `REPLAYED_TASK`, none are required. A
-    restore from a backup may have removed their rows, and that must not keep a result from being stored.
+    None are required while `REPLAYED_TASK` is set. That is during a *replay*, which calls the application's result
+    handler again for old results, and so sends its tasks again. A restore from a backup may have removed the rows of
+    the keys, and that must not keep a result from being stored.
     """
     # The JSON of `After` follows the request, which has two hexadecimal digits for each of its bytes.
     after_hex = row["request_hex"][2 * row["request_bytes"] :]
@@ -83,7 +87,10 @@ def required_keys(row: Mapping[str, Any]) -> Sequence[str]:
 
 
 def check_keys_exist(keys: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
-    """Raise InvalidRequest unless `rows` has all keys. A task can thus only wait for earlier ones, never in a cycle."""
+    """Raise InvalidRequest unless all keys are in `rows`, the answer to the caller's SELECT of them in the outbox.
+
+    A task can thus only wait for earlier ones, never in a cycle.
+    """
     existing = {key.decode() if isinstance(key, bytes | bytearray) else key for (key,) in rows}
     if unknown := [key for key in keys if key not in existing]:
         more = f" and {len(unknown) - _MAX_KEYS_IN_ERROR} more" if len(unknown) > _MAX_KEYS_IN_ERROR else ""

@@ -8,6 +8,9 @@ REMOVE deletes a row in either state. The column `applied` says whether the even
 row in `receiver_task_views` with the task's latest state. `$scope` selects the rows of one receiver name and queue.
 A table that an older release has created may have no index but the primary key.
 
+In the text that `sql` gets, any other `$name` is a parameter. TASK_OF_EVENT is an SQL expression that cuts the task's
+id out of the event's JSON. To *prune* is to delete old events, or only their results, so that the table stays small.
+
 `accepted_at` is when the row was stored. A *page* is one batch of a long scan: at most `$most` rows that follow the
 event id `$after`, and in a scan by time, the time `$at`.
 
@@ -56,8 +59,10 @@ SEEN_BETWEEN: Final = sql(
     f"{_SELECT_IDS_AND_NEWEST} (SELECT event_id, accepted_at FROM {_BY_ID} WHERE $scope AND event_id BETWEEN $first"
     " AND $last ORDER BY event_id LIMIT $most) AS found"
 )
-"""SEEN_AMONG and SEEN_BETWEEN serve the check for lost events. Each returns one row: the stored ids, separated by
-commas, and the time and id of the newest of these events. One value costs the driver far less than a row for each id.
+"""SEEN_AMONG and SEEN_BETWEEN serve the check for events that were acknowledged but are missing, as after a restore.
+
+Each returns one row: the stored ids, separated by commas, and the time and id of the newest of these events. One value
+costs the driver far less than a row for each id.
 """
 
 PAGE: Final = sql(f"SELECT {_COLUMNS} FROM {_BY_ID} WHERE {_NEXT_PAGE} LOCK IN SHARE MODE")
@@ -115,6 +120,7 @@ _SINCE: Final = (
     "SELECT /*+ INDEX(receiver_inbox by_time) */ event_id FROM receiver_inbox WHERE $scope AND accepted_at >= $since"
 )
 IDS_SINCE: Final = sql(_SINCE)
+"""For `receiver reprocess`: find the events that were stored while it was running."""
 IDS_SINCE_LOCKING: Final = sql(f"{_SINCE} LOCK IN SHARE MODE")
 """Unlike IDS_SINCE, this also waits for rows that are not committed yet."""
 
@@ -136,16 +142,22 @@ OLD_EVENTS: Final = sql(
     " WHERE $scope AND accepted_at >= $at AND (accepted_at > $at OR event_id > $after) AND accepted_at < $before"
     " ORDER BY accepted_at, event_id LIMIT $most"
 )
+"""For pruning: read a page of the events that were stored before `$before`, oldest first."""
 EVENTS_OF_TASK: Final = sql(
     f"SELECT event_id FROM receiver_inbox FORCE INDEX (by_task) WHERE {TASK_OF_EVENT} = $task_id AND $scope LIMIT $most"
 )
+"""For pruning: find the events of one task."""
 _VALID_JSON: Final = "IF(JSON_VALID(event), event, NULL)"
 DESCRIBE: Final = sql(
     f"SELECT event_id, {TASK_OF_EVENT}, JSON_VALUE({_VALID_JSON}, '$.key'), JSON_VALUE({_VALID_JSON}, '$.retry_of'),"
     f" JSON_VALUE({_VALID_JSON}, '$.labels.{successors.RESUBMITTED_KEY_LABEL}'), LENGTH(event)"
     f" FROM {_BY_ID} WHERE $scope AND event_id IN ($event_ids)"
 )
-"""Read what pruning must know of each event: its task, key, retried task, resubmitted key and size."""
+"""Read what pruning must know of each event: its task, that task's idempotency key, its predecessor, and its size.
+
+A task can have a predecessor in two ways. After a retry, `retry_of` has the id of the earlier task. After `receiver
+quarantine resubmit`, which sends the work again under a new key, a label has the old key.
+"""
 
 
 class OldEvent(NamedTuple):

@@ -7,7 +7,8 @@ a full scan. So the server aborts these queries after two seconds, and `TooLarge
 its queries, so it only runs them if the index exists or there are few rows: see `TableStats.searchable`.
 
 A receiver's rows are selected by its name (`consumer_name`) and its queue. An event's `key` is the idempotency key of
-its task. NotCommitted is the general error of the database layer, which also reads raise.
+its task. A `Lane` is a managed MySQL connection. It raises NotCommitted for any failed call that has changed nothing,
+and so also for a failed SELECT. `budget_s` is the time limit of one call.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ MAX_UNINDEXED_ROWS: Final = 10_000
 
 _TIME_INDEX_COLUMNS: Final = "consumer_name,queue_id,accepted_at,"
 """The columns with which an index by time begins. The last comma makes a prefix test match whole names only."""
-# Otherwise, the numbers can be a day old.
+# MySQL caches the sizes of tables, so without this, they can be a day old.
 _USE_FRESH_STATISTICS: Final = Statement("SET SESSION information_schema_stats_expiry = 0")
 _SELECT_SIZES: Final = (
     "SELECT TABLE_NAME, TABLE_ROWS, DATA_LENGTH + INDEX_LENGTH FROM information_schema.TABLES"
@@ -118,6 +119,7 @@ class Queries:
     def __init__(
         self, lane: Lane | LanePool, *, consumer_name: str, queue_id: str, budget_s: float = CALL_TIMEOUT_S
     ) -> None:
+        # The reader adds these two parameters to each statement that uses them.
         self._rows = RowReader(lane, {"consumer_name": consumer_name, "queue_id": queue_id}, budget_s)
 
     async def event(self, event_id: str) -> StoredEvent | None:

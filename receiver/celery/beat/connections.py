@@ -1,6 +1,10 @@
 """MySQL transactions for the child process that runs Celery's scheduler under `receiver work --beat`.
 
 Celery's scheduler is synchronous, so these use blocking PyMySQL connections instead of the worker's async pool.
+
+Only one worker, the *leader*, runs the scheduler. It keeps renewing a *lease* in MySQL, and another worker takes over
+when that expires. The timeouts here are for a leader's child that is *frozen* (suspended) inside a transaction, whose
+locks would otherwise block the next leader.
 """
 
 from __future__ import annotations
@@ -39,7 +43,7 @@ _DATABASE_ERRORS: Final = ("DatabaseError", "InterfaceError")
 
 
 class _LazyWriter:
-    """A `BeatWriter` that only connects at its first statement.
+    """An open transaction of the scheduler (a `BeatWriter`) that only connects at its first statement.
 
     So the application's code before that statement may take longer than the idle timeout.
     """
@@ -60,7 +64,10 @@ class _LazyWriter:
             return list(cursor.fetchall())
 
     def write_task(self, row: dict[str, Any] | None, companion_writes: Sequence[CompanionWrite]) -> None:
-        """Execute the statements that belong with a task, and then insert its `row` into the outbox if there is one."""
+        """Send a task, by inserting its `row` (if there is one) into the outbox, the table of tasks to submit.
+
+        `companion_writes` are pairs of SQL and parameters that must commit with the task. They are executed first.
+        """
         for sql, values in companion_writes:
             self.execute(sql, values)
         if row is not None:

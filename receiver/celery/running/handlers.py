@@ -1,5 +1,8 @@
 """The handlers that a worker calls for the tasks of Orbit whose payloads are Celery messages.
 
+Here, a *handler* is a function that a worker registers with Orbit, the task queue, under a task's name and a *handler
+version*. It gets the task's payload, and returns its result or raises WorkerFailure. It is not a result handler.
+
 `Handlers.run` is the place to start reading: it takes an ordinary task from its payload to its result. The others run
 the body of an `exactly_once` task, and our internal tasks. `worker.tasks` registers them all.
 
@@ -8,6 +11,8 @@ its result, so that all of it commits together.
 
 An `exactly_once` task is one whose function (its *body*) runs inside the transaction that stores its result. An
 *announcement* is an internal task that runs Celery's hooks for an outcome afterwards, as for such a body.
+
+Each message runs inside `encrypted.track_run`: if the message is encrypted, so is all that its task stores and sends.
 """
 
 from __future__ import annotations
@@ -59,7 +64,12 @@ _log: Final = get_logger(__name__)
 
 
 class Handlers:
-    """The handlers for one Celery app. `keeps_value` names the tasks whose values an `on_success` function needs."""
+    """The handlers for one Celery app.
+
+    A task's return value is normally put into Orbit's result only for display, and is left out if it does not fit.
+    `keeps_value` names the tasks for which it must be there, because the application has an `on_success` function that
+    gets the value when the result is stored. `worker.tasks` fills this set.
+    """
 
     def __init__(self, celery: Any) -> None:
         self._celery = celery
@@ -67,7 +77,7 @@ class Handlers:
         self.keeps_value: set[str] = set()
 
     def run(self, payload: Raw, context: TaskContext) -> object:
-        """Run a message that has passed the checks of `worker.gate`, and return the result for Orbit.
+        """Run a message, and return the result for Orbit. `worker.gate` has checked its revocation and rate limit.
 
         An `exactly_once` task is not called here. Its message is *handed back* as the result, and the transaction that
         stores this result calls `run_body`.
@@ -82,23 +92,26 @@ class Handlers:
             # `effect_uncertain` does: it says that an earlier attempt may have had an effect.
             redelivered = context.effect_uncertain if task.rate_limit else context.attempt_number > 1
             execution = TaskExecution(task, message, redelivered=redelivered)
-            execution.receive()
+            execution.receive()  # sends Celery's signal `task_received`, or cancels the task if its message has expired
+            # Orbit runs tasks with the same concurrency key one at a time, but only if the key was sent with them. If
+            # the sender has left it out, this sends the message again with the key, and raises to end this run.
             execution.require_concurrency_key(context)
             # This must come after TaskExecution, which refuses a message whose content type the app does not accept.
             if find_exactly_once_task(self._celery, message) is not None:
+                # `needs_value` says whether Celery's result backend or a next step will get the body's return value.
                 return body.hand_back(task, message, payload, context.task_id, needs_value=execution.needs_value)
             value = execution.execute(context)
             return value if keeps_value else _json_copy_if_it_fits(task, value)
 
         with _waiting_for_mysql(task.backend, context), encrypted.track_run(message):
-            if not self.has_our_backend(task):
+            if not self.has_our_backend(task):  # Celery then writes the state and sends the next steps as it goes
                 return run_without_collecting(work, context)
             collector = OutcomeCollector(context.task_id, headers["id"], is_retry=context.retry_of is not None)
             return run_and_attach_outcome(work, collector, headers, context, keeps_value=keeps_value)
 
     def run_body(self, tx: SyncTransaction, event: Event) -> None:
         """Run an `exactly_once` task whose message `run` has handed back, in the transaction that stores it."""
-        enter_task(event.task_id, event.handler, event.labels)
+        enter_task(event.task_id, event.handler, event.labels)  # for the logs; `event.handler` is the task's name
         message = encrypted.mark_if_task_is_encrypted(
             self._celery, parse_and_decrypt_message(exactly_once.handed_back_payload(event))
         )
@@ -109,13 +122,14 @@ class Handlers:
     def announce(self, payload: Raw, context: TaskContext) -> object:
         """Run an announcement: Celery's hooks, signals and next steps for an outcome that Celery has not seen."""
         message = self._parse_message(payload)
-        # Tasks that are sent from here get keys that are derived from this task's key, not random ones. So another
-        # attempt of the announcement sends no callback twice.
+        # With ORIGIN set, the tasks that are sent from here get idempotency keys that are derived from this task's key,
+        # not random ones. So another attempt of the announcement sends no callback twice.
         ORIGIN.set(Origin(ANNOUNCE_HANDLER, context.key))
         task = self._task_of(message)
         with _waiting_for_mysql(task.backend, context), encrypted.track_run(message):
             if self.has_our_backend(task):
                 return announcing.run_with_backend(task, message, context)
+            # The message is that of the task that has ended, with its outcome in the further field `end`.
             AnnouncementRun(task, message).announce(message["end"])
         return None
 
@@ -138,14 +152,19 @@ class Handlers:
         return self._has_backend and isinstance(task.backend, backend.Backend)
 
     def _parse_message(self, payload: Raw) -> Message:
-        """Parse and decrypt a payload. Raises WorkerFailure."""
+        """Parse and decrypt a payload. Raises WorkerFailure.
+
+        A plain message is marked as encrypted if its task has that option, which the sender may not have known.
+        """
         with _translating_decryption_errors():
             return encrypted.mark_if_task_is_encrypted(self._celery, parse_and_decrypt_message(bytes(payload)))
 
     def _task_of(self, message: Message) -> Any:
         if (task := self._celery.tasks.get(message["headers"]["task"])) is None:
             raise WorkerFailure("TASK_NOT_LOADED", retryable=True)  # during a deploy, the next worker may have it
-        errbacks.intercept_inline_errbacks(task.backend)  # for each run, because each thread has its own backend
+        # Celery calls some errbacks inside the failed task, where our options such as `once` cannot work. This makes
+        # the backend send those as tasks. It is done for each run, because each thread has its own backend.
+        errbacks.intercept_inline_errbacks(task.backend)
         return task
 
 
@@ -157,6 +176,7 @@ def _json_copy_if_it_fits(task: Any, value: object) -> Raw | None:
     with suppress(Unfit, TooLarge):
         if not task.ignore_result and (text := text_of(value, _LIMITS)) is not None:
             copy = Raw(text.encode())
+            # Encryption makes the value longer, and it must still fit into the room that a result has.
             return (
                 None
                 if encrypted.is_encrypted_run() and max_ciphertext_length(len(copy)) > packing.AVAILABLE_BYTES
@@ -185,5 +205,5 @@ def _translating_decryption_errors() -> Iterator[None]:
 
 def _waiting_for_mysql(result_backend: Any, context: TaskContext) -> AbstractContextManager[None]:
     """Return a context in which sending tasks and storing states wait out a MySQL outage instead of failing."""
-    django_results.retry_during_outages(result_backend)
+    django_results.retry_during_outages(result_backend)  # only affects a backend of django-celery-results
     return outages.wait_during_task(context)

@@ -1,5 +1,9 @@
 """Put a wrapper between Celery's tracer and the task function that it calls. Celery has no hook there.
 
+The *tracer* is Celery's code around a task: it calls the task's function, and then stores the outcome and sends the
+next tasks. A wrapper can therefore change the function's outcome before Celery acts on it. The module `receipts` uses
+one to raise a cancellation again that the task has caught, and `aio_pool` to await a coroutine that it has returned.
+
 The tracer is the closure that `celery.app.trace.build_tracer` returns. It has the function in its free variable `fun`,
 whose cell this module overwrites.
 """
@@ -14,7 +18,8 @@ from functools import partial
 def wrap_task_function(tracer: Callable[..., object], around: Callable[[Callable[[], object]], object]) -> None:
     """Make a tracer call `around(call)`, where `call()` runs the task's function with its arguments.
 
-    This does nothing if a library has wrapped the tracer so that its closure cannot be found.
+    This does nothing if a library has wrapped the tracer so that its closure cannot be found. The task then runs
+    without `around`.
     """
     original = inspect.unwrap(tracer)
     if not inspect.isfunction(original) or "fun" not in original.__code__.co_freevars:

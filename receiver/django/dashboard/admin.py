@@ -1,5 +1,7 @@
 """Add the entry "Tasks" to Django's admin, which leads to the task dashboard.
 
+The admin only has entries and permissions for models, so `Tasks` is a placeholder model without a table.
+
 Django imports this module at its start, so the dashboard's pages are only imported by the first request for them.
 """
 
@@ -27,7 +29,8 @@ class _TasksAdmin(admin.ModelAdmin):  # type: ignore[misc]  # - Django ships no 
         view = self.admin_site.admin_view(require_http_methods(["GET", "HEAD", "POST"])(self._page))
         view = xframe_options_deny(view)
         for alias in connections:
-            # Changes commit on other connections, so a rollback for ATOMIC_REQUESTS would only lose their LogEntry.
+            # The dashboard's actions commit on connections of their own. A rollback for ATOMIC_REQUESTS would not undo
+            # them, but only remove their record (a LogEntry) from the admin's history.
             view = transaction.non_atomic_requests(alias)(view)
         return [path("", view, name="receiver_dashboard_tasks_changelist"), path("<str:page>", view)]
 

@@ -1,7 +1,10 @@
 """The SQL with which a sender creates the join of a Celery chord, and with which a worker reads it. No I/O.
 
-The *join* is the row that counts the tasks of the chord's header, its *members*. It belongs to a blocked row of the
-outbox, the *chord's task*, which is released when the header has finished, and then sends the chord's body.
+A chord is a group of tasks (its *header*) with a callback (its *body*). The *join* is the row that counts the tasks of
+the header, its *members*. It belongs to the *chord's task*, an internal task that waits as a blocked row in the outbox,
+the table of tasks to submit. That task is released when the header has finished, and then sends the body.
+
+A `CompanionWrite` is a pair of SQL and parameters, which the caller executes.
 
 The statements run in the application's transactions, which can have REPEATABLE READ. So each names its one row by the
 whole key, and locks no gap in which a receiver must write.
@@ -56,7 +59,10 @@ SELECT_MEMBERS: Final = (
 
 
 def as_blocked_row(row: dict[str, Any]) -> dict[str, Any]:
-    """Return the outbox row of a chord's task as blocked. Its members report themselves, so it needs no check.
+    """Return the outbox row of a chord's task as blocked.
+
+    The receiver periodically *checks* other blocked rows, in case it has missed the end of a task that they wait for.
+    A chord needs no check, because each member's result updates the join.
 
     The INSERT subtracts `head_start_s` from the present time to get `due_at`, which for a blocked row is the time of
     its next check. So a negative value puts that decades ahead.
@@ -79,5 +85,9 @@ def set_size(group_id: str, size: int) -> CompanionWrite:
 
 
 def add_member(group_id: str, member_id: str, run: int) -> CompanionWrite:
-    """Return the statement for `add_to_chord`. It does not lock the join's row, which would make results wait."""
+    """Return the statement for Celery's `add_to_chord`, by which a running member adds another one to its chord.
+
+    The new member is marked as `added`, and is not in the join's counts. So the statement does not lock the join's row,
+    which would make the results of other members wait.
+    """
     return _ADD_MEMBER, {"join_id": chord_join_id(group_id), "member_id": member_id, "run": run}

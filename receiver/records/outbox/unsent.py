@@ -4,6 +4,10 @@ An application commits its tasks into the outbox table, and Orbit does not know 
 it from there. So the lists take such tasks from here, with their labels, start times and Celery calls.
 `receiver.records.outbox.rows` reads the same rows without their requests.
 
+A row's *request* is the JSON that the relay submits, its *key* (`operation_key`) is the task's idempotency key, and
+`handler` is the task's name. A row is `waiting` for the relay, `blocked` until other tasks have finished, `submitted`,
+`refused` (set aside until somebody decides about it), or `discarded`.
+
 In the SQL, `$name` is a parameter. The rows of the receiver's queue (`$queue_id`) have one of two values in the column
 `queue_id`: that id, or an empty text if the row names no queue. A query by state reads only one of them, `$of_queue`.
 `$most` limits the number of rows. The column `due_at` is a row's place in the relay's order.
@@ -115,7 +119,10 @@ class UnsentTask(NamedTuple):
 
 
 class UnsentTasks:
-    """Reads the rows of one queue. The methods raise NotCommitted, and are safe to cancel."""
+    """Reads the rows of one queue, with a MySQL connection (a `Lane`) or a pool of them. Safe to cancel.
+
+    The methods raise NotCommitted if a query fails. They find no rows if the table is missing or may not be read.
+    """
 
     def __init__(self, lanes: Lane | LanePool, queue_id: str, budget_s: float) -> None:
         self._rows = RowReader(lanes, {"queue_id": queue_id}, budget_s)

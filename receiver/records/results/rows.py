@@ -1,14 +1,15 @@
 """The row formats of our Celery result backend (the table `receiver_results`), and the statements for them.
 
-This module only builds SQL and parameters. It does no I/O, and does not import Celery.
+This module only builds SQL and parameters. It does no I/O, and does not import Celery. A `CompanionWrite` is such a
+pair of SQL and parameters, which the caller executes.
 
 The key of a row is Celery's id and a `part`, which says what the row has:
 
 - The state of a task, or a saved group.
 - A *piece* of a content that is too large for one row or for a task's result. The state then only has a reference to
-  its pieces. Those of a task's outcome are written first, and mean nothing until the outcome commits.
-- A chord's own *copy* of a member's outcome. It needs one because another task can use the member's id before the chord
-  ends.
+  its pieces. The pieces of a task's outcome are written before it, and nothing refers to them until it commits.
+- A chord's own *copy* of the outcome of a member, one of the tasks that the chord's callback waits for. The chord needs
+  a copy because another task can use the member's id before the chord ends.
 
 A task's *outcome* is the final state that is written in the transaction which stores the task's result. A row is
 invisible to readers from `expires_at` on. From `due_at` on, pruning examines it, and either deletes it or moves
@@ -79,7 +80,8 @@ a later one of the same id, unless it is the first success."""
 WRITE_SECONDHAND_OUTCOME: Final = _INSERT_OUTCOME + _replace_if(
     f"{_NOT_OLDER} AND NOT {_HAS_SUCCESS} OR {_FIRST_SUCCESS}", *_OUTCOME_COLUMNS
 )
-"""The same for a state that does not come from the task's own run. It never replaces a success."""
+"""The same for a state that does not come from the task's own run, such as the failure that is reported for it after
+its worker has crashed. It never replaces a success."""
 
 _ENDED_MEANWHILE: Final = (
     "COALESCE(receiver_results.ended_at > SUBDATE(UTC_TIMESTAMP(6), INTERVAL %(age_us)s MICROSECOND), FALSE)"
@@ -87,8 +89,9 @@ _ENDED_MEANWHILE: Final = (
 )
 """True if an outcome was stored after the start of the run that is now writing a state, `age_us` microseconds ago.
 
-That run was given up, but is still going. If its progress replaced the outcome, the task would look unfinished for
-good. The outcome RETRY is excepted, because the next try will store another one.
+The task has then been declared over, although this run of its function still goes on. If its progress replaced the
+outcome, the task would look unfinished for good. The outcome RETRY is excepted, because the next try will store another
+one.
 """
 # Writes a state that is no outcome. As with Celery's Redis backend, it does not replace a success, unless that is
 # already due for pruning.
