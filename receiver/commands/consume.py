@@ -56,13 +56,14 @@ def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page:
             try:
                 # Look the subscription up unless it is configured. `unless` returns false if a signal comes first.
                 if settings.subscription_id or await shutdown.unless(find_subscription()):
+                    # While the loop is ready, `watched` tells systemd so, and sends the messages for its watchdog.
                     await consume(
                         settings, shutdown, http=http, page=page, while_ready=lambda _: systemd.watched(shutdown.drain)
                     )
             except Exception as error:
                 log_fatal_error(error, settings.subscription_id)
                 raise
-            return shutdown.hard.is_set()
+            return shutdown.hard.is_set()  # whether a second signal has arrived
 
     if run_or_exit(consume_until_signal()):
         fail("stopped by a second signal before the drain was complete", EXIT_FAILURE)

@@ -1,4 +1,4 @@
-"""Apply an operator's action (retry, resolve, start or cancel) to tasks, once `decisions` has had it confirmed.
+"""Apply an operator's action (retry, resolve, start or cancel) to tasks, after the operator has confirmed it.
 
 How a task is changed depends on where its state was decided: a run in Orbit, a result that could not be stored, or a
 row in the outbox table that Orbit does not have yet. See `receiver.observe.tasks.state.Location`.
@@ -10,6 +10,9 @@ A *run* is one task in Orbit; a retry by Celery or an operator makes a new one. 
 outcome by hand, if it needs a review because nobody knows whether it has done its work. To *start* one is to let it run
 without the tasks that it waits for. `task.facts` has what each place knows of a task: its `run`, its outbox row
 (`unsent`), and its entry in the dead-letter table (`refusal`).
+
+The `TaskReader` that has read the tasks also provides the connections for changing them: `client` is Orbit's client,
+`lanes` are connections to MySQL, and `quarantine` gives access to the dead-letter table.
 """
 
 from __future__ import annotations
@@ -128,6 +131,7 @@ async def _change_results(reader: TaskReader, action: Action, tasks: Sequence[Ta
 
 
 def _delivery_id(task: Task) -> str:
+    """Return the id under which Orbit delivers the task's result, from the dead-letter table or else from Orbit."""
     if task.facts.refusal is not None:
         return task.facts.refusal.delivery_id
     assert task.facts.run is not None
@@ -154,7 +158,7 @@ async def _change_outbox_rows(reader: TaskReader, action: Action, tasks: Sequenc
     released = [
         task for task in blocked if task.facts.flow and await change_blocked(reader.lanes, task.facts.flow.join)
     ]
-    # Other tasks may be waiting for the changed ones.
+    # Other tasks may be waiting for the changed ones, so bring their next periodic check forward.
     await repairs.check_soon(reader.lanes, [entries[task.ref].key for task in (*refused, *released)], queue_id)
     return [*waiting, *refused, *released]
 
@@ -167,7 +171,8 @@ async def _revoke(reader: TaskReader, tasks: Sequence[Task]) -> None:
     way.
     """
     queue_id = reader.settings.credentials.queue_id
-    # Only a Celery task has a `call`. It is revoked by Celery's id, and any other task by its idempotency key.
+    # Only a Celery task has a `call`. It is revoked by Celery's id, and any other task by its idempotency key, which is
+    # its `id`. Sorting makes two callers lock the rows in the same order.
     targets = sorted(
         revocations.make_target("id", task.labels.get(ID_LABEL, ""))
         if task.call

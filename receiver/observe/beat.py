@@ -29,7 +29,10 @@ MAX_LEADERLESS_S: Final = 60.0
 
 
 class BeatStore:
-    """Reads the lease and the entries of one receiver. The methods raise DatabaseError, and are safe to cancel."""
+    """Reads the lease and the entries of one receiver. The methods raise DatabaseError, and are safe to cancel.
+
+    `lanes` is a connection to MySQL or a pool of them. `scope` has the receiver's name and queue, and selects its rows.
+    """
 
     def __init__(self, lanes: Lane | LanePool, scope: Mapping[str, str], *, budget_s: float) -> None:
         self._lanes, self._scope, self._budget_s = lanes, scope, budget_s
@@ -39,7 +42,10 @@ class BeatStore:
         return await self._lanes.read(lambda tx: read_lease(tx, self._scope), budget_s=self._budget_s)
 
     async def entries(self, lease: Lease | None) -> list[BeatEntry]:
-        """Return the first entries by name. Without a lease there are none, and their table may be missing."""
+        """Return the schedule's entries, sorted by name and limited in number.
+
+        Without a lease there are none, and their table may be missing.
+        """
         if lease is None:
             return []
         return await self._lanes.read(lambda tx: read_entries(tx, self._scope), budget_s=self._budget_s)
@@ -81,6 +87,7 @@ def beat_problems(lease: Lease | None) -> Iterator[Problem]:
     """
     if lease is None:
         return
+    # `holder` is the leader, or the last one. `vacant_s` is negative while the lease is held.
     holder, vacant_s = lease.holder, (lease.now - lease.until).total_seconds()
     if vacant_s > MAX_LEADERLESS_S:
         failure = f", and {holder.failure}" if holder.failure else ""

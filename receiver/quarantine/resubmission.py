@@ -1,12 +1,19 @@
 """Resubmit the quarantined result of a former `exactly_once` task as an ordinary task.
 
-The worker of an `exactly_once` task only returns the payload as its result. The task's function, its *body*, runs
-later, in the transaction that stores this result. If a deploy removes the option meanwhile, no body is left to run, and
-the result ends up in the quarantine (the dead-letter table). `receiver quarantine` uses this module to run such work as
-an ordinary task instead.
+The worker of an `exactly_once` task only *hands back* the payload: it returns it as the task's result. The task's
+function, its *body*, runs later, in the transaction that stores this result. If a deploy removes the option meanwhile,
+no body is left to run, and the result ends up in the quarantine (the dead-letter table). `receiver quarantine` uses
+this module to run such work as an ordinary task instead.
 
-The result is stored like any other, but with a handler that submits the new task. The inbox accepts each event only
-once, so if another process still has the body, only one of the two commits.
+The result, an `Event`, is stored like any other, but with a result handler that submits the new task. The inbox accepts
+each event only once. So if a process with the old code runs the body at the same time, only one of the two commits.
+
+The task is either a Celery task, or one of the `App`, our own registry of tasks. A handed-back result tells which by
+its *versions*. For an App's task, they are the text "<task version> <payload version>". For a Celery task, they are one
+of the fixed tags in `CELERY_BODIES`.
+
+Apart from the result handler, two attributes have the name "handler": `event.handler` is the task's name, and
+`task.handler` is the task as a worker registers it, with its versions.
 """
 
 from __future__ import annotations
@@ -41,20 +48,23 @@ _REFUSAL: Final = "this is no result of an exactly_once task that the app now de
 
 
 def make_handler(app: App) -> OnResult:
-    """Return the handler that submits the tasks. It refuses a result for which `is_ready` is false."""
+    """Return the result handler that submits the tasks. It refuses a result for which `is_ready` is false."""
 
     async def resubmit(tx: Transaction, event: Event) -> None:
         if not is_ready(app, event):
             raise NotAllowed(_REFUSAL)
         payload = exactly_once.handed_back_payload(event)
         if (task := _find_task(app, event)) is not None:
-            version = (exactly_once.handed_back_versions(event) or "").partition(" ")[0]
-            await _submit(tx, event, task, decrypt_payload(version, payload))
+            # If the payload is encrypted, the task's version names the key. Otherwise, nothing is decrypted.
+            task_version = (exactly_once.handed_back_versions(event) or "").partition(" ")[0]
+            await _submit(tx, event, task, decrypt_payload(task_version, payload))
             return
         # It is none of the App's own tasks, so it is a Celery task, and the payload is its message.
         from receiver.celery.messages import conversion
 
         submission = conversion.build_submission(app.celery, conversion.parse_and_decrypt_message(payload))
+        # Write the task into the outbox. `with_payload_comparison` keeps the INSERT from failing if a row with this key
+        # exists, and only differs in its options.
         await tx.execute(build_insert(with_payload_comparison(build_row(*submission), submission.key)))
 
     return resubmit
@@ -73,7 +83,9 @@ async def _submit(tx: Transaction, event: Event, task: Task[Any, Any, Any], payl
         if has_room:
             labels.setdefault(successors.RESUBMITTED_KEY_LABEL, event.key)
         identifiers = {"key": event.key, "task_id": event.task_id, "queue_id": event.queue_id, "handler": event.handler}
-        # Write into the old key's outbox row that its stored success is not the real outcome.
+        # Write into the old key's outbox row that its stored success is not the real outcome. With RESUBMITTED, tasks
+        # that wait for the key go on waiting. UNFOLLOWED tells them that the new task cannot be traced without the
+        # label. With `is_final` false, the UPDATE leaves the row alone if it already points to a newer task.
         reason = successors.RESUBMITTED if has_room else successors.UNFOLLOWED
         await tx.execute(
             build_companion_statement((POINT_TO_TASK_TEXT, {**identifiers, "reason": reason, "is_final": False}))
@@ -94,7 +106,9 @@ async def find_ready_deliveries(app: App, quarantine: Quarantine) -> list[str]:
     Raises NotCommitted. Safe to cancel.
     """
     ready = []
+    # The quarantine can hold a few more than MAX_EVENTS, so the limit leaves room. The list has the last seen first.
     for entry in reversed(await quarantine.list_open(2 * MAX_EVENTS)):
+        # An event that cannot be parsed or decrypted is not ready.
         with suppress(InvalidJSON, InvalidValue, KeyMissing, Damaged):
             entry_and_text = await quarantine.read(entry.delivery_id)
             if entry_and_text is None:
@@ -117,14 +131,14 @@ def is_ready(app: App, event: Event) -> bool:
             app.celery, conversion.parse_and_decrypt_message(exactly_once.handed_back_payload(event))
         )
     task = _find_task(app, event)
-    return task is not None and task.body is None
+    return task is not None and task.body is None  # only a task with `exactly_once` has a `body`
 
 
 def _find_task(app: App, event: Event) -> Task[Any, Any, Any] | None:
-    """Return the app's task with the event's handler name and versions, or None.
+    """Return the App's task with the name and the versions that the event has, or None.
 
     A result has the versions of the task that handed it back. For an encrypted task, these include the id of the
-    encryption key.
+    encryption key, so `handler_for_key` adds that id to each task's own versions before they are compared.
     """
     versions = exactly_once.handed_back_versions(event) or ""
     key_id = key_id_in(versions)

@@ -34,6 +34,7 @@ class SessionSource:
         self.factory: Callable[[], Any] = factory
         self.is_scoped = isinstance(factory, scoped_session)
         self.is_async = isinstance(factory, async_sessionmaker)
+        # `called` finds the real function behind a partial or a callable object.
         if self.is_async and not inspect.iscoroutinefunction(called(function)):
             raise TypeError(f"once: {name_of(function)} must be an async def, because it has an async_sessionmaker")
         self.signature: inspect.Signature | None = None
@@ -46,7 +47,10 @@ class SessionSource:
     def extract_passed_session(
         self, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
-        """Return the session that the caller has passed, or None, and the other arguments."""
+        """Return the session that the caller has passed, or None, and the other arguments.
+
+        A session that the caller passes counts as the caller's own open transaction, which `once` must not commit.
+        """
         if self.is_scoped:
             return None, args, kwargs
         position = self._position

@@ -47,7 +47,11 @@ _EVENT_TYPE_BY_STATE: Final = {RULES[name].state: name for name in sorted(RESULT
 
 
 class Submitted(NamedTuple):
-    """A task in the outbox. `payload` is decrypted. `task` is the whole request as it is stored, with its options."""
+    """A task in the outbox.
+
+    `key` is its idempotency key, and `handler` is the task's name, not a result handler. `payload` is decrypted. `task`
+    is the whole request as it is stored, with its options.
+    """
 
     key: str
     handler: str
@@ -103,6 +107,8 @@ async def apply(
 ) -> Outcome:
     """Store the event and commit the handler's rows, as a receiver does. Return "applied", "duplicate" or "stale".
 
+    "duplicate" means that this event was stored before, and "stale" that one with a higher `task_version` was.
+
     Creates the receiver's tables if the database has none. If the handler fails, everything is rolled back, and its own
     exception is raised. A write through another connection causes a HandlerWarning. The only default of `dsn` is
     Django's test database, so that a test cannot write to that of a real receiver by accident. Safe to cancel, like
@@ -116,11 +122,12 @@ async def apply(
     database, mistakes = DSN.parse(dsn, source="dsn"), load_mistakes(os.environ)
     with suppress(AlreadyInstalled):
         await init(database)
-    # MySQL must wait for a handler that takes its time, as in a debugger.
+    # A Lane is a managed connection to MySQL, and `times` are its timeouts. They must allow for a handler that takes
+    # its time, as in a debugger.
     times = LaneTimes(statement_s=timeout_s) if timeout_s > STORE_TIMEOUT_S else DEFAULT_TIMES
     try:
         async with Lane(database, times, name="receiver-testing") as lane:
-            on_result = Handler(handler, mistakes, name)
+            on_result = Handler(handler, mistakes, name)  # the user's function, in the form that the Store calls
             store = Store(lane, consumer_name=name, queue_id=event.queue_id, on_result=on_result)
             return (await store.apply(event, budget_s=timeout_s)).outcome
     except HandlerFailed as failed:
@@ -166,6 +173,6 @@ def submitted_sync(*, dsn: str | None = None) -> list[Submitted]:
 def _submitted_from_row(key: str, request: str, queue_id: str) -> Submitted:
     task = decode_request(request, queue_id)
     payload = bytes(task.payload)
-    if task.payload_version == CELERY:
+    if task.payload_version == CELERY:  # the payload is a Celery message
         return Submitted(key, task.handler, decrypt_message(msgspec.json.decode(payload)), task)
     return Submitted(key, task.handler, msgspec.json.decode(decrypt_payload(task.handler_version, payload)), task)

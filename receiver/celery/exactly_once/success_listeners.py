@@ -59,6 +59,7 @@ def log_after_commit(request: Any, value: object, runtime_s: float) -> None:
     context = copy_context()  # the log record takes the task's name from the context variables
 
     def log(ending: TransactionOutcome) -> None:
+        # `committed` is about the whole transaction, and `succeeded` about this one call of a body in it.
         if ending.committed and call.succeeded:
             context.run(trace.info, trace.LOG_SUCCESS, fields)
 

@@ -1,7 +1,9 @@
 """Run a Celery task whose app does not use our result backend, and make the result that the worker reports to Orbit.
 
-Celery itself writes such a task's state and sends its next steps while it runs. So unlike with our backend, the result
-carries no collected outcome, and is normally just the task's return value.
+With our backend, the worker *collects* what Celery writes when a task ends: its state, and its next steps, such as the
+rest of a chain. This *outcome* travels in the result, and commits when the receiver stores that. With another backend,
+Celery itself writes the state and sends the steps while the task runs. So nothing is collected, and the result is
+normally just the task's return value.
 """
 
 from __future__ import annotations
@@ -18,17 +20,22 @@ from receiver.flows.outcome import TaskOutcome, build_result
 
 
 def run_without_collecting(work: Callable[[], object], context: TaskContext) -> object:
-    """Call `work`, and return its value or raise its failure. Both are encrypted if the task is."""
+    """Call `work`, which runs the task, and return its value or raise its failure. Both are encrypted if the task is.
+
+    `work` raises Withdrawn if the run has ended without a success or a failure. With one of `NON_FINAL_CODES`, the task
+    has sent its own retry, or was ignored or requeued. Orbit normally records that as a cancellation.
+
+    But if an earlier attempt has crashed (`effect_uncertain`), Orbit holds any result but a success for an operator's
+    review, although the retry goes on with the work. To avoid that review, this function can report a success instead.
+    """
     try:
         return _run_encrypted(work, context.task_id) if encrypted.is_encrypted_run() else work()
     except Withdrawn as stop:
-        # The run has ended without a success or a failure. With one of `NON_FINAL_CODES`, the task has sent its own
-        # retry, or was ignored or requeued, and Orbit normally records that as a cancellation. But if an earlier
-        # attempt has crashed (`effect_uncertain`), Orbit holds any result but a success for an operator's review,
-        # although the retry goes on with the work. So report a success instead, with fields that mark it as continued.
-        # A receiver of release 0.6.0 would refuse such a result. That is why this is limited to tasks that have used
-        # `once`: no such receiver runs an app with them.
+        # A receiver of release 0.6.0 would refuse such a success. So it is limited to tasks that have called `once`,
+        # our decorator for writes that commit only once: no such receiver runs an app with these tasks.
         if context.effect_uncertain and stop.code in NON_FINAL_CODES and receipts.has_used_once():
+            # The outcome is empty, because the receiver has nothing to write for Celery. The fields mark the result as
+            # `continued`, so that the receiver does not take it for the task's real success.
             return build_result(TaskOutcome(), context.task_id, **continuation_fields(stop))
         raise
 
@@ -36,8 +43,8 @@ def run_without_collecting(work: Callable[[], object], context: TaskContext) -> 
 def _run_encrypted(work: Callable[[], object], task_id: str) -> object:
     """Call `work`, and encrypt its value or its failure.
 
-    An `exactly_once` task only returns its own payload here, to be run later in the transaction that stores this
-    result. That value is passed on as it is.
+    The function of a task with the option `exactly_once` does not run here, but later, in the transaction that stores
+    this result. For such a task, `work` only *hands back* the task's payload, and that value is passed on as it is.
     """
     with encrypting_failures(task_id):
         value = work()

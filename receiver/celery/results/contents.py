@@ -1,6 +1,7 @@
 """Encode a serialized Celery result as ASCII text for the column `content` of `receiver_results`, and back. No I/O.
 
-A content is plain JSON, or has a prefix which says that it is base64 or a ciphertext. Stored rows have these formats.
+A content is plain JSON, or has a prefix which says that it is base64 or a ciphertext. Existing rows have these
+formats, so every later release must still read them.
 """
 
 from base64 import b64decode, b64encode
@@ -29,5 +30,5 @@ def decode_content(content: str) -> str | bytes:
 
 
 def has_ciphertext(content: str) -> bool:
-    """Whether a whole content is encrypted."""
+    """Whether a content is encrypted. If it is stored in several rows, the caller must join these pieces first."""
     return content.startswith(_ENCRYPTED_PREFIX)

@@ -39,11 +39,12 @@ class WaitHint:
         if self._is_written or len(result_ids) > _MAX_IDS or time.monotonic() < WaitHint._paused_until:
             return
         self._is_written = True
-        pool = own_connection.get_pool()
+        pool = own_connection.get_pool()  # its connections commit independently of the caller's transaction
         try:
             # `own_connection.commit` would retry during an outage of MySQL, which a hint is not worth, so call the pool
             # directly. As there, the empty context hides this write from the guard that forbids a result handler to use
-            # another connection. The argument None means that no task is inserted, only the hints.
+            # another connection. The argument None means that no task is inserted, only the hints, and OperationalError
+            # is the class that `send` raises if MySQL fails.
             Context().run(pool.send, None, OperationalError, [write_awaited(result_ids)])
         except (OperationalError, pool.error):
             WaitHint._paused_until = time.monotonic() + _PAUSE_AFTER_FAILURE_S

@@ -3,6 +3,10 @@
 An eager call then awaits an `async def` task, lets an encrypted task pass its encryption on to the tasks that it sends,
 and gives a transaction to a task with the option `exactly_once` and the parameter `tx`. In a worker, such a task gets
 the transaction that stores its result. The module `eager_hook` wraps `apply`, so that it enters `eager_call`.
+
+`awaiting.prepare_task` and `awaiting.prepare_hooks` wrap an async task and its async hooks, such as `on_success`, so
+that Celery's call runs their coroutines to the end. During the call, the context variable `EAGER_TASK_NAME` has the
+task's name. It tells those wrappers that the call is eager, and `_with_tx` which task gets a transaction.
 """
 
 from __future__ import annotations
@@ -68,8 +72,11 @@ def _warn_before_commit(name: str) -> None:
     """Warn if a task runs eagerly while its sender has an open transaction. A worker would only run it afterwards.
 
     The task cannot be put off until the commit, because `.delay()` returns its outcome. A sender has such a transaction
-    in two cases: inside `with joining(session):`, which is the `block`, and inside `once(session=...)`, which defers
-    its tasks until its COMMIT.
+    in two cases:
+
+    - It is inside `with joining(session):`, the `block` that makes tasks commit with a session of SQLAlchemy. Each
+      block warns only once.
+    - It is a function with `@once(session=...)`, which runs in one transaction, and defers its tasks until the COMMIT.
     """
     if (block := blocks.current_block()) is None:
         if is_deferring_tasks():
@@ -88,8 +95,8 @@ def _prepare_all_tasks(celery: Any) -> None:
         _prepared_tasks.add(task)
         awaiting.prepare_task(task)
         if is_exactly_once(task) and takes_tx(task.run):
-            name = awaiting.function_attribute_of(task)
-            setattr(task, name, _with_tx(task.name, getattr(task, name)))
+            attribute = awaiting.function_attribute_of(task)  # "run", unless `autoretry_for` has moved the function
+            setattr(task, attribute, _with_tx(task.name, getattr(task, attribute)))
 
 
 def _with_tx(name: str, function: Callable[..., object]) -> Callable[..., object]:

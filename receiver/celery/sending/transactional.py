@@ -39,8 +39,9 @@ def is_transactional(celery: Any, name: str, call_option: object = None) -> bool
 def is_transactional_send(callback: object) -> bool:
     """Whether a callback of Django's `on_commit` only sends a transactional task, as that of `delay_on_commit` does.
 
-    Such a callback is a partial of the task's `delay` or `apply_async`. `once` calls it before its COMMIT instead of
-    after it, so that the task commits with the function's rows, and no crash can fall between the two.
+    Such a callback is a partial of the task's `delay` or `apply_async`. The decorator `once`, which runs a function
+    in a transaction, calls it before the COMMIT instead of after it. So the task commits with the function's rows, and
+    no crash can fall between the two. This only applies to the `celery_apps`, which are those that use our transport.
     """
     if not isinstance(callback, partial) or not isinstance(task := getattr(callback.func, "__self__", None), Task):
         return False

@@ -49,11 +49,12 @@ _RETENTION_WITHOUT_WORKER: Final = Check(
 async def diagnose_first_time(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     """Yield the result of each check."""
     yield _NO_ORBIT
-    for check in check_ignored_settings(None):
+    for check in check_ignored_settings(settings=None):  # without an Orbit, there are only environment variables
         yield check
     # This variable says how long message ids are kept. Only `receiver work` deletes them, and it needs an Orbit.
     if unless_blank(variables, MESSAGES_VARIABLE):
         yield _RETENTION_WITHOUT_WORKER
+    # A Lane is a managed connection to MySQL.
     async with Lane(load_dsn(variables), name="receiver-doctor") as lane:
         # Unsuitable server settings are only warnings here, because `first_time` itself does not refuse to run on them.
         problems = await lane.read(partial(check_settings, requirements=Requirements()), budget_s=CALL_TIMEOUT_S)
@@ -62,6 +63,7 @@ async def diagnose_first_time(variables: Mapping[str, str]) -> AsyncIterator[Che
         if not problems:
             yield Check(CheckState.OK, "server")
         yield await _check_messages_table(lane)
+        # If the application wrote to a table without transactions, a rollback would undo the id but keep that write.
         if tables := await lane.read(tables_without_rollback, budget_s=CALL_TIMEOUT_S):
             yield Check(CheckState.WARNING, "your function", f"MySQL cannot roll back changes of {tables}", USE_INNODB)
 

@@ -1,11 +1,14 @@
 """Describe stalled flows and failing internal tasks to an operator, with the commands that help. No I/O.
 
-A flow is a chord's callback or a task with `after`. It is stalled if no unfinished ("live") task can still bring it
-forward. An internal task is one that we run on Celery's behalf, for example to send a chord's callback. The other
-modules of this package find both, and `receiver.observe.survey` calls this one.
+A *flow* is a task that waits in the outbox table until other tasks, its *members*, have ended: the callback of a Celery
+chord, or a task with the option `after=[keys]`. Its *join* is the row that counts the members, and `join.key` is the
+waiting task's key in the outbox. A flow is stalled if no unfinished ("live") task can still bring it forward.
+
+An *internal task* is one that we run on Celery's behalf, for example to send a chord's callback. The other modules of
+this package find both kinds of trouble, and `receiver.observe.survey` calls this one.
 
 A stall that the database proves is `urgent`, and makes `receiver status` exit with 1. Any other is a warning, which
-only changes the one-sentence verdict.
+only changes the *verdict*, the sentence that sums up the status.
 """
 
 from __future__ import annotations
@@ -30,7 +33,10 @@ _MANUAL_SECTION: Final = "Stalled flows"
 
 
 def stall_problems(stalls: StallReport) -> Iterator[Problem]:
-    """Yield a problem or a warning for each stalled flow, and a warning if some were not checked."""
+    """Yield a problem or a warning for each of the first stalled flows, and a warning that counts the others.
+
+    If some flows could not be checked, `stalls.unchecked` says why, and becomes a further warning.
+    """
     for stalled in stalls.stalled[:MAX_NAMED]:
         yield _stalled_chord_problem(stalled) if stalled.flow.chord else _stalled_task_problem(stalled)
     if more := len(stalls.stalled[MAX_NAMED:]):
@@ -50,6 +56,13 @@ def stall_problems(stalls: StallReport) -> Iterator[Problem]:
 
 
 def _stalled_chord_problem(stalled: StalledFlow) -> Problem:
+    """Describe a stalled chord, with one of three explanations.
+
+    - `stalled.member` is the id of a member that has raised Celery's Ignore, and so has not reported to the chord.
+    - With `may_be_sending`, the database does not prove that all members were sent. Outside of a transaction, they are
+      sent one by one, and no row says whether the sender is still alive.
+    - Otherwise, all members were sent, and one of them will never report. Only this case is certain.
+    """
     flow = stalled.flow
     if stalled.member:
         reason = (
@@ -77,6 +90,7 @@ def _stalled_chord_problem(stalled: StalledFlow) -> Problem:
 
 
 def _stalled_task_problem(stalled: StalledFlow) -> Problem:
+    """Describe a task with `after`. Here, `stalled.member` is the key of a member whose result will never come."""
     flow, key = stalled.flow, shell_arguments(stalled.flow.join.key or "")
     return Problem(
         source="outbox",
@@ -90,7 +104,7 @@ def _stalled_task_problem(stalled: StalledFlow) -> Problem:
 
 
 def cancelled_chord_problem(chord: CancelledChord) -> Problem:
-    """Describe a complete chord whose callback is not sent."""
+    """Describe a chord whose members have ended, but whose internal task for sending the callback was cancelled."""
     return Problem(
         source="Orbit",
         title=f"No live task leads to the chord {chord.join.id.removeprefix(CHORD_PREFIX)}",
@@ -128,6 +142,11 @@ def internal_task_note(failing: FailingInternalTask) -> str:
 
 
 def _describe_internal_task(run: FoundTask) -> str:
+    """Name an internal task and, if it is known, the application's Celery task for which it works.
+
+    `run` is Orbit's record of the internal task. In it, `task.handler` is that task's name, and `call` describes the
+    Celery task, whose id is in the label ID_LABEL.
+    """
     task, call = run.task, run.call
     subject = f" for {call.name} ({task.labels.get(ID_LABEL)})" if call and call.name else ""
     return f"The internal task {task.handler}{subject}"

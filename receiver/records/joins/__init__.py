@@ -1,9 +1,18 @@
 """The SQL for the tables `receiver_joins` and `receiver_members`, which say what a blocked row of the outbox waits for.
 
-A task with `after`, or the body of a Celery chord, is blocked until other tasks have finished. Those are the *members*
-of its *join*, which counts them. A join is `unknown` if members of a chord have ended before the chord was written, and
-`held` if a member has failed or is missing, so that an operator is needed. `released` means that the blocked task may
-be sent, and `closed` that nobody needs the members any more. These are the transitions:
+The outbox is the table from which tasks are submitted to Orbit. A task with the option `after=[keys]`, or the callback
+of a Celery chord, is blocked there until other tasks have finished. Those are the *members* of its *join*, the row that
+counts them. A join has one of these states:
+
+    unknown    members of a chord have ended before the chord was written
+    waiting    the blocked task waits for its members
+    held       a member has failed or is missing, so the task waits until it succeeds after all, or an operator decides
+    failed     all members of a chord have ended, but not all have succeeded
+    ready      the task could be released, but another transaction had locked its row; a periodic check tries again
+    released   the task is not blocked any more, and may be sent
+    closed     nobody needs the members any more
+
+These are the transitions:
 
     unknown -> waiting <-> held      only with `after` does a join stay held when all members have ended
     waiting, held -> failed          only a chord

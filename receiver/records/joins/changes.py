@@ -1,12 +1,14 @@
 """The SQL that locks and writes joins and their members, in the caller's transaction.
 
-A *join* is the row that counts the tasks, its *members*, for which a chord or a task with `after` waits.
-That task is a blocked row of the outbox until it is *released*. `receiver.flows` decides what to write. The functions
-are safe to cancel.
+A *join* is the row that counts the tasks, its *members*, for which another task waits. That is the callback of a
+Celery chord, or a task with the option `after=[keys]`. Until it is *released*, the waiting task is a blocked row of the
+outbox, the table from which tasks are submitted. The join's `operation_key` and `queue_id` name that row.
+`receiver.flows` decides what to write. The functions are safe to cancel.
 
-A join has `size` members, which `succeeded`, `failed` and `missing` (from the outbox) count. With `any_end`, a member
-that has failed counts like one that has succeeded. `run` grows each time that the join's id is used again, and only the
-members with the same `run` count. The state `unknown` means that members of a chord have ended before it was written.
+A join has `size` members. The columns `succeeded`, `failed` and `missing` count them by state, and a member is missing
+if the outbox has no task with its key. With `any_end`, a member that has failed counts like one that has succeeded.
+`run` grows each time that the join's id is used again, and only the members with the same `run` count. The state
+`unknown` means that members of a chord have ended before the chord was written.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -32,6 +34,8 @@ _CREATE_UNKNOWN: Final = RepeatedRow(
         " AS new ON DUPLICATE KEY UPDATE join_id = new.join_id"
     )
 )
+# New counts alone do not move `changed_at`; only a new state does. MySQL assigns from left to right, so the IF still
+# sees the old state.
 _SAVE: Final = sql(
     "UPDATE receiver_joins SET succeeded = $succeeded, failed = $failed, missing = $missing,"
     " changed_at = IF(state = $state, changed_at, UTC_TIMESTAMP(6)), state = $state WHERE join_id = $id"

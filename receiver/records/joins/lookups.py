@@ -1,10 +1,12 @@
 """The queries that read joins and members without locks: for counting, for the dashboard and commands, and for pruning.
 
-A *join* is the row that counts the tasks, its *members*, for which a chord or a task with `after` waits as a blocked
-row of the outbox. If its id is used again, its `run` grows, and only the members of that run count.
+A *join* is the row that counts the tasks, its *members*, for which another task waits. That is the callback of a
+Celery chord, or a task with the option `after=[keys]`. It waits as a *blocked* row of the outbox, the table from which
+the *relay* submits tasks to Orbit. If a join's id is used again, its `run` grows, and only that run's members count.
 
 In the SQL, `j` is a join, `m` a member, `o` a row of the outbox, and `v` a task's view, which has its last stored
-state. An empty `queue_id` means that the sender has named no queue.
+state. `operation_key` is the idempotency key of an outbox row, or in a join that of its blocked row. An empty
+`queue_id` means that the sender has named no queue, and `chosen_queue_id` is then the one to which the task was sent.
 
 A member's id is its task's idempotency key for `after`, and Celery's task id for a chord. The prefix of a join's id
 tells the two kinds apart. A member is PENDING until its task has ended, or MISSING if the outbox has no row for its
@@ -57,7 +59,7 @@ BY_KEY: Final = sql(
     f" FROM (SELECT * FROM {_JOINS_IN_STATE} ORDER BY changed_at DESC LIMIT {MAX_CHORDS_SEARCHED}) AS j"
     " WHERE j.operation_key IN ($keys)"
 )
-"""Searches only the newest joins in a state for those of some outbox rows."""
+"""The joins of the outbox rows with the keys `$keys`. Only the newest joins in the state `$state` are searched."""
 COUNT_IN_STATE: Final = sql(f"SELECT COUNT(*) FROM (SELECT 1 FROM {_JOINS_IN_STATE} LIMIT $most) AS found")
 NEWEST_IN_STATE: Final = sql(
     f"SELECT {_JOIN_COLUMNS}, o.operation_key IS NOT NULL, {IS_CANCELLED}"
@@ -91,7 +93,7 @@ JOINS_WAITING_FOR: Final = sql(
     " FORCE INDEX (PRIMARY) ON o.operation_key = m.member_id AND o.queue_id IN ($queue_id, '')"
     f" WHERE m.member_id IN ($keys) AND j.state IN ('waiting', 'held') AND {_IS_AFTER_IN_QUEUE}"
 )
-"""The joins with `after` that wait for any of some keys, with the state of each key's own outbox row."""
+"""The joins with `after` that wait for any of the tasks in `$keys`, with the state of that task's own outbox row."""
 KEYS_WAITING_FOR: Final = sql(
     f"SELECT j.operation_key FROM {_MEMBERS_WITH_JOINS}"
     f" WHERE m.member_id = $key AND j.state IN ('waiting', 'held') AND {_IS_AFTER} LIMIT $most"
@@ -101,7 +103,7 @@ _MEMBERS_AMONG_IDS: Final = (
     f"SELECT DISTINCT m.member_id FROM {_MEMBERS_WITH_JOINS} AND j.run = m.run WHERE m.member_id IN ($ids)"
 )
 MEMBERS_OF_AFTER: Final = sql(f"{_MEMBERS_AMONG_IDS} AND {_IS_AFTER_IN_QUEUE}")
-"""Those of some ids that are members of a join with `after`. The next query asks the same for chords."""
+"""Those of the ids in `$ids` that are members of a join with `after`. The next query asks the same for chords."""
 MEMBERS_OF_CHORDS: Final = sql(
     f"{_MEMBERS_AMONG_IDS} AND LEFT(m.join_id, {len(CHORD_PREFIX)}) = '{CHORD_PREFIX}' AND j.state <> 'closed'"
 )
@@ -132,8 +134,9 @@ OPEN_MEMBERS: Final = sql(
 )
 """The members that have not succeeded, each with the state of its outbox row and of its view, to update the joins.
 
-A pending member is only returned if there may be news: it has a stored result, or its outbox row is gone, refused or
-discarded, or has a `reason`.
+A pending member is only returned if there may be news: it has a stored result, or its outbox row is gone, refused (set
+aside) or discarded (given up), or has a `reason`. That column says why a try to submit the row has failed, or what an
+operator has done with a result that could not be stored, such as discarding it.
 """
 FIRST_PENDING_MEMBERS: Final = sql(
     "SELECT j.join_id, o.operation_key, o.task_id FROM receiver_joins AS j FORCE INDEX (PRIMARY)"
@@ -180,8 +183,8 @@ async def fetch_by_ids_or_keys(
 ) -> list[Join]:
     """Like `fetch_by_ids`, but also search the newest joins in these states for those with `large_keys`.
 
-    Those are the keys of chords with a large body. Their outbox rows only refer to a message that is stored elsewhere,
-    and so do not name their joins.
+    Those are the keys of chords whose callback has a large message. Their outbox rows only refer to that message, which
+    is stored elsewhere, and so do not name their joins.
     """
     joins = await fetch_by_ids(rows, ids)
     for state in states:

@@ -1,5 +1,8 @@
 """Compute the order in which the relay sends the outbox's rows, and how late a waiting row is. No I/O.
 
+The outbox is the table of tasks that an application has committed, and the *relay* is the loop in each receiver that
+submits them to Orbit.
+
 Relays of all releases send the rows in the order of `due_at`. A new row is due at once, so priority is expressed by
 backdating it: its `due_at` lies before its `created_at` by a *head start*. That is the sum of two parts:
 
