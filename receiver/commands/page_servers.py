@@ -43,7 +43,8 @@ def make_dashboard_server(address: Address | None, *, has_buttons: bool) -> Serv
     """Return the function that serves the dashboard of `receiver work`, or None without an address.
 
     Buttons change tasks, so they need a password even on a loopback address, which any local program can reach.
-    `has_buttons` without an address is no error, because all workers may share that variable while only one has a page.
+    `has_buttons` without an address is no error, because all workers may share the variable RECEIVER_PAGE_BUTTONS,
+    while only one of them has a page.
     """
     if address is None:
         return None

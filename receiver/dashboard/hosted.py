@@ -35,12 +35,13 @@ class ServerError(NamedTuple):
 def respond(
     request: PageRequest, read_variables: Callable[[], Mapping[str, str]], *, waited_s: float = 0
 ) -> Fragment | Page | ServerError:
-    """Return the page, or why there is none. This blocks. `waited_s` counts towards the request's time limit.
+    """Return the page, or why there is none. This blocks.
 
     No exception may reach the framework. Its reports show local variables, and ours have the password and the token.
 
     A `Fragment` is HTML that the caller must put into its layout. A `Page` is a finished response, such as a redirect.
-    `read_variables` returns the environment variables with the receiver's settings.
+    `read_variables` returns the environment variables with the receiver's settings. `waited_s` is how long the request
+    has already waited for a thread, which counts towards its time limit.
     """
     try:
         separate_loops()  # under gevent, lets each greenlet run an event loop of its own

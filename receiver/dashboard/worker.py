@@ -1,7 +1,13 @@
 """Serve the dashboard from inside a worker, at the address of `receiver work --page`.
 
 The same server also has the receiver's diagnostic pages (`receiver.observe.page`), to which the dashboard links. All
-pages run on the worker's event loop, so a `Share` limits how much of its time they can take from the real work.
+pages run on the worker's event loop, so a `Share` limits how much of its time they can take from the real work. It
+measures a page's CPU time between two awaits, and pauses the page when the share is used up.
+
+`receiver.dashboard.site` has the dashboard's views, which do not depend on a server. For a request, `site.respond`
+returns either a `Page`, which is a finished HTTP response such as a redirect, or content that must still be rendered
+and put into an HTML frame. `PageData` has the settings and the pages' own MySQL connections (`lanes`), and its
+`monitor` runs the worker's readiness checks. `Access` has the server's address, password and CSRF token.
 """
 
 from __future__ import annotations
@@ -84,7 +90,7 @@ class Dashboard:
             may_change=has_buttons,
             read_only_reason="" if has_buttons else _NO_BUTTONS,
             csrf=(CSRF_FIELD, self._access.csrf) if has_buttons else ("", ""),
-            machinery=self._diagnostic_links,
+            machinery=self._diagnostic_links,  # the dashboard's page "The machinery" shows these links
         )
 
     async def _make_page(self, page_request: PageRequest) -> Page:

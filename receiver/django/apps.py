@@ -2,6 +2,9 @@
 
 Every process of the project imports this module, including web servers. So the larger modules are only imported by the
 hooks that need them.
+
+A *handler* is the project's function that the receiver calls for each task's result (an *event*), inside the
+transaction that stores the event. That transaction is on the receiver's own connection, not on Django's.
 """
 
 from __future__ import annotations
@@ -63,7 +66,11 @@ def _create_tables_first(sender: AppConfig, using: str, plan: Sequence[tuple[Any
 
 
 def _share_transaction(call: CallScope, earlier_calls: Sequence[CallScope]) -> Awaitable[None]:
-    """Before each call of the handler, route Django's ORM to the event's transaction; see `receiver.django.lending`."""
+    """Before each call of the handler, route Django's ORM to the event's transaction; see `receiver.django.lending`.
+
+    A `CallScope` has the state of one call. One transaction can store many events, and `earlier_calls` are those of its
+    finished calls that have callbacks waiting for its commit or rollback.
+    """
     return _install_sharing()(call, earlier_calls)
 
 
@@ -78,6 +85,7 @@ def _install_sharing() -> Callable[[CallScope, Sequence[CallScope]], Awaitable[N
 def _refuse_statements_in_atomic() -> None:
     """Raise TypeError if the statement of `outbox.task` is built inside `atomic`.
 
+    `receiver.outbox.task` returns a SQLAlchemy INSERT that sends a task, and runs this check unless a handler calls it.
     Django cannot execute that statement, and on another connection it would not commit with the block.
     """
     if connections[database_alias()].in_atomic_block:

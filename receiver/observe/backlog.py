@@ -7,6 +7,9 @@ and `receiver.observe.problems` decides what is wrong with it.
 A delivery is PENDING while it waits for a receiver, and LEASED while one has it or it waits out a delay. Its *cause* is
 the text with which a receiver has reported its last failure. The cause RETRYING is no failure: the task has asked for a
 later retry itself. So such deliveries do not count as failing or as behind.
+
+The receiver also copies an event that it refuses into its *quarantine*, a dead-letter table in its own database. An
+operator can *discard* the event there, which means to give it up. Orbit does not know that until the next attempt.
 """
 
 from __future__ import annotations
@@ -90,6 +93,7 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
     }
     waiting = [delivery for page in first_pages.values() for delivery in page.deliveries]
     expired = await list_deliveries_in_state(client, subscription_id, DeliveryState.EXPIRED)
+    # Orbit counts the failed deliveries in a group for each cause. A server ("node") that is too old for it gives None.
     failures = await none_if_unsupported(client.list_failures(subscription_id))
     discarded: set[str] = set()
     with suppress(DatabaseError, TimeoutError):  # an unavailable database must not hide what Orbit says
@@ -101,6 +105,7 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
 
     given_up = Counter(delivery_cause(delivery, discarded) for delivery in expired)
     failed_groups = [group for group in failures.causes if group.cause != RETRYING] if failures else []
+    # `group.waiting` leaves out the EXPIRED deliveries, so none is counted twice.
     failing = given_up + Counter({group.cause: group.waiting for group in failed_groups})
     # Orbit only learns of a discard in the quarantine at the next attempt, and until then counts the delivery under its
     # old cause. Move it to DISCARDED here.

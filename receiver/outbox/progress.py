@@ -1,7 +1,8 @@
 """`TaskResult`, which an application gets from `task.result(key)`. No I/O.
 
-It is built from the rows of the query in `receiver.records.outbox.progress`: the task's row in the outbox, joined with
-its last stored result.
+`key` is the task's idempotency key. The result is built from the rows of the query in
+`receiver.records.outbox.progress`. Each is the task's row in the outbox (the table of tasks that the application has
+sent), joined with its last stored *event*, in which Orbit has reported the task's outcome.
 """
 
 from __future__ import annotations
@@ -27,8 +28,8 @@ class TaskResult(Generic[R]):
     """What the application's own tables say about a task.
 
     A PENDING task has no stored result yet; it may wait, or run. REFUSED and DISCARDED mean that its row in the outbox
-    was set aside or given up, and is not being submitted. `result` is what the function has returned, and None in any
-    other state than SUCCEEDED.
+    is not being submitted: a refused row waits for an operator's decision, and a discarded one was given up. `result`
+    is what the function has returned, and None in any other state than SUCCEEDED.
     """
 
     key: str
@@ -43,7 +44,8 @@ def build_task_result(key: str, rows: Iterable[Sequence[Any]], decode: Callable[
 
     `decode` turns the event of a success into the function's return value. Its exceptions are raised.
     """
-    # A key can have several rows. Take the one whose task has got furthest.
+    # The outbox has a row for each queue with which the key was sent. Prefer one that was submitted to Orbit, and then
+    # one that still can be.
     if (progress := furthest_progress(rows)) is None:
         return None
     # `is_set_aside` means that the outbox row is refused or discarded.

@@ -1,8 +1,12 @@
 """Build the task that reports the failure of a discarded `exactly_once` task to Celery. No I/O.
 
-The body of an `exactly_once` task runs in the transaction that stores its result event. If that event is discarded, the
-body never runs, and Celery would never learn the task's outcome. So the discard also writes a *notice* into the outbox:
-an internal task that reports the failure.
+The worker of an `exactly_once` task does not run the task's function, its *body*. It only "hands back" the payload as
+the task's result (an *event*), and the receiver runs the body in the transaction that stores this event.
+
+If the body fails, the event goes into the quarantine, the dead-letter table. It is *discarded* there when the body has
+failed for the last time, or when an operator gives it up. The body then never commits, and Celery would never learn the
+task's outcome. So the discard also writes a *notice* into the outbox, the table of tasks to be submitted. The notice is
+an internal task that reports the failure. `receiver.celery` calls such a task an announcement.
 """
 
 from __future__ import annotations
@@ -29,8 +33,8 @@ def failure_notice_row(event: Event, outcome: Mapping[str, object] | None = None
 
     `outcome` describes the failure of a body that has given up. Without it, the failure is an operator's discard.
     """
-    # The worker of an `exactly_once` task hands the payload back as its result, marked with the task's versions. These
-    # show whether the payload is a Celery message.
+    # A payload that was handed back has a tag (its "versions") that tells the receiver which body to call.
+    # CELERY_BODIES are the tags of Celery's tasks. Any other result has another tag, or none.
     if exactly_once.handed_back_versions(event) not in exactly_once.CELERY_BODIES:
         return None
     if find_spec("celery") is None:
@@ -42,7 +46,8 @@ def failure_notice_row(event: Event, outcome: Mapping[str, object] | None = None
     if outcome is None:
         outcome = failures.failure_outcome(failures.Discarded(f"the result of task {event.task_id} was discarded"))
     task = conversion.build_discard_announcement(exactly_once.handed_back_payload(event), event.event_id, outcome)
-    # The key is derived from the event's id, so a second discard adds no second notice, even with another `outcome`.
+    # The notice's idempotency key is derived from the event's id, so a second discard finds the first notice's row. For
+    # such a derived key, `with_payload_comparison` makes the INSERT accept that row, even if it has another `outcome`.
     return with_payload_comparison(build_row(*task), task.key)
 
 

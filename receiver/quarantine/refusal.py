@@ -4,6 +4,10 @@ An event is a task's result. In an *event conflict*, the inbox has a different e
 conflict*, it has a different event for the same version of the task. An event's *canonical text* is its JSON in the
 normal form from which its digest is computed. The *body* of an `exactly_once` task is its function, which runs in the
 transaction that stores the event.
+
+"Handler" has two meanings. An event's field `handler` is Orbit's word for the task's name, beside `key`, the task's
+idempotency key. HandlerFailed and HANDLER_FAILED mean that the user's code for the result has failed in that
+transaction: the result handler, or a body.
 """
 
 from __future__ import annotations
@@ -50,6 +54,8 @@ class UnparsedEvent:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RefusedEvent:
     """A refused event. `text` is the canonical text of the event as it arrived.
+
+    `delivery_id` names the *delivery*, Orbit's record of sending the event to this receiver.
 
     `event_id` and `task_id` are None if the event has no valid ones. After an event conflict, `recorded_sha256` is the
     digest of the stored event with the same id. After a version conflict it is None, and `Quarantine.keep` reads the
@@ -108,7 +114,12 @@ def split_detail(stored: str) -> tuple[str, str | None]:
 
 
 def delivery_cause(reason: Outcome, detail: str) -> str:
-    """Return the cause of a refusal in the form that Orbit records for a delivery; see `receiver.inbox.cause`."""
+    """Return the cause of a refusal in the form that Orbit records for a delivery; see `receiver.inbox.cause`.
+
+    That is the outcome alone, such as `version_conflict`. After a failure of the user's code, the *signature* follows,
+    which says what was raised and where: `handler_failed: KeyError at shop/results.py:14`. In `detail`, the signature
+    can be followed by ": " and an explanation, which is left out.
+    """
     if reason is not Outcome.HANDLER_FAILED:
         return reason.value
     signature = detail.removeprefix(f"{reason}: ")  # a row that was copied from Orbit has the whole cause
@@ -126,10 +137,13 @@ def _exception_message(event: Event, error: Exception) -> str | None:
 
     Other tasks get none, because Orbit also keeps exception messages only for Celery's tasks.
     """
+    # `error.error` is the original exception. With `unknown_type`, this process has no function for the task, so that
+    # exception is ours.
     if not isinstance(error, HandlerFailed) or error.error is None or error.unknown_type:
         return None
-    # The event of an `exactly_once` task has the task's payload as its result. Its versions show whether that is a
-    # Celery message.
+    # The worker of an `exactly_once` task does not run the body, but "hands back" the task's payload as its result,
+    # with a tag (its "versions") that tells the receiver which body to call. CELERY_BODIES are the tags of Celery's
+    # tasks, whose payload is a Celery message.
     if handed_back_versions(event) not in CELERY_BODIES:
         return None
     if msgspec.json.decode(handed_back_payload(event), type=_CeleryMessage).encrypted is not None:

@@ -22,6 +22,6 @@ beat/           which worker runs Celery's scheduler, and its entries
 revocations/    the tasks that an application has cancelled
 outbox/         the tasks that an application has committed
 bodies/         the messages that are too large for the outbox
-joins/          what a blocked task waits for
+joins/          the tasks for which a chord, or a task with the option `after`, waits
 results/        Celery's result backend
 """

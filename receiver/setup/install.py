@@ -1,4 +1,8 @@
-"""`receiver init`: create the tables beside those of the application. The account only needs the privilege CREATE."""
+"""`receiver init`: create the tables beside those of the application. The account only needs the privilege CREATE.
+
+`metadata` defines the receiver's tables. A `Lane` is one managed connection to MySQL, and a `RowReader` runs SELECTs on
+it. The reader's argument `{}` means that the queries need no parameters that select one receiver's rows.
+"""
 
 from __future__ import annotations
 
@@ -56,15 +60,18 @@ async def init(dsn: DSN) -> int:
 
 
 async def _refuse_existing_tables(lane: Lane) -> None:
-    """Raise InstallRefused if the database has one of the receiver's tables, or Orbit's tables.
+    """Raise InstallRefused if the database has one of the receiver's tables, or belongs to a separate Orbit server.
 
     Existing tables are never changed or repaired. If an `init` failed in the middle, an operator must check them.
     """
     present = {row[0] for row in await RowReader(lane, {}, CALL_TIMEOUT_S).fetch(_TABLE_NAMES)}
     if existing := [name for name in metadata.tables if name in present]:
-        # SHAPES has the tables without which a receiver cannot run. With only some of them, the installation is
-        # incomplete.
+        # The keys of SHAPES name the two tables without which a receiver cannot run: `receiver_inbox` and
+        # `receiver_task_views`. If either is missing, the installation is incomplete, and does not count as installed.
         error_class = AlreadyInstalled if present >= SHAPES.keys() else InstallRefused
         raise error_class(f"the table {existing[0]} already exists; run init only once for a database")
+    # "The platform" is Orbit. ORBIT_TABLES are names such as `tasks` and `queues`, and a database with all of them is
+    # that of a separate Orbit server, not the application's. An Orbit that is embedded in the application's database is
+    # not refused here, because its tables have the prefix `orbit_`.
     if present >= ORBIT_TABLES:
         raise InstallRefused("the database has the platform's tables; the receiver needs a separate database")

@@ -3,7 +3,10 @@
 The tests leave the tables as they were. `rehearse` stores fake events and rolls back, and `prove_commit` commits a
 transaction whose two changes cancel each other out.
 
-An *event* is a task's result, the *inbox* is the table of stored events, and a `Lane` is one connection to MySQL.
+An *event* is a task's result, the *inbox* is the table of stored events, and a `Store` writes them. Its `scope` has the
+receiver's name (`consumer_name`) and `queue_id`, which select this receiver's rows. A `Lane` is one managed connection
+to MySQL: `lane.run` commits the work that it is given, and `lane.read` rolls it back. It raises NotCommitted if nothing
+has changed, and CommitUnconfirmed if COMMIT was sent and not confirmed.
 """
 
 from __future__ import annotations
@@ -69,10 +72,13 @@ class Probe:
     async def is_outage_over(self, in_doubt: Event | None, probes: int) -> bool:
         """Return whether an outage is over, and log the reason if it is not. Safe to cancel.
 
+        An outage is a time in which the database cannot store events.
+
         `in_doubt` is the last event whose COMMIT was not confirmed. It is stored as the test of a COMMIT if no inbox
         row is available for `prove_commit`. `probes` is the number of tests so far, and is only logged.
         """
-        # Check again that this is the right database, because another one's dump may have been loaded meanwhile.
+        # The lane checks each new connection for whether it leads to the right database. Have it repeat that on its
+        # present one, because another database's dump may have been loaded meanwhile.
         self.lane.admit_again()
         try:
             await check_essentials(self.lane)
@@ -109,6 +115,7 @@ class Probe:
             await self.store.write([new], None, transaction, compare=False)
             await self.store.write([stale], None, transaction, compare=True)
             await self.store.write(batch, None, transaction, compare=False)
+            # Also try the query with which the store looks up events that are stored already.
             await transaction.fetch_last(sql.SELECT_MANY, {**self.store.scope, "event_ids": [new.event_id]})
 
         try:
@@ -131,7 +138,8 @@ class Probe:
         """
 
         async def work(transaction: Transaction) -> None:
-            # After a failure, wait for the session that was left behind, instead of leaving one more.
+            # If the last test's COMMIT hangs, its MySQL session still locks its row. Use the same row, and so wait for
+            # that lock. With another row, each test would leave one more hanging session behind.
             self._proof_row = self._proof_row or await self._row_for_proof(transaction)
             await transaction.execute(sql.MOVE_TIME, self._proof_row)
             await transaction.execute(sql.MOVE_TIME_BACK, self._proof_row)

@@ -75,6 +75,7 @@ def _read_worker_by_entry() -> dict[tuple[str, str], str]:
     Of the workers with --beat, only the one that holds a lease in MySQL runs the scheduler. Each queue of Orbit has its
     own lease. If several are held, the name is a text such as "a or b".
     """
+    # The rows are stored under the receiver's name. `own_connection` reads them outside of any open transaction.
     name = unless_blank(os.environ, "RECEIVER_NAME") or receiver_name()
     leases = (
         parse_lease(*row)

@@ -33,7 +33,7 @@ def _acquire_or_grow(pool: Any, *arguments: Any, **options: Any) -> Any:
         try:
             return _original_acquire(pool, block=False)
         except pool.LimitExceeded:
-            pool.release(pool.prepare(pool.new()))
+            pool.release(pool.prepare(pool.new()))  # releasing a new producer or connection adds it to the pool
 
 
 def _is_pool_of_our_transport(pool: Any) -> bool:

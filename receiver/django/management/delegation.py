@@ -27,6 +27,7 @@ class DelegatingCommand(BaseCommand):  # type: ignore[misc]  # - Django ships no
     library_alternative: ClassVar[str]
     """What to use instead of `call_command`."""
     launch: Callable[[], NoReturn]
+    """Runs the program, which takes its arguments from `sys.argv`, and exits."""
 
     def run_from_argv(self, argv: list[str]) -> NoReturn:
         """Run the command, without the options that manage.py has already used."""
@@ -35,8 +36,9 @@ class DelegatingCommand(BaseCommand):  # type: ignore[misc]  # - Django ships no
         parser.add_argument("--pythonpath")
         options, rest = parser.parse_known_args(argv[2:])
         django_options = [f"--{name}={value}" for name, value in vars(options).items() if value]
-        # Messages that suggest a command then print it in the form in which this one was typed. The name is "receiver"
-        # for both commands, because `advice` derives the form of `orbit` from it.
+        # `advice` rewrites the commands that our messages suggest: with this, `receiver status` is printed as, for
+        # example, `python manage.py receiver status`. The name is "receiver" for both management commands, because
+        # `advice` derives the form of `orbit` from it.
         advice.program = shlex.join([*_launch_command(argv[0]), "receiver", *django_options])
         sys.argv = [f"{argv[0]} {self.name}", *rest]
         # The program would also look for its database in these variables, but here only Django's settings may name it.

@@ -2,7 +2,7 @@
 
 The scheduler of `receiver work --beat` writes the rows, and `receiver status` and the dashboard read them with
 `read_entries`. No row has an entry's arguments, because they may be secrets. A `scope` has the `consumer_name` and
-`queue_id` of one receiver.
+`queue_id` that select one receiver's rows. In the SQL, `_SCOPE` and `$scope` both stand for the condition on these two.
 
 The row of an entry that has left the schedule is first only marked as removed, and is deleted later. During a rolling
 deploy, a worker that lacks the entry can run the scheduler for a while, and the entry must not lose its last run.
@@ -68,7 +68,11 @@ class BeatWriter(Protocol):
         """Execute a statement with parameters such as `%(name)s`, and return its rows."""
 
     def write_task(self, row: dict[str, Any] | None, companion_writes: Sequence[CompanionWrite]) -> None:
-        """Execute `companion_writes`, and then insert a task's `row` into the outbox if there is one."""
+        """Send a task: execute `companion_writes`, and then insert its `row` into the outbox if there is one.
+
+        The outbox is the table of tasks to be submitted to Orbit. A `CompanionWrite` is another SQL statement, with its
+        parameters, that must commit together with the task.
+        """
 
 
 class EntryRow(NamedTuple):
@@ -128,7 +132,8 @@ def _fit_column(text: str) -> str:
 async def read_entries(transaction: Transaction, scope: Mapping[str, str], most: int = MAX_ENTRIES) -> list[BeatEntry]:
     """Return the first entries by name. One that has never run has no `last_run_at`, although its row has a time.
 
-    Only call this if some worker has taken the lease for running the scheduler. Otherwise, the table may be missing.
+    Only call this if some worker has taken the lease for running the scheduler, which only one can hold at a time.
+    Otherwise, the table may be missing.
     """
     rows = await transaction.fetch(_READ_CURRENT_ENTRIES, {**scope, "most": most})
     return [
@@ -144,7 +149,10 @@ def read_rows(writer: BeatWriter, scope: Mapping[str, str], keep_removed_s: int)
 
 
 def lock_run_count(writer: BeatWriter, scope: Mapping[str, str], entry_id: str) -> int | None:
-    """Lock an entry's row, and return its number of runs."""
+    """Lock an entry's row, and return its number of runs, or None if it has no row.
+
+    The scheduler compares that with its own count before it commits a run, to notice if another one has run the entry.
+    """
     rows = writer.execute(_LOCK_RUNS, {**scope, "entry_id": entry_id})
     return int(rows[0][0]) if rows else None
 

@@ -1,10 +1,14 @@
 """The SQL with which `receiver prune` finds old joins, and deletes them with their members.
 
-A *join* is the row that counts the tasks, its *members*, for which a chord or a task with `after` waits.
+Some tasks wait for others: the callback of a Celery chord, and a task with our option `after`. A *join* is the row that
+counts those others, its *members*. It is *open* until it has released the waiting task or was closed. Its `run` grows
+if its id is used again. The waiting task needs the members' results, so `receiver.repair.prune.joins` decides by that
+task's state whether an old join can go.
 
-Its `run` grows if its id is used again. In the SQL, `j` is a join, `m` a member, `o` the outbox row of the waiting
-task, and `v` that task's *view*, the row with its last stored state. Each of the receiver's names (`$names`) can have a
-view, so the one with the highest version counts. An empty `queue_id` means that the sender has named no queue.
+In the SQL, `j` is a join, `m` a member, `o` the waiting task's row in the outbox (the table of sent tasks), and `v`
+that task's *view*, the row with its last stored state. A view belongs to one RECEIVER_NAME. Each of the names in this
+database (`$names`) can have one, so the one with the highest version counts. An empty `queue_id` means that the sender
+has named no queue.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -44,7 +48,10 @@ WAITING_KEYS: Final = sql(
     "SELECT operation_key FROM receiver_joins FORCE INDEX (by_state)"
     f" WHERE state IN ({_OPEN_STATES}) AND operation_key IN ($keys)"
 )
-"""Those of the idempotency keys in `$keys` whose tasks are still waiting for the members of a join."""
+"""Those of the idempotency keys in `$keys` whose tasks are still waiting for the members of a join.
+
+The caller deletes the old blocked rows of chord callbacks that are not among them, because nothing can release those.
+"""
 _LOCK_JOINS: Final = sql(f"SELECT {_VERSION_COLUMNS} FROM {_JOINS} WHERE j.join_id IN ($ids) FOR UPDATE SKIP LOCKED")
 LOCK_MEMBERS: Final = sql(
     "SELECT join_id, member_id FROM receiver_members FORCE INDEX (PRIMARY) WHERE join_id IN ($ids)"
@@ -62,7 +69,7 @@ class OldJoin(NamedTuple):
     """A join, with its task's row in the outbox and that task's last stored state (its view), as far as they exist.
 
     `key` is the waiting task's idempotency key. `row_state`, `row_at` (its `due_at`) and `chosen_queue_id` (the queue
-    that a relay has chosen for it) are from the outbox row. `view_state` and `view_at` are from the view.
+    to which it was submitted, if it named none) are from the outbox row. `view_state` and `view_at` are from the view.
     """
 
     changed_at: datetime

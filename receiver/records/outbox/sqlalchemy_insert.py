@@ -1,7 +1,10 @@
 """A task's INSERT into the outbox as a SQLAlchemy Core statement, for applications with a session or a connection.
 
-It does the same as the SQL text in `inserts`. It is built so that SQLAlchemy compiles it once, and takes it from its
-cache for each further task.
+The outbox is the table into which an application writes a task in its own transaction. The task is submitted to Orbit
+after the commit. Its *key* is its idempotency key, which identifies its row, so that a repeated INSERT adds no task.
+
+The statement does the same as the SQL text in `receiver.records.outbox.inserts`. It is built so that SQLAlchemy
+compiles it once, and takes it from its cache for each further task.
 """
 
 from __future__ import annotations
@@ -34,7 +37,10 @@ if TYPE_CHECKING:
 
 
 class TaskInsert(Insert):
-    """The INSERT of a task, which has the task's `key`.
+    """The INSERT of a task.
+
+    `key`, `awaited_keys` and `queue_id` are not part of the SQL. `receiver.outbox.statement` sets them on the finished
+    statement, and uses the last two when it is executed, to check that the awaited tasks exist.
 
     Its ON DUPLICATE KEY UPDATE is plain text. With SQLAlchemy's own clause for that, version 2.0 would compile the
     statement again for each task.
@@ -43,7 +49,7 @@ class TaskInsert(Insert):
     inherit_cache = True
     key: str
     awaited_keys: Sequence[str] = ()
-    """The keys of the tasks that it waits for."""
+    """The keys of the tasks that must finish before this one starts (its option `after`)."""
     queue_id: str = ""
 
 
@@ -77,14 +83,18 @@ _BASE_INSERT: Final = TaskInsert(receiver_outbox).values(
 
 
 def build_core_insert(row: dict[str, Any], request_hex: Callable[[], str]) -> TaskInsert:
-    """Return the INSERT for a row of `receiver.outbox.request.build_row`. Entries that are no columns leave `row`.
+    """Return the INSERT for a row of `receiver.outbox.request.build_row`. This changes `row`.
 
-    Those entries are `head_start_s`, by which `due_at` is backdated to give the task its priority, and the parameters
-    of the *upsert*. That is the ON DUPLICATE KEY UPDATE clause, which accepts an existing row with the same key if it
-    is the same task, and makes the statement fail if it is another one.
+    The entries of `row` that are not columns are removed from it, and become parameters:
 
-    `request_hex` returns the column `request`. SQLAlchemy only calls it when it executes the statement, by which the
-    caller notices a statement that the application has built and never executed.
+    - `head_start_s`, by which `due_at` is backdated. Tasks are submitted in the order of `due_at`, so this gives the
+      task its priority.
+    - The parameters of the *upsert*, the ON DUPLICATE KEY UPDATE clause. It accepts an existing row with the same key
+      if that is the same task, and makes the statement fail if it is another one.
+
+    `request_hex` returns the task's JSON in hexadecimal, for the column `request`. SQLAlchemy only calls it when it
+    executes the statement. So if it is never called, our caller knows that the application has built the statement and
+    dropped it, which would lose the task.
     """
     upsert = _cached_clause(upsert_for(row))
     upsert_values = {name: row.pop(name) for name in UPSERT_PARAMETERS if name in row}

@@ -6,7 +6,8 @@ the event has no key, its subject is the task itself. MySQL's table has no index
 temporary SQLite file, which needs little memory.
 
 An event is *due* if it was stored before the run began. Subjects are processed in the order in which their last due
-events were stored. A subject's *turn* is the text by which it sorts in this order.
+events were stored. A subject's *turn* is the text by which it sorts in this order. An event that a
+receiver stores during the run is added as not due, so that its subject is processed with its newest result.
 """
 
 from __future__ import annotations
@@ -112,7 +113,8 @@ class SubjectIndex:
 def any_supersedes(new: Iterable[Event], called: Iterable[Event]) -> bool:
     """Whether a `new` event supersedes one of `called`, the events that the user's function has already got.
 
-    It does if it has the same subject or task, or belongs to a manual retry of that task.
+    It does if it has the same subject or task, or belongs to a manual retry of that task. The run asks this before it
+    commits a batch, about the events that a receiver has stored meanwhile, and does not commit if one supersedes.
     """
     names = {name for event in called for name in (_subject_of(event), event.task_id)}
     return any(not names.isdisjoint((_subject_of(event), event.task_id, event.retry_of)) for event in new)
