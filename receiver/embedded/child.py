@@ -76,7 +76,8 @@ if hasattr(os, "register_at_fork"):
 class ServerProcess:
     """One child process with the server's program. The methods block.
 
-    The request goes through the link, so that its token is in no command line or environment.
+    A request to serve has a secret token, and the descriptor of the listening socket, which the child inherits. The
+    request goes through the link, so that the token is in no command line or environment.
     """
 
     def __init__(self, request: Request, variables: Mapping[str, str]) -> None:
@@ -153,5 +154,5 @@ def _start_login_thread(link: socket.socket, dsn: DSN) -> None:
 
 def _answer_login_requests(link: socket.socket, dsn: DSN) -> None:
     with suppress(OSError), link:
-        while link.recv(1):
+        while link.recv(1):  # each byte is one request, and `dsn.now()` has the login that is valid at this moment
             link.sendall(msgspec.json.encode(CurrentDSN(dsn.now().render())) + b"\n")

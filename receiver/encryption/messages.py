@@ -1,7 +1,10 @@
 """Decrypt a stored Celery message. This does not import Celery, so commands and the dashboard can use it too.
 
 A message is a JSON object, and can have two ciphertexts: one for its secret fields, such as the arguments, and one for
-its field `end`, which has the outcome of a task. `receiver.celery.messages.encrypted` writes this format.
+its field `end`. Only internal messages have that field, to report how a task has ended, with its value or exception.
+
+Each ciphertext is under the key "encrypted" (`ENCRYPTED`): `{"encrypted": "...", "end": {"encrypted": "..."}, ...}`.
+In a decrypted message, the same key is just `True`. `receiver.celery.messages.encrypted` writes this format.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ from orbit.protocol.encrypted import ENCRYPTED
 from receiver.encryption.cipher import decrypt
 
 _CIPHERTEXT: Final = re.compile(rf'"{ENCRYPTED}":"([0-9a-f]{{8}}:[\w+/=]+)"'.encode())
+"""Finds a ciphertext in JSON text: the id of its encryption key, a colon, and Base64."""
 
 
 def decrypt_message(stored: Mapping[str, Any], loads: Callable[[bytes], Any] = json.loads) -> dict[str, Any]:

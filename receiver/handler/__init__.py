@@ -1,6 +1,8 @@
 """Runs the user's handler: the function that writes the user's own rows in the transaction that stores a result event.
 
-The handler gets SQLAlchemy's usual objects on that transaction, and can do everything with them but end it.
+A result event is a task's result as Orbit delivers it. The handler gets it together with a `Transaction`, which offers
+SQLAlchemy's usual objects on that transaction, and can do everything with them but end it. `OnResult` is the type of a
+handler. Below, a *call* is one run of the handler.
 
 call               loads the handler, makes one call in an asyncio task, and turns its errors into HandlerFailed
 router             a handler that has a function for each type of task

@@ -89,7 +89,11 @@ class Mistake(NamedTuple):
 
 
 class Mistakes:
-    """Collects the mistakes of one process. It needs no bound, because each kind is kept only once for each line."""
+    """Collects the mistakes of one process. It needs no bound, because each kind is kept only once for each line.
+
+    `accept_outside_writes` is the setting ACCEPT_VARIABLE, by which the user says that writes through other connections
+    are intended. This class only holds it for the code that detects them. `count` includes repeated mistakes.
+    """
 
     def __init__(self, *, accept_outside_writes: bool = False) -> None:
         self.accept_outside_writes = accept_outside_writes

@@ -1,7 +1,8 @@
-"""Converts the parameters of the SQL that the user's handler runs. No I/O.
+"""Converts the parameters of the SQL that the user's result handler runs while a task's result is stored. No I/O.
 
 `adapt_parameter` prepares a parameter of `Transaction.execute` or `fetch` before SQLAlchemy gets it. `encoders` has the
-functions with which `dbapi` then writes each value as an SQL literal.
+functions with which `dbapi`, our connection under SQLAlchemy, then writes each value as an SQL literal. That module
+also writes an `ExpandedList`, and uses EMPTY_LIST_SQL.
 """
 
 from __future__ import annotations

@@ -107,6 +107,7 @@ class OwnConnections(ABC):
         try:
             return self._run(lambda: self._borrow(read))
         except (self.error, NoPrimary) as error:
+            # For a known error, such as a missing table, `outbox_advice` has a text that says what to do.
             raise failure(outbox_advice(error) or str(error)) from error
 
     @abstractmethod
@@ -118,7 +119,7 @@ class OwnConnections(ABC):
         """Execute `before`, and the INSERT of a row if there is one."""
 
     def _run(self, function: Callable[[], T]) -> T:
-        """Call a function in a thread that may use these connections."""
+        """Call a function that runs SQL. Django's subclass uses another thread if this one runs an event loop."""
         return function()
 
     def _borrow(self, use: Callable[[Any, bool], T]) -> T:

@@ -1,7 +1,8 @@
 """Let a worker find out whether a task has been revoked (cancelled), before it starts the task.
 
 Revocations are rows in the application's database; see `receiver.records.revocations`. The worker has no connections of
-its own, so it reads them through the receiver's (its *lanes*), which belong to another event loop.
+its own. It reads them through the managed MySQL connections (*lanes*) of the receiver, which is the part of the same
+process that stores results, and has another event loop.
 
 A *termination* is a revocation that also stops a running task, as with Celery's `revoke(terminate=True)`.
 """
@@ -39,7 +40,7 @@ class RevocationLookup(NamedTuple):
 
     - `key` is the task's key in the outbox, and `targets` are all identifiers by which it can be revoked.
     - A revocation also applies to a task that was sent up to `reach_s` seconds after it. A task that was sent later
-      than that only reuses the id or the key, and runs.
+      than that only reuses the id or the key, and runs. For a Celery task, this is Celery's REVOKE_EXPIRES.
     - The time of sending is that of the task's outbox row. `sent_by` is a time by which the task was certainly sent,
       for the case that this row is gone or was written again.
     - `result_id` is the task's id in our Celery result backend. With it, the same query also finds out whether a caller
@@ -60,12 +61,14 @@ class RevocationReader:
         self._rows = RowReader(lanes, {"queue_id": queue_id}, CALL_TIMEOUT_S)
         self._loop = asyncio.get_running_loop()
         self._calls = GroupedCalls(self._read_in_own_loop, calls=_MAX_LOOKUPS_PER_QUERY)
+        """Collects concurrent lookups, and passes them to `_read_in_own_loop` as one list."""
         self._has_revocations = True
         """Whether the table had any row at the last query."""
         self._retrying: set[RevocationLookup] = set()
         """The lookups that have failed and are tried again."""
         self.awaited: deque[str] = deque(maxlen=_MAX_AWAITED_IDS)
-        """The latest result ids for which a caller of `get()` was waiting. Any thread can test them with `in`."""
+        """The latest result ids for which a caller of `get()` was waiting. The worker does not let these results wait
+        for a batch. Any thread can test them with `in`."""
 
     @property
     def problem(self) -> str | None:

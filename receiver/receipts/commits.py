@@ -1,6 +1,8 @@
 """Warns about a function that calls SQLAlchemy's `commit()` inside `once`, where that only sets a savepoint.
 
-`once` commits the real transaction after the function has returned, so the function may not do what its author expects.
+`once` is the decorator that commits a function's writes exactly once. It commits the real transaction after the
+function has returned, so a `commit()` in the function may not do what its author expects.
+
 The warning comes once for each function and process, and names the line of the commit, which it finds in the stack.
 """
 
@@ -27,14 +29,14 @@ _OUR_COMMITTING_MODULES: Final = frozenset(f"receiver.receipts.{name}" for name 
 
 _CURRENT_FUNCTION: Final[ContextVar[Callable[..., Any] | None]] = ContextVar("receiver_once_function", default=None)
 _WARNED: Final[set[tuple[str, str]]] = set()
-"""The functions that have had their warning, by name and place, because a closure or a partial is new for each step."""
+"""The functions that have had their warning, by name and place, because a closure or a partial is new for each call."""
 
 _standard_log: Final = getLogger("receiver.once")
 
 
 @contextmanager
 def attribute_commits_to(function: Callable[..., Any]) -> Iterator[None]:
-    """Attribute the commits of this block to a function."""
+    """Record which function `once` runs in this block, so that `warn_about_commit` can name it."""
     token = _CURRENT_FUNCTION.set(function)
     try:
         yield
@@ -51,7 +53,7 @@ def warn_about_commit() -> None:
         return
     user_frames = []
     # From the inside out, the stack has our hook, then SQLAlchemy and the user's code, and then our code that has
-    # called the function. Collect the middle part.
+    # called the function. Collect the middle part. A frame `is_ours` if it is in the package `receiver` or `orbit`.
     for frame in dropwhile(is_ours, _caller_frames()):
         if is_ours(frame):
             # Our own code has made this commit, as at the end of an inner call of `once`, so the user is not to blame.
@@ -103,5 +105,6 @@ def _package_of(frame: FrameType) -> str:
 
 
 def _definition_of(function: Callable[..., Any]) -> str:
+    """Return the `file:number` at which a function is defined. `called` unwraps a partial or a callable object."""
     code = getattr(inspect.unwrap(called(function)), "__code__", None)
     return "an unknown place" if code is None else f"{code.co_filename}:{code.co_firstlineno}"

@@ -30,7 +30,7 @@ def is_outermost_call() -> bool:
 
 
 def call_and_check_value(call: Callable[[], Any], function: Callable[..., Any]) -> Any:
-    """Return the value of a call of the function, and warn if a worker would change or refuse it."""
+    """Return the value of `call`, which runs the user's `function`, and warn if a worker would change or refuse it."""
     token = _OUTER_REQUEST.set(_eager_request())
     try:
         value = call()

@@ -22,7 +22,7 @@ class Transaction(Protocol):
     advice_if_broken: str
     """What the error message tells the user to do if `is_open`, or `is_broken`, is true."""
     sleep_on_loop: Callable[[float], None] | None
-    """How to wait if the caller is on an event loop, whose thread must not block."""
+    """A replacement for `time.sleep` that does not block the event loop. It is None unless the transaction is async."""
 
     @property
     def is_open(self) -> bool:
@@ -73,7 +73,13 @@ class Transaction(Protocol):
         """Run the application's callbacks that wait for a confirmed COMMIT."""
 
     def roll_back(self, *, reconnect: bool = False) -> None:
-        """End the transaction if it is open. This raises no error of the database, which would hide the cause."""
+        """End the transaction if it is open. This raises no error of the database, which would hide the cause.
+
+        With `reconnect`, the connection is also closed, so that the next transaction gets a new one.
+        """
 
     def separate_connection(self) -> AbstractContextManager[Transaction]:
-        """Provide another connection. It is closed afterwards, so its settings may be changed."""
+        """Provide another connection. It is closed afterwards, so its settings may be changed.
+
+        `stale_sessions` uses it to find and kill the MySQL session of an earlier attempt that still locks the receipt.
+        """

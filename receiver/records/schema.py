@@ -5,7 +5,11 @@ database too. A test compares it with the SQL in a real database. A new table ne
 `migrations/`, and a migration in `receiver/django/migrations/`.
 
 A table's comment, "Result Inbox, version N", names the migration that has added it. `consumer_name` is the receiver's
-name, and `queue_id` is its queue in Orbit, so several receivers can share the tables.
+name, and `queue_id` is its queue in Orbit, so several receivers can share the tables. In some tables, such as the
+outbox, an empty `queue_id` means the only queue that has a receiver in this database.
+
+An *event* is a task's result as Orbit delivers it. `operation_key` is a task's idempotency key, which its sender gives
+it, and `task_id` is the id that Orbit gives it later. Times are in UTC.
 """
 
 from __future__ import annotations
@@ -60,7 +64,8 @@ def _time_column(name: str, *, comment: str, nullable: bool = False) -> Column[A
     return Column(name, DATETIME(fsp=6), nullable=nullable, comment=comment)
 
 
-# Each result event that was stored. Its primary key recognises a duplicate delivery.
+# Each result event that was stored. Its primary key recognises a duplicate delivery. `applied` is 1 if the event has
+# updated its task's row in `receiver_task_views`, and 0 if it was already out of date when it arrived.
 receiver_inbox: Final = Table(
     "receiver_inbox",
     metadata,
@@ -75,7 +80,7 @@ receiver_inbox: Final = Table(
     Index("by_time", "consumer_name", "queue_id", "accepted_at"),
     **_OPTIONS,
 )
-# The latest state and result of each task.
+# The latest state and result of each task. `task_version` is the highest that the task's events have had so far.
 receiver_task_views: Final = Table(
     "receiver_task_views",
     metadata,
@@ -92,7 +97,8 @@ receiver_task_views: Final = Table(
     **_OPTIONS,
 )
 
-# The dead-letter table: events that the receiver has refused.
+# The dead-letter table: events that the receiver has refused. If an event conflicts with a stored one, the columns
+# `recorded_*` identify that.
 receiver_quarantine: Final = Table(
     "receiver_quarantine",
     metadata,
@@ -130,7 +136,8 @@ receiver_state: Final = Table(
     **_OPTIONS,
 )
 
-# The tasks that the application has committed, on their way to Orbit.
+# The tasks that the application has committed, on their way to Orbit. `handler` is the name by which Orbit routes the
+# task to a worker. If the sender has named no queue, `chosen_queue_id` records where the task was sent.
 receiver_outbox: Final = Table(
     "receiver_outbox",
     metadata,
@@ -165,7 +172,7 @@ receiver_fence: Final = Table(
     **_OPTIONS,
 )
 
-# The tasks that the application has cancelled.
+# The tasks that the application has cancelled. `kind` says whether `target` is a task's key, or Celery's id or stamp.
 receiver_revocations: Final = Table(
     "receiver_revocations",
     metadata,
@@ -211,7 +218,7 @@ receiver_control: Final = Table(
     **_OPTIONS,
 )
 
-# Celery's result backend.
+# Celery's result backend. `part` is empty for a task's state, "group" for a group, or names a piece of a large value.
 receiver_results: Final = Table(
     "receiver_results",
     metadata,
@@ -228,7 +235,9 @@ receiver_results: Final = Table(
     **_OPTIONS,
 )
 
-# For each chord and each task with `after`, how many of the tasks that it waits for have finished.
+# A *join* counts how many of the tasks that another task waits for, its *members*, have finished. There is one for each
+# Celery chord, and for each task that was submitted with the option `after`. With `any_end`, the members need not
+# succeed. A join's id can be used again, so `run` numbers its uses, and only the members of the same run count.
 receiver_joins: Final = Table(
     "receiver_joins",
     metadata,
@@ -254,7 +263,7 @@ receiver_joins: Final = Table(
     **_OPTIONS,
 )
 
-# The tasks that a row of `receiver_joins` waits for.
+# The tasks that a row of `receiver_joins` waits for. `added` marks those that come from Celery's `add_to_chord`.
 receiver_members: Final = Table(
     "receiver_members",
     metadata,
@@ -287,7 +296,8 @@ receiver_beat: Final = Table(
     **_OPTIONS,
 )
 
-# The calls of `once` that have committed, with their return values.
+# The calls of `once` that have committed, with their return values. `task_key` is the key of a task's first run, which
+# its retries share here, and `step` tells the calls in one task apart.
 receiver_receipts: Final = Table(
     "receiver_receipts",
     metadata,
@@ -352,7 +362,10 @@ ORBIT_TABLES: Final = frozenset(
         "tasks",
     }
 )
-"""A database with all of these tables is Orbit's own. An application's database may well have some of the names."""
+"""A database with all of these tables is that of a separate Orbit, and `receiver init` refuses it.
+
+An application's database may well have some of the names. An embedded Orbit's tables have other names; see below.
+"""
 
 
 def include_name(name: str | None, type_: str, _parent_names: object = None, /) -> bool:

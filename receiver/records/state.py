@@ -6,7 +6,11 @@ deleted, because a receiver's account need not have the privilege DELETE. The mo
 name and its encoding.
 
 The calls run in the caller's transaction, so a value commits together with the rows that it describes. The caller also
-decides the order of the locks. A transaction that stores events reads its values without a lock.
+decides the order of the locks. A transaction that stores events reads its values without a lock. Two functions take a
+`lane` instead, which is a managed MySQL connection, and run a transaction of their own on it.
+
+This module also defines a few values itself. Two of them are times that explain why an old *event*, a task's result
+from Orbit, is no longer in the inbox table: `pruned_until` and `removed_until`.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -33,11 +37,12 @@ CALL_TIMEOUT_S: Final = 10.0
 SHARED_OWNER: Final = ""
 """The `consumer_name` of the values that belong to no single receiver name."""
 DATABASE_ID: Final = "database_id"
-"""Each receiver writes this value at its first start, so its rows also tell who uses the database."""
+"""The name of the id by which a receiver recognises its database. Each receiver writes this value at its first start,
+so the rows with this name also tell which receivers use the database."""
 _PRUNED_UNTIL: Final = "pruned_until"
 """The name of the time up to which old events were deleted from the inbox on purpose; see `pruned_until`."""
 TASKS_PRUNED_UNTIL: Final = "tasks_pruned_until"
-"""The name of a second copy of that time, for a reader that must be sure that events were really deleted.
+"""The name of a second copy of that time, for `setup.admission`, which must be sure that events were really deleted.
 
 The first copy does not prove that, because `receiver bind` of release 0.2.0 also wrote it, although older events
 could still arrive.
@@ -119,7 +124,7 @@ async def setdefault(transaction: Transaction, scope: Mapping[str, str], name: s
 
 
 async def pruned_until(transaction: Transaction, scope: Mapping[str, str]) -> datetime | None:
-    """Return the time up to which `prune --tasks` has removed events, or None.
+    """Return the time up to which `prune --tasks` or retention (see `removed_until`) has removed events, or None.
 
     The inbox no longer recognises these events as duplicates.
 
@@ -136,11 +141,11 @@ async def advance_pruned_until(transaction: Transaction, scope: Mapping[str, str
 
 
 async def removed_until(transaction: Transaction, scope: Mapping[str, str]) -> datetime | None:
-    """Return up to which `occurred_at` Orbit had deleted its tasks when retention last deleted rows here, or None.
+    """Return the time up to which Orbit had deleted its tasks when retention last deleted rows here, or None.
 
-    Retention is the periodic job that deletes old tasks, first in Orbit and then here. So this time explains why an
-    event is in neither place. Unlike `pruned_until`, which can be earlier, it is no reason to skip an event that Orbit
-    still has.
+    Retention is the periodic job that deletes old tasks, first in Orbit and then here. So if an event with an earlier
+    `occurred_at` is in neither place, it is not reported as lost. But if Orbit still has such an event, it must be
+    stored. That is the difference from `pruned_until`, before which a replay of Orbit's events skips them all.
     """
     text = await read(transaction, scope, _REMOVED_UNTIL)
     return parse_time(text, _REMOVED_UNTIL) if text else None

@@ -1,14 +1,23 @@
 """Retry or discard results that the receiver could not store, for the dashboard and for `receiver quarantine`.
 
-Such a result is known in two places, which these functions keep in agreement:
+Orbit, the task queue, sends each task's result as an *event* to the receiver's *subscription*. The receiver may fail to
+store it, for example because the user's result handler raises an error. Such a result is known in two places, which
+these functions keep in agreement:
 
 - Orbit has its *delivery*. That is PENDING while it waits to be sent again, LEASED while a receiver has it, and EXPIRED
   when its attempts are used up. It ends as ACKED or DISCARDED. Its `cause` is a text about its last failure.
 - The quarantine, the receiver's dead-letter table, has an entry with a copy of the event, under the delivery's id. The
   entry is OPEN until it is STORED or DISCARDED. A running receiver tries it again if a retry is *requested* in it.
 
-Nothing here runs a handler, so any process can call it. All functions raise OrbitError and DatabaseError, and are safe
-to cancel.
+Two cases are special:
+
+- The function of a task with `exactly_once` runs in the transaction that stores its result. If it asks for a retry,
+  Orbit delivers the result again after a delay. Such a delivery has not failed, but is *counting down*.
+- A *replay* (`receiver replay`) reads events from Orbit by itself, even those that are older than the subscription.
+  These have no delivery, so if one cannot be stored, its entry is filed under the event's id.
+
+Nothing here runs a result handler, so any process can call it. All functions raise OrbitError and DatabaseError, and
+are safe to cancel.
 """
 
 from __future__ import annotations
@@ -119,7 +128,8 @@ async def add_missing_rows(
     lacking = {delivery.event_id: delivery for delivery in deliveries if delivery.delivery_id not in known}
     async for event in fetch_events(client, subscription_id, list(lacking)):  # an invalid one cannot be stored anyway
         cause = lacking[event.event_id].cause or "Orbit has no cause"
-        # Orbit's text of the cause names the outcome of the last try. Use that if the quarantine knows it as a reason.
+        # Orbit's text of the cause names the outcome of the last try, such as HANDLER_FAILED. That becomes the entry's
+        # reason if it is one of those that put an event into the quarantine. Any other counts as a database outage.
         reason = next(
             (outcome for outcome in QUARANTINED_OUTCOMES if outcome == read_cause(cause).outcome), Outcome.UNAVAILABLE
         )
@@ -129,10 +139,11 @@ async def add_missing_rows(
 
 async def discard_in_orbit(client: OrbitClient, quarantine: Quarantine, delivery_ids: Sequence[str]) -> list[str]:
     """Discard in Orbit what the quarantine has already discarded. Return the deliveries that are still leased."""
-    # Orbit has no delivery of a result from before the subscription, which a replay can have refused.
+    # NOT_FOUND is no error, because an entry that a replay has made may have no delivery in Orbit.
     refused = await _change_each(client.discard_delivery, delivery_ids, ignore=ErrorCode.NOT_FOUND)
     stored = _entry_ids_in(QuarantineState.STORED, await quarantine.read_states(refused))
-    # Orbit refuses to discard a leased delivery. If its event is stored by now, it will be acknowledged, and so ends.
+    # Orbit refuses to discard a leased delivery. If its event is stored by now, the receiver will acknowledge it, so
+    # nothing is left to discard, and it is not returned.
     return sorted(set(refused) - stored)
 
 
@@ -164,8 +175,8 @@ async def grant_attempts(client: OrbitClient, delivery_ids: Sequence[str], attem
 async def note_replayed(client: OrbitClient, subscription_id: str, stored: Sequence[str]) -> None:
     """Tell Orbit that these events from before the subscription are now stored.
 
-    `stored` has event ids. Such events come from a replay, and have no delivery, so the quarantine files them under
-    their event ids. Once Orbit knows of them, it is noticed if a restore loses them.
+    `stored` has event ids. Such events come from a replay, and have no delivery that could be acknowledged. This call
+    makes Orbit record them as acknowledged, so that it is noticed if a restore of the receiver's database loses them.
     """
     for start in range(0, len(stored), READ_MAX):
         await client.note_replayed(subscription_id, stored[start : start + READ_MAX])
@@ -174,7 +185,8 @@ async def note_replayed(client: OrbitClient, subscription_id: str, stored: Seque
 async def _grant_one_more(client: OrbitClient, delivery: DeliveryRecord) -> None:
     """Give an expired delivery one more attempt.
 
-    Two callers that have seen the same expiry use the same idempotency key, so together they add only one.
+    The request's idempotency key contains `attempt_budget`, the number of attempts that the delivery was allowed so
+    far. So two callers that have seen the same expiry use the same key, and together they add only one.
     """
     await client.grant(f"retry:{delivery.delivery_id}:{delivery.attempt_budget}", delivery.delivery_id, 1)
 

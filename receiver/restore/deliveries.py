@@ -1,5 +1,7 @@
 """Helpers that read a subscription's deliveries and events from Orbit, page by page.
 
+An *event* is a task's result, and a *subscription* is a receiver's registration for the events of a queue in Orbit.
+
 A *delivery* is Orbit's record of sending one event to one subscription. It is PENDING while it waits to be sent, LEASED
 while a consumer has it, and EXPIRED when its attempts are used up. It ends as ACKED (acknowledged) or DISCARDED.
 Its `epoch` counts how often it was sent.

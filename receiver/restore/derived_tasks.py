@@ -1,9 +1,9 @@
 """After a replay, make sure that the tasks which the handler has submitted again do not run twice.
 
-The handler is the application's function for the results of tasks. A replay calls it again for results that a restore
-from a backup has lost. The handler then also submits its follow-up tasks, the *derived* tasks, a second time. Their
-rows in the outbox are written in the state `refused`, so that nothing sends them, and their `reason` marks them as
-*unchecked*; see `receiver.records.outbox.replayed`.
+The handler is the application's function for the results of tasks. A *replay* fetches from Orbit, the task queue, the
+results that a restore from a backup has lost, and calls the handler again for them. The handler then also submits its
+follow-up tasks, the *derived* tasks, a second time. Their rows in the outbox are written in the state `refused`, so
+that nothing sends them, and their `reason` marks them as *unchecked*; see `receiver.records.outbox.replayed`.
 
 This module compares these rows with Orbit. If Orbit has a task with the row's idempotency key, the row becomes
 `submitted`, and nothing is sent. If that task has other arguments, an operator is warned, because its result is for the
@@ -73,6 +73,7 @@ class ComparisonCounts(NamedTuple):
 async def compare_derived_tasks(client: OrbitClient, lanes: LanePool) -> ComparisonCounts:
     """Compare all rows that replays have written for the client's queue, including those of an interrupted replay.
 
+    `lanes` is a pool of MySQL connections, whose `run_again` runs a transaction and repeats it after a temporary error.
     Raises OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
     """
     own_queue_id = client.credentials.queue_id
@@ -83,7 +84,7 @@ async def compare_derived_tasks(client: OrbitClient, lanes: LanePool) -> Compari
             entry.key for entry in page if is_unchecked(entry.reason) and entry.queue_id in {own_queue_id, NO_QUEUE}
         ]
         for start in range(0, len(keys), BATCH_SIZE):
-            # All rows of a page have the same `queue_id`: either the client's, or NO_QUEUE.
+            # All rows of a page have the same `queue_id`: the client's, or NO_QUEUE if their senders named none.
             counts = await _compare_batch(client, lanes, page[0].queue_id, keys[start : start + BATCH_SIZE])
             held, changed_count = held + counts.held, changed_count + counts.changed
     return ComparisonCounts(held, changed_count)
@@ -105,6 +106,7 @@ async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, ke
         groups |= groups_only_in(request, bytes(known[key].payload))
     if groups:
         # Discard the doubled chords before `record`. After a crash between the two, the rows are then compared again.
+        # `if_migrated` ignores the error of a database that lacks the tables for chords.
         await if_migrated(lanes.run_again(partial(discard_chords, groups), budget_s=CALL_TIMEOUT_S))
 
     async def record(transaction: Transaction) -> None:

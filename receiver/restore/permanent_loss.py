@@ -1,9 +1,20 @@
 """Find events that are lost for good: a restore has removed them from the inbox, and Orbit has deleted them too.
 
-The inbox is the receiver's table of stored events. A *replay* reads events from Orbit again, so it cannot recover
-these, and they are reported to the operator instead. Orbit's retention deletes old events, but keeps the ids of the
-newest acknowledged ones that it has deleted. A restore loses all events after the time of its backup. So if it has lost
-any deleted event, it has also lost these newest ones, and it is enough to look for them in the inbox.
+An *event* is a task's result. Orbit, the task queue, delivers it to the receiver's *subscription*, and the receiver
+acknowledges it once it is stored in the inbox table. If the receiver's database is then restored from an older backup,
+a *replay* reads the lost events from Orbit again. It cannot recover those that Orbit has deleted, so they are reported
+to the operator instead.
+
+Orbit deletes old events, but keeps the ids of the newest acknowledged ones that it has deleted. A restore loses all
+events after the time of its backup. So if it has lost any deleted event, it has also lost these newest ones, and it is
+enough to look for them in the inbox.
+
+An event that is not in the inbox is still no loss if it is absent on purpose:
+
+- An operator has discarded it.
+- It is older than the time up to which events were *pruned* from the inbox, as by `receiver prune --tasks`.
+- It is older than the time up to which *retention* has deleted tasks in Orbit. Retention is a worker's periodic job
+  that deletes old tasks, first in Orbit and then in the inbox.
 
 Orbit replaces these ids as it deletes more. So an event that was once found missing is recorded in `receiver_state`,
 until it is stored or an operator dismisses it.
@@ -48,7 +59,9 @@ class _LossRecord(msgspec.Struct, frozen=True):
 class PermanentLosses:
     """Finds the acknowledged events of one subscription that neither the inbox nor Orbit has.
 
-    The methods raise OrbitError, NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat.
+    `lanes` is a managed MySQL connection, or a pool of them. `scope` has the receiver's name and its queue's id, which
+    select its rows. The methods raise OrbitError, NotCommitted and CommitUnconfirmed, and are safe to cancel and to
+    repeat.
     """
 
     def __init__(
@@ -89,7 +102,7 @@ class PermanentLosses:
         return lost_for_good
 
     async def removed_until(self) -> str | None:
-        """Return the time up to which Orbit's retention has removed finished tasks, or None.
+        """Ask Orbit for the time up to which it has deleted finished tasks, or None.
 
         The inbox cannot be compared with Orbit for their events.
         """
@@ -99,19 +112,21 @@ class PermanentLosses:
 
     async def _compare(self) -> tuple[_LossRecord, list[str], list[str]]:
         """Return the stored record, the lost events that Orbit has deleted, and the lost events that it still has."""
+        # `if_migrated` gives None if the table is missing, and `none_if_unsupported` if Orbit is too old for the call.
         record = await if_migrated(self._lanes.read(self._load, budget_s=state.CALL_TIMEOUT_S)) or _LossRecord()
         removed = await none_if_unsupported(self._client.list_removed(self._subscription_id))
         occurred_at_of: dict[str, datetime | None] = {
             entry.event_id: parse_time(entry.occurred_at, "occurred_at")
             for entry in (removed.entries if removed else ())
         }
-        # Below, an event is exempt if it is older than the last prune, which could have deleted it on purpose. An
-        # event that was already recorded as missing gets None for its time, so that a later prune cannot hide its loss.
+        # The events that were already recorded as missing are candidates too. They get None for their time, so that
+        # their age never excuses them below: a later prune must not hide a loss that is known.
         occurred_at_of |= dict.fromkeys(record.missing)
         if not occurred_at_of:
             return record, [], []
         names = await read_names(self._lanes, self._scope, await self._client.get_subscription(self._subscription_id))
-        # It is also exempt if it is stored or was discarded. The receiver's earlier names count too.
+        # `exemptions` knows which events are no loss. `reason_for` covers those that are stored, discarded or pruned.
+        # If the receiver was renamed, its rows under the earlier names, `names.others`, count too.
         exemptions = await read_exemptions(self._lanes, self._scope, names.others, occurred_at_of)
         absent = [
             event_id

@@ -1,11 +1,15 @@
 """Record and read the earlier names of a receiver that was renamed.
 
-The inbox stores events under the receiver's name. The earlier names are needed so that a result that was handled under
-one of them is not handled again.
+A receiver gets the results of tasks (*events*) through a *subscription* in Orbit, the task queue. It stores them in its
+inbox table under its own name, which is the column `consumer_name`. After a rename, the old rows keep the old name. So
+the earlier names are needed to recognise a result that was handled under one of them, and not to handle it again.
 
 Orbit remembers the names, because the receiver's database can be restored to a time before a rename. The database
 remembers them too, in a value of `receiver_state` for each subscription, because Orbit can be restored as well, and
-because some commands do not ask Orbit.
+because some commands do not ask Orbit. That table is a key-value store whose rows also belong to a receiver's name.
+These values must be found under any name, so they are stored under the empty one, `state.SHARED_OWNER`.
+
+A `lane` is a managed MySQL connection. It raises NotCommitted if a call has failed and has changed nothing.
 """
 
 from __future__ import annotations
@@ -25,6 +29,7 @@ if TYPE_CHECKING:
     from orbit.sdk import Subscription
 
 NOTE_PREFIX: Final = "names:"
+"""A subscription's value in `receiver_state` (a *note*) is named with this prefix and the subscription's id."""
 _MAX_SUBSCRIPTIONS: Final = 1000
 
 
@@ -51,7 +56,11 @@ async def read_recorded_names(lane: Lane | LanePool, queue_id: str) -> dict[str,
 async def read_names(
     lane: Lane | LanePool, scope: Mapping[str, str], subscription: Subscription | None, also: Iterable[str] = ()
 ) -> ReceiverNames:
-    """Return the names that the database or the subscription knows, and those in `also`. Raises NotCommitted."""
+    """Return a receiver's current name, and its earlier names from all sources. Raises NotCommitted.
+
+    `scope` has the receiver's current `consumer_name` and its `queue_id`. `subscription` is Orbit's record, if the
+    caller has it. `also` are earlier names that neither Orbit nor the database has yet, as during a rename.
+    """
     name, earlier = scope["consumer_name"], set(also)
     if subscription is not None:
         earlier.update(subscription.earlier_names or ())
@@ -71,7 +80,9 @@ async def record_names(transaction: Transaction, queue_id: str, subscription_id:
 async def take_over_refused(transaction: Transaction, queue_id: str, names: ReceiverNames) -> None:
     """After a rename, move the refused events in the quarantine (the dead-letter table) to the current name.
 
-    Orbit now delivers them to the receiver of that name. Events that were stored in the meantime are not moved.
+    An event is *refused* if the receiver could not store it, for example because the user's code has raised an error.
+    Orbit now delivers such events to the receiver with the current name, so their entries must follow. An entry stays
+    under the old name if a later try has stored its event after all.
     """
     await transaction.execute(
         quarantine.TAKE_OVER, {"name": names.current, "others": names.others, "queue_id": queue_id}

@@ -1,7 +1,10 @@
 """Test an application on a real MySQL, without Orbit.
 
-tasks      runs the tasks in the outbox, and stores their results
-results    stores one result that the test has made up, and lists the outbox
+tasks      `run_tasks` runs the tasks that the application has committed to the outbox, and stores their results
+results    `make_event` makes up a task's result, `apply` stores it and calls the application's result handler for it,
+           and `submitted` lists the tasks in the outbox
+
+The functions that end in `_sync` are for tests that are not async. `QUEUE_ID` is a made-up id for Orbit's queue.
 """
 
 from receiver.inbox.outcome import Outcome

@@ -2,8 +2,13 @@
 
 The sender writes the message in parts into the table `receiver_bodies`, and Orbit only gets a *reference* to these rows
 (the claim check pattern). A reference looks like a message without a body, so the dashboard can show its name and id.
-Orbit gives a task only to workers that ask for its *handler* name and version. References have handler names of their
-own, so that a worker of release 0.5.0, which cannot read them, never gets one.
+
+Orbit gives a task only to workers that ask for its *handler* name and *version*, which are two texts for routing. The
+handler is normally the name of the Celery task. References share two handler names of their own, so that a worker of
+release 0.5.0, which cannot read them, never gets one.
+
+A `Submission` is a task as Orbit gets it: its handler, its payload (the message as JSON), its idempotency `key`, and
+its options. A `CompanionWrite` is an SQL statement that commits together with the task's row in the outbox.
 
 An *announcement* is an internal task that runs Celery's hooks for a task that has ended without them, as by a
 cancellation. Its message has a field `end` with that outcome, of which the reference keeps a summary. Tasks that are
@@ -87,8 +92,9 @@ def to_reference(task: Submission) -> Submission:
     labels = (task.options.get("labels") or {}) | {TASK_LABEL: name_of(headers["task"])}
     if (key_id := encrypted.key_id_for(message)) is not None:
         reference[encrypted.KEY_ID_FIELD] = key_id
-    # All references share a handler, so the version must route the task: it names the Celery queue, and the encryption
-    # key if there is one. A task that already had a shared handler has such a version.
+    # The shared handler says nothing about which workers may run the task, so the version must: it names the Celery
+    # queue, and the encryption key if there is one. Announcements, and calls that name another queue than their task's
+    # usual one, already have a shared handler, and so have such a version.
     has_shared_handler = task.handler in {ANNOUNCE_HANDLER, OTHER_QUEUE_HANDLER}
     version = (
         task.options["version"] if has_shared_handler else version_with(key_id, version_for_queue(message["queue"]))
@@ -108,7 +114,7 @@ def insert_statements(task: Submission, queue_id: str) -> list[CompanionWrite]:
 
 
 def with_delayed_pruning(writes: list[CompanionWrite]) -> list[CompanionWrite]:
-    """Date a message's rows `ahead_s` seconds into the future, because its outbox row is only written later.
+    """Date a message's rows 30 days (UNUSED_PIECES_S) into the future, because its outbox row is only written later.
 
     That is so for the next step of a running task, whose row commits with that task's result. Until then, pruning would
     take the message's rows for those of a task that is gone, and delete them.
@@ -127,7 +133,10 @@ def placeholder_for_missing(reference: Mapping[str, Any]) -> Message:
 
 
 def placeholder_message(message: Mapping[str, Any]) -> Message:
-    """Return a message with the same headers and queue, but without arguments. Never run it."""
+    """Return a message with the same headers and queue, but without arguments. Never run it.
+
+    It stands in for a message that is lost, so that an announcement can still report how its task has ended.
+    """
     return {
         "headers": message["headers"],
         "queue": message["queue"],

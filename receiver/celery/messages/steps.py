@@ -4,16 +4,23 @@ A *step* is a signature that a task's message names to run after it: the rest of
 the body of its chord. Callbacks and errbacks are *links*. A task that runs twice, as after a crash with `acks_late`,
 publishes its steps twice.
 
-Orbit runs only one task for each key. Celery's task id alone cannot be a step's key, because an application may use an
-id again, and then expects another run. So the key is derived from the step's id and from the *lineage*, which is the
-key of the task whose message names the step. For example, in the chain `a | b`, the key of `b` is a digest of the key
-of `a` and the id of `b`, however often `a` runs. A worker runs each task inside `track_steps`, and the module
-`conversion` asks that tracker for the key of each new message.
+Orbit, the task queue, runs only one task for each key. Celery's task id alone cannot be a step's key, because an
+application may use an id again, and then expects another run. So the key is derived from the step's id and from the
+*lineage*, which is the key of the task whose message names the step. A worker runs each task inside `track_steps`, and
+the module `conversion` asks that tracker for the key of each new message.
 
 A retry, or a replacement by a single task (`Task.replace`), takes over the id and the steps of its task. So it also
-inherits the lineage, and its steps get the keys that they would have got from the original. If a task is replaced by a
-whole chain or group, each task in that has a lineage of its own, because with a shared one, their steps would look like
-duplicates. Nothing here does I/O.
+inherits the lineage, in a field of its *stored message*, the JSON that is the task's payload in Orbit. For example, in
+the chain `a | b`:
+
+1. The application sends `a`, which gets a new key, K. That is also its lineage.
+2. `a` calls `retry()`. The retry is a new task in Orbit, with a key of its own, but its message has the lineage K.
+3. The retry succeeds, and publishes `b` under a digest of K and the Celery id of `b`.
+4. After a crash, `a` or its retry runs again, and publishes `b` under the same digest. So `b` still runs only once.
+
+If a task is replaced by a whole chain or group, each task in that has a lineage of its own. Several of them can have
+a link with the same Celery id, and each must be able to send it. With a shared lineage, these messages would get the
+same key, and only the first would run. Nothing here does I/O.
 
 Three identifiers occur here. A *key* is Orbit's idempotency key, and is *derived* if `derive_key` has computed it from
 a text. A *Celery id* is in `request["id"]`, `headers["id"]` and a signature's option `task_id`, and stays the same in a
@@ -40,7 +47,8 @@ LINEAGE_FIELD: Final = "lineage"
 _REPLACED_FIELD: Final = "replaced"
 """The field of a stored message that has `Lineage.replaced`."""
 REQUEUES_FIELD: Final = "requeues"
-"""The field of a stored message that counts how often it was rejected and sent again."""
+"""The field of a stored message that counts how often it was *requeued*: sent again as a new task of Orbit, as after
+Celery's `Reject(requeue=True)`."""
 
 NESTING_HEADER: Final = "replaced_task_nesting"
 """Celery's header that grows by one with each `Task.replace`."""
@@ -64,8 +72,12 @@ class Lineage(NamedTuple):
     link_id_seed: str
     """Links without a Celery id get one that is derived from this text and from their position in the list of links.
 
-    It is normally the task's own key, even in a retry that inherits `key`. The links that the retry has taken over
-    already have ids from the first run's seed, and with that seed, a link that the retry adds could repeat one."""
+    - For an ordinary task, the seed is its own key in Orbit, and so equals `key`.
+    - For a retry, it is the retry's own key, and not the inherited `key`. The links that the retry has taken over
+      already have ids from the first run's seed. With that seed, a link that the retry adds could repeat one of them.
+    - For a requeued message, it is the inherited `key`. That message is a copy of the original as it was stored, before
+      its links had ids. So it needs the first run's seed to give them the same ids again.
+    """
 
     def as_message_fields(self) -> dict[str, object]:
         """Return the fields with which a stored message inherits this lineage."""
@@ -74,11 +86,10 @@ class Lineage(NamedTuple):
 
 def lineage_of(message: Mapping[str, Any], key: str) -> Lineage:
     """Return the lineage of a stored message, whose own task has this key."""
-    # Only a task that takes over the id of another may inherit, and such a task always has a derived key. The field
-    # alone does not tell, because releases up to 0.7.0 have stored it in all tasks of a replacement.
+    # Releases up to 0.7.0 have stored LINEAGE_FIELD in all tasks of a replacement, and such messages may still be
+    # queued. Only a task that takes over the id of another may inherit, and such a task always has a derived key. So
+    # the field is ignored in any other task.
     inherited = message.get(LINEAGE_FIELD, key) if is_derived(key) else key
-    # A requeued message is a copy of the original, made before its links had ids. So it needs the original's seed to
-    # give them the same ids.
     return Lineage(
         inherited, message.get(_REPLACED_FIELD, {}), link_id_seed=inherited if REQUEUES_FIELD in message else key
     )
@@ -186,7 +197,7 @@ def _freeze_deterministically(signature: Any, seed: str) -> Any:
 
 
 def is_successor(headers: Mapping[str, Any], request: Mapping[str, Any]) -> bool:
-    """Whether a message is the retry of the task that runs for a request, or a part of its replacement."""
+    """Whether a new message with these headers continues the running task: as its retry, or in its replacement."""
     return _has_higher_count(NESTING_HEADER, headers, request) or bool(headers["id"] == request["id"])
 
 
@@ -217,8 +228,10 @@ def _assign_link_ids(signature: Any, seed: str) -> None:
 
     Celery would only choose the ids when it publishes the link, at random, so a second run would have other keys.
 
-    A link that is or becomes a chord keeps Celery's random ids. With fixed ones, if a crash cut its first publication
-    short, the tasks of two publications would count for different groups, and neither would ever be complete.
+    A link that is or becomes a chord keeps Celery's random ids, because Celery gives the chord a new group id in each
+    publication. Suppose that its two members had fixed ids, and a crash came after the first was sent. In the second
+    run, the first member would be dropped as a duplicate, and the other sent with the new group id. Each group would
+    then get only one of its two results, and the chord's body would never run.
     """
     if not isinstance(signature, dict):
         return

@@ -14,7 +14,10 @@ So the transaction that stores a result never has more to write than a result ca
 
 A `TaskOutcome` has `states` (rows of the result backend), `steps` (messages to send), `chords` (chords that the task
 has started), `members` (reports that a member of a chord has finished), `closed` (chords whose callback it sends), and
-the time `at`, which orders the states of one task.
+the time `at`, which orders the states of one task. An `OutcomeCollector` has gathered all this while the task ran.
+
+A message is sent by writing a row into the outbox table. `writing.build_rows` returns that row, and the statements that
+store the message separately if it is large or `by_reference`. Such a statement is a `CompanionWrite`.
 """
 
 from __future__ import annotations
@@ -39,7 +42,9 @@ if TYPE_CHECKING:
     from receiver.records.outbox.inserts import CompanionWrite
 
 CARRIED: Final = "CARRIED"
-"""Marks a carrier task. An internal task's message says what to do in its field `end`, and this is the `state` there.
+"""Marks a carrier task, whose message has the field `"end": {"state": CARRIED, "part": ...}`.
+
+A carrier uses the format of an *announcement*, the internal task whose field `end` says how another task has ended.
 """
 
 AVAILABLE_BYTES: Final = Limits().result_bytes - 32 * KIB
@@ -85,6 +90,7 @@ def pack(collector: OutcomeCollector, headers: Mapping[str, Any], max_bytes: int
         max_payload_bytes=_MAX_INLINE_PAYLOAD_BYTES,
     )
     own_id = results.stored_id(collector.celery_id)
+    # The rows that send the carriers are steps of the outcome. If they are still too many, they move into carriers too.
     while encoded_size(outcome) > max_bytes:
         smaller, carriers = _move_into_carriers(outcome, own_id, headers, max_bytes)
         if encoded_size(smaller) >= encoded_size(outcome):
@@ -127,7 +133,11 @@ def _move_into_carriers(
 
 
 def pack_without_limit(collector: OutcomeCollector) -> PackedOutcome:
-    """Return the outcome whatever its size. This is for an `exactly_once` task, whose own transaction writes it."""
+    """Return the outcome whatever its size.
+
+    This is for a task with the option `exactly_once`. Its function runs in the transaction that stores its result, and
+    that writes the outcome directly, so the outcome never passes through Orbit.
+    """
     return _build_outcome(collector)
 
 

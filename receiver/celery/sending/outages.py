@@ -73,6 +73,7 @@ def is_in_beat() -> bool:
 def _is_retryable(error: Exception) -> bool:
     """Whether an error means an outage, and no transaction is lost with it.
 
-    A sender only gets kombu's error outside of a transaction. Its cause is the error of the driver or of Django.
+    Our code that writes a task raises kombu's OperationalError only if the caller has no open transaction, with the
+    error of the driver or of Django as its cause. Inside a transaction, it raises the database's own error instead.
     """
     return isinstance(error, OperationalError) and error.__cause__ is not None and is_outage(error.__cause__)

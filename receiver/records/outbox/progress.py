@@ -3,7 +3,9 @@
 `task.result(key)` and Django's task results run it on the application's own connection. It joins the outbox with the
 task's *view* (its latest state, in `receiver_task_views`) and with the event that has set that state.
 
-The *key* is the task's idempotency key, in the column `operation_key`. Two smaller queries by key are here as well.
+The *key* is the task's idempotency key, in the column `operation_key`. The column `handler` has the name by which Orbit
+routes the task to a worker. An *event* is a result of the task as Orbit has delivered it, and is stored in
+`receiver_inbox`. Two smaller queries by key are here as well.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -29,7 +31,10 @@ IS_DISCARDED: Final = (
 )
 """Returns a row if the task with this key was discarded. The result backend asks this about the callback of a chord."""
 REQUEST_OF_KEY: Final = "SELECT request FROM receiver_outbox WHERE operation_key = :key LIMIT 1"
-"""Reads a task's request, for the Celery message in it. It has `:key`, because it runs in a handler's transaction."""
+"""Reads a task's request to Orbit, for the Celery message in it.
+
+Its parameter is in SQLAlchemy's style, `:key`, because it runs through SQLAlchemy while a result is being stored.
+"""
 
 
 def progress_query(*, with_request: bool = False) -> str:
@@ -48,7 +53,7 @@ def progress_query(*, with_request: bool = False) -> str:
 
 
 def progress_parameters(name: str, handler: str, key: str) -> dict[str, str]:
-    """Return the parameters of the query, for the receiver `name`."""
+    """Return the parameters of `progress_query`. `name` is that of the receiver, and `handler` that of the task."""
     # The connection might refuse non-ASCII characters. No stored key has any, so such a key is replaced by the empty
     # one, which finds nothing either.
     return {"name": name, "handler": handler, "key": key if key.isascii() else ""}

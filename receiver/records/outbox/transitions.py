@@ -3,9 +3,14 @@
 The two exceptions are the INSERT of senders (`inserts`) and the clean-up of tests (`receiver.records.testing`). The
 package's docstring has the table of state transitions, and names who makes each. `states` explains the columns.
 
-The *relay* is the loop that submits waiting rows to Orbit. A *blocked* row waits for other tasks, which its *join*
-counts. It is normally *released* by the transaction that stores their last result. A row with `after` also has a
-periodic *check*, which makes its join and counts what was missed. A *refused* row is set aside for an operator.
+A row's *key* (`operation_key`) is its task's idempotency key, `handler` is the name by which Orbit routes the task to a
+worker, and `request` is the JSON for Orbit. The *relay* is the loop that submits waiting rows to Orbit, the task queue.
+A *refused* row is set aside for an operator.
+
+A *blocked* row waits for other tasks: it is the callback of a Celery chord, or was submitted with the option `after`.
+Its *join*, a row of `receiver_joins`, counts these tasks as they end. The transaction that stores their last result
+normally *releases* it to the relay. A row with `after` is also *checked* periodically: the check creates its join, and
+counts the results that were missed.
 
 A *replay* delivers results again, as after a restore from a backup, and so writes their follow-up tasks again. These
 may have run already. So their `reason` ends with the text `$unchecked`, and they are refused until they are compared
@@ -24,8 +29,11 @@ from receiver.records.outbox.states import CHECK_LONGEST_S, CHECK_SHORTEST_S, LE
 WHERE_KEYS: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
 BLOCKED_ROW: Final = f"WHERE operation_key = $key AND queue_id = $queue_id AND state = '{RowState.BLOCKED}'"
 RELEASABLE_ROW: Final = f"{BLOCKED_ROW} AND LENGTH(request) <= request_bytes"
-"""A new blocked row has the keys that it waits for appended to its `request`, until its join is made. Such a row must
-not be released: the join that names it is that of an earlier, discarded task with the same key."""
+"""A blocked row whose own join exists.
+
+Until then, the keys that the row waits for are appended to its `request`, which is thus longer than `request_bytes`.
+Such a row must not be released: a join that names it is that of an earlier, discarded task with the same key.
+"""
 
 _RECORD_QUEUE: Final = "chosen_queue_id = COALESCE(chosen_queue_id, $chosen)"
 """A row that names no queue records the one that it is sent to. With a `$chosen` of NULL, nothing changes."""
@@ -55,7 +63,8 @@ RETRY: Final = sql(
     f" {WHERE_KEYS} AND state IN ('{RowState.WAITING}', '{RowState.REFUSED}')"
 )
 """Make refused and waiting rows due now. A refused row gets a new `created_at`, so that it is not refused again for its
-age after an operator has retried it. IGNORE lets a waiting row keep an impossible date."""
+age after an operator has retried it. IGNORE keeps the statement from failing if a waiting row's `created_at` is an
+invalid date, such as 0000-00-00."""
 DISCARD: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6), state = '{RowState.DISCARDED}'"
     f" {WHERE_KEYS} AND state IN ('{RowState.WAITING}', '{RowState.REFUSED}')"
@@ -68,6 +77,7 @@ RESUBMIT: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6), state = '{RowState.WAITING}'"
     f" {WHERE_KEYS} AND state = '{RowState.SUBMITTED}'"
 )
+"""Have the relay submit rows again, after a restore of Orbit's database may have lost their tasks."""
 
 # A stored result, a check or a replay continues a workflow: a Celery chain or chord, or tasks with `after`.
 
@@ -96,11 +106,15 @@ SEND_COPY: Final = sql(
     f" {_PLACE_IN_LINE} AS copy_due_at FROM receiver_outbox {RELEASABLE_ROW}) AS copied"
     " ON DUPLICATE KEY UPDATE operation_key = $copy"
 )
-"""Send a copy of a chord's blocked row under the key `$copy`, to report a failure. The original stays blocked."""
+"""Send a copy of a chord's blocked row under the key `$copy`, to tell Celery that the chord has failed.
+
+The original stays blocked, so that a retry of the chord's failed task can still release it.
+"""
 REFUSE_BLOCKED: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET state = '{RowState.REFUSED}', reason = $reason,"
     f" due_at = UTC_TIMESTAMP(6) {BLOCKED_ROW}"
 )
+"""Set a blocked row aside, because the list of the keys that it waits for is damaged."""
 DISCARD_SUPERSEDED: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET state = '{RowState.DISCARDED}', reason = $reason,"
     f" due_at = UTC_TIMESTAMP(6) {BLOCKED_ROW} AND LOCATE($unchecked, reason)"
@@ -167,3 +181,4 @@ CHECK_NOW: Final = sql(
     "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = LEAST(due_at, UTC_TIMESTAMP(6))"
     f" WHERE operation_key IN ($keys) AND queue_id IN ($queue_id, '') AND state = '{RowState.BLOCKED}'"
 )
+"""Make the next check of these blocked rows due at once."""

@@ -1,14 +1,18 @@
 """The SQL with which the receiver reads, renews and prunes the table `receiver_revocations`.
 
 A *revocation* is a row which says that the application has cancelled a task. Its *target* names the task, by its
-idempotency key or by Celery's id or stamp. A worker calls `find_revocations` or `find_revocations_and_awaited` before
-it runs a task. The sender's INSERT is in `rows`. A `queue_id` of '' means that the sender has named no queue.
+idempotency key, its Celery id, or a stamp (a header with which Celery marks tasks). A worker calls `find_revocations`
+or `find_revocations_and_awaited` before it runs a task. The sender's INSERT is in `rows`.
+
+A `queue_id` of '' (NO_QUEUE) means that the sender has named no queue. A `RowReader` runs a SELECT and fills in the
+worker's `$queue_id`. `valid_time` turns an invalid date, such as 0000-00-00, into the earliest time.
 
 A key or an id can be used again, so whether a revocation applies depends on when the task was written; see
 `Revocation.covers`. `find_written_at` returns that time.
 
 A task that was submitted with `after` is *blocked*: it stays in the outbox until other tasks have ended, which a row of
-`receiver_joins`, its *join*, tracks. Its *release* then gives its outbox row a new time.
+`receiver_joins`, its *join*, tracks. Then it is *released* for sending, which sets its outbox row's `created_at` to the
+current time. A revocation from while it was blocked must still apply to it, although it now looks older than the task.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -31,10 +35,12 @@ _FIND: Final = (
 )
 FIND: Final = sql(_FIND)
 FIND_WITH_AWAITED: Final = sql(f"{_FIND} UNION ALL (SELECT '{AWAITED}', result_id, NULL, NULL {AWAITED_AMONG})")
+"""FIND, and a row of the kind AWAITED for each of `$ids` for which `receiver_results` says that a caller waits."""
 
 _REVOCATIONS: Final = "receiver_revocations FORCE INDEX (PRIMARY)"
 _WHERE_TASK_KEY: Final = "WHERE kind = 'key' AND target = $key"
-# A release gives the task's revocations a new time too, so that they are not older than its row, nor pruned before it.
+# With these two, a release also sets the time of the task's revocations to the current time. So they are not older than
+# its outbox row, and are not pruned before it.
 # `$since` is when the application wrote the task. A revocation from before that was meant for an earlier task.
 TRY_LOCK_OF_TASK: Final = sql(
     f"SELECT queue_id FROM {_REVOCATIONS} {_WHERE_TASK_KEY} AND revoked_at >= $since FOR UPDATE SKIP LOCKED"
@@ -54,18 +60,23 @@ DELETE: Final = sql("DELETE FROM receiver_revocations WHERE kind = $kind AND tar
 SENT_AT: Final = sql(
     "SELECT MAX(created_at) FROM receiver_outbox WHERE operation_key = $key AND queue_id IN ('', $queue_id)"
 )
-# An outbox row that is newer than the release of the join is another task, which only reuses the key.
 BLOCKED_AT: Final = sql(
     "SELECT MIN(blocked_at) FROM receiver_joins WHERE join_id IN ($ids) AND changed_at >= $written_at"
 )
-"""When a released task was first blocked. A release renews the outbox row's `created_at`, without waiting for a
-cancellation that is not committed yet, so that column does not say when the application wrote the task."""
+"""When the application wrote a task that was blocked and has been released since.
+
+RENEW alone is not enough, because a release does not wait for a revocation that is not committed yet. Such a revocation
+stays older than the row's new `created_at`, and so must be compared with this time instead.
+
+`$written_at` is that `created_at`. If it is later than the join's release (`changed_at`), the row is another task that
+only reuses the key, and the join is ignored.
+"""
 
 
 async def find_revocations(reader: RowReader, targets: Collection[Target]) -> list[tuple[Target, Revocation]] | None:
-    """Return the revocations of these targets, and maybe others, or None if the table is empty, missing or denied.
+    """Return the revocations of these targets, or None if the table is empty, missing or denied. Safe to cancel.
 
-    Safe to cancel.
+    The query combines every kind with every text, so the caller must ignore targets that it has not asked for.
     """
     return _parse_revocations(await reader.fetch_if_migrated(FIND, **_find_parameters(targets)))
 
@@ -75,8 +86,8 @@ async def find_revocations_and_awaited(
 ) -> tuple[list[tuple[Target, Revocation]] | None, list[str]]:
     """Like `find_revocations`, but also return those of `result_ids` for which a caller of `get()` waits.
 
-    The worker does not hold the results of those tasks back for a batch. The two questions share a query only to save
-    a round trip; see `receiver.records.results.awaited`.
+    That is Celery's `AsyncResult.get()`. A worker lets Orbit deliver a result later, in a batch, unless such a caller
+    waits for it. The two questions share a query only to save a round trip; see `receiver.records.results.awaited`.
     """
     if targets and result_ids:
         try:

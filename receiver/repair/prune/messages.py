@@ -2,8 +2,8 @@
 
 Their age is measured by the database's clock. This works without Orbit.
 
-A batch never waits for a row's lock, so it cannot be part of a deadlock. An open transaction can have locked a row, for
-example after a late duplicate of its message. Such a row stays until the next pass.
+The rows are deleted in batches. A batch skips locked rows (SKIP LOCKED), so it cannot be part of a deadlock. An open
+transaction can have locked a row, for example after a late duplicate of its message. The next pruning deletes that row.
 """
 
 from __future__ import annotations
@@ -30,7 +30,10 @@ COUNTED_AT_ONCE: Final = 50_000
 
 
 class OldMessages:
-    """The messages that are older than `period`. The methods raise DatabaseError, and are safe to cancel and repeat."""
+    """The messages that are older than `period`. `lane` is a managed MySQL connection, or a pool of them.
+
+    The methods raise DatabaseError, and are safe to cancel and repeat.
+    """
 
     def __init__(self, lane: Lane | LanePool, period: timedelta) -> None:
         self._rows = RowReader(lane, {}, CALL_TIMEOUT_S)
