@@ -130,7 +130,7 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     if settings is not None and can_start:
         for check in await _check_retention(settings, variables):
             yield check
-        for check in _checks_from_survey(await survey_receiver(settings, None)):
+        for check in _checks_from_survey(await survey_receiver(settings, http=None)):
             yield check
 
 
@@ -138,8 +138,8 @@ def _checks_from_survey(survey: Survey) -> Iterator[Check]:
     """Turn what `receiver status` finds into checks. None of them fails, because none prevents a start."""
     for reason in survey.unanswered:
         yield Check(CheckState.WARNING, "events", f"not checked: {reason}")
-    # The survey looks for lost events by comparing the database with Orbit, which no longer has the events up to
-    # `not_compared_until`. `gone_at_least` is set if some of those are known to be missing from the database.
+    # The survey looks for lost events by comparing the database with Orbit. Orbit has deleted the events up to
+    # `not_compared_until`, but keeps the ids of the last ones. `gone_at_least` is set if the database lacks some.
     if until := survey.fields.get("not_compared_until"):
         detail = f"Orbit has removed those up to {until}, so only the last of them were compared"
         has_lost_events = "gone_at_least" in survey.fields

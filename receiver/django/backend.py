@@ -202,6 +202,7 @@ def _get_dispatcher(queue_name: str) -> AppTask[TaskCall, AttemptOutcome, Any]:
     """
     with _DISPATCHERS_LOCK:
         if queue_name not in _DISPATCHERS:
+            # The dispatchers share one handler name, so the version decides which workers get a queue's tasks.
             options: Any = {"queue_name": queue_name, "version": version_for_queue(queue_name)}
             _DISPATCHERS[queue_name] = app._define(DJANGO_TASK_HANDLER, _run_attempt, options)  # noqa: SLF001 - hidden from users only
         return _DISPATCHERS[queue_name]

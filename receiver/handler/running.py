@@ -1,19 +1,21 @@
 """Runs a function of the user's handler: an async one on the event loop, and any other in a thread.
 
 The handler is the application's code that runs in the transaction that stores a result event. `call` has the state of
-one such call: the async `transaction`, the blocking `sync_transaction` for a thread, and `dbapi`, the connection under
-both, whose `failure` is the first error that keeps the event from being stored, even if the handler has caught it.
+one such call. An async function gets `call.transaction`, and a plain one gets `call.sync_transaction`, which adapts to
+where it is used: in a thread it blocks, and on the event loop it acts as the async one. Both use the connection
+`call.dbapi`, whose `failure` is the first error that keeps the event from being stored, even if the handler caught it.
 
-The choice of the place can be wrong for a wrapper, such as a decorator or a lambda, which only shows when it fails.
-`run` then records the function in `call.misplaced`. The caller, `Handler`, undoes the call's writes, adds the function
-to `call.moved`, and repeats the call, in which the function runs in the other place. The cases are:
+For a wrapper, such as a decorator or a lambda, the place can be wrong, which only shows when it fails. `run` then
+records it in `call.misplaced`. The caller, `Handler`, undoes the call's writes, adds the function to `call.moved`, and
+repeats the call with the function in the other place. A function is moved only once, and only in these cases:
 
-- To a thread: it looks async because it wraps an async function, but fails before it returns, as `asyncio.run` does
-  on the event loop.
-- To the loop: it has passed the blocking session to a coroutine, which fails: `lambda tx, e: book(tx.session, e)`.
-- To the loop: it has called something that needs a running event loop: `lambda tx, e: gather(...)`.
+1. To a thread: a plain wrapper of an async function counts as async, but raises an exception instead of returning a
+   coroutine. It may have called `asyncio.run`, which fails on the event loop.
+2. To the loop: `lambda tx, e: book(tx.session, e)` has passed the blocking session to the async function `book`, which
+   fails. On the loop, the same `tx.session` is the async session that `book` needs.
+3. To the loop: `lambda tx, e: gather(...)` has called something that needs a running event loop.
 
-After any other failure, the function is not moved, because a blocking function would stall the event loop.
+After any other failure in a thread, the function stays there, because a blocking function would stall the event loop.
 """
 
 from __future__ import annotations
@@ -65,9 +67,9 @@ async def run(function: UserFunction, call: CallScope, events: list[Event]) -> N
     except Exception as error:
         if was_moved:  # it has now failed in both places
             is_misplaced = False
-        elif has_returned:  # its awaitable has failed: the second case in the module's docstring
+        elif has_returned:  # its awaitable has failed: case 2 in the module's docstring
             is_misplaced = awaitable_may_block
-        else:  # the function itself has failed: the first case on the loop, or the third in a thread
+        else:  # the function itself has failed: case 1 if it ran on the loop, and perhaps case 3 in a thread
             is_misplaced = function.is_async or _needs_event_loop(error)
         if is_misplaced:
             call.misplaced = Misplaced(function, awaitable_error=error if has_returned else None)
@@ -81,18 +83,14 @@ async def run(function: UserFunction, call: CallScope, events: list[Event]) -> N
 
 
 def _call_on_loop(function: UserFunction, call: CallScope, argument: object) -> object:
-    """Call an async function, or a plain one that was moved here because it has failed in its thread.
-
-    A moved function gets `sync_transaction` as before. On the event loop, its methods return coroutines.
-    """
+    """Call an async function, or a plain one that was moved here because it has failed in its thread."""
     if function not in call.moved:
         return function.target(call.transaction, argument)
-    # `call.moved` maps the function to the error of the awaitable that it has returned in its thread, or to None if the
-    # function itself has failed there.
+    # `call.moved` maps the function to the error of its awaitable in case 2, and to None in case 3.
     if (earlier_error := call.moved[function]) is None:
         return function.target(call.sync_transaction, argument)
-    # In its thread, it returned an awaitable that failed. If it goes wrong here too, it really is a blocking function,
-    # and the earlier failure is the true one.
+    # The move has only helped if the function again returns an awaitable, and has neither raised nor caught an error
+    # that fails the event. Otherwise it really is a blocking function, and the earlier error is the one to report.
     try:
         result = function.target(call.sync_transaction, argument)
     except Exception:  # noqa: BLE001
@@ -116,7 +114,8 @@ async def _call_in_thread(function: UserFunction, call: CallScope, argument: obj
             if not functions.is_awaitable(results[0]):
                 call.flush()
         finally:
-            # SQLAlchemy's listeners run later, at the commit, and may need the thread-local values of this thread.
+            # SQLAlchemy's listeners, such as those of `after_commit`, run later, and may need this thread's
+            # thread-local values. So if there are any, keep the thread alive for them.
             call.keep_thread_for_listeners()
         return copy_context()
 

@@ -71,7 +71,8 @@ async def check_at_start(lane: Lane) -> None:
     """
     # Only this check advises `init`, because a table that goes missing later may be about to come back from a dump.
     settings, tables = await lane.read(lambda tx: check_database(tx, "run: receiver init"), budget_s=CALL_TIMEOUT_S)
-    # A `breaking` difference would store events wrongly. An `unwelcome` one would not, but should be corrected.
+    # A `breaking` difference would store events wrongly. An `unwelcome` one, an added foreign key, would not,
+    # but should be corrected.
     if refused := [*settings, *tables.breaking, *tables.unwelcome]:
         raise DatabaseRefused(refused)
     if missing := await lane.read(check_quarantine, budget_s=CALL_TIMEOUT_S):

@@ -30,9 +30,12 @@ CLOCK_MARGIN: Final = timedelta(hours=1)
 class Horizon(NamedTuple):
     """What Orbit can still deliver to any subscription of the queue.
 
-    `pending` is the time of the oldest PENDING delivery, and `oldest` that of the oldest delivery in any state. Each is
-    None if there is no such delivery. `leased_or_expired` has the event ids of LEASED deliveries, which a consumer is
-    processing now, and of EXPIRED ones, which an operator can have sent again.
+    `pending` is the time of the oldest PENDING delivery, and limits `receiver prune`, which cuts the return values out
+    of old events. `oldest` is that of the oldest delivery in any state, and limits `receiver prune --tasks`, which
+    deletes whole events. Each is None if there is no such delivery.
+
+    `leased_or_expired` has the event ids of LEASED deliveries, which a consumer is processing now, and of EXPIRED ones,
+    which an operator can have sent again.
     """
 
     pending: datetime | None
@@ -73,7 +76,7 @@ def settled_until(status: RemovalStatus) -> datetime:
     is the time of the oldest delivery that is neither acknowledged nor discarded, such as a result that waits for a fix
     of the handler. That delivery must still be accepted, however many later tasks are deleted.
 
-    The margin also keeps the time before the events whose transactions Orbit has yet to commit.
+    CLOCK_MARGIN also ensures that the returned time is earlier than any event that Orbit has yet to commit.
     """
     deliverable = parse_time(status.open_since or status.now, "open_since") - CLOCK_MARGIN
     return min(deliverable, parse_time(status.removed_until or status.now, "removed_until"))
