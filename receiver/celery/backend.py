@@ -1,22 +1,20 @@
 """Celery's result backend in the application's database: `result_backend = "receiver.celery:Backend"`.
 
-Celery's tracer, the function that runs a task, calls `mark_as_done` or a similar method when a task finishes. From then
-on, the states that it stores are not written. They are gathered in an `OutcomeCollector`, and commit later in one
-transaction with the task's result and its next steps; see `sending.collecting`.
+A state, such as STARTED or SUCCESS, is written in one of two ways:
 
-So a running task has a collector from its start (`current_collector`), but its states only go there once a `mark_as_*`
-method has called `_note_task_ended` (`collector_if_task_ended`). The *hooks*, which are the application's `on_success`,
-`on_failure`, signal listeners and the like, run after that, so the states that they store are collected too.
+- While a task runs, or outside of a task, it commits at once on a separate connection, as it would with Redis.
+- When a task finishes, Celery's *tracer* (the function that runs it) calls `mark_as_done` or a similar method. From
+  then on, states are only gathered in an `OutcomeCollector`, also those that the application's *hooks* store
+  (`on_success`, signal listeners and the like). With the task's next steps, they are its *outcome*, which commits later
+  in one transaction; see `sending.collecting`.
 
-Every other write, such as `update_state`, commits at once on a separate connection, as it would with Redis. Reads use
-such a connection too, so they see what is committed now, whatever the caller's transaction has seen.
+`current_collector` returns the running task's collector in both phases, and `collector_if_task_ended` only in the
+second. Reads use a separate connection too, so they see what is committed, whatever the caller's transaction has seen.
 
-A state is a row of `receiver_results`. Its *content* is Celery's serialized `meta` dictionary as text, which may be
-encrypted. A large content is split into several rows.
+A state is a row of `receiver_results`, under its `stored_id`: the task's id, or a digest if that is long or not ASCII.
+Its *content* is Celery's serialized `meta` dictionary as text, which may be encrypted, or split into several rows.
 
-`stored_id` returns an id as the table has it, which is a digest for one that is long or not ASCII. A state is
-*secondhand* if it does not come from the task's own run, as after a crash or a cancellation. A chord is a group of
-tasks (its *header*, or its *members*) with a callback (its *body*).
+A chord is a group of tasks (its *header*, or its *members*) with a callback (its *body*).
 """
 
 from __future__ import annotations
@@ -160,9 +158,9 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         row = self._build_state(task_id, result, state, traceback, request)
         if (collector := collecting.collector_if_task_ended()) is None:
             running_collector = collecting.current_collector()
-            # A run that was given up can still be going, and call `update_state` after the task's final state has been
-            # stored. The task would then look unfinished for good. So the SQL gets the age of this run, and skips the
-            # write if an outcome other than RETRY was stored since the run began.
+            # A task's function can still be running, and call `update_state`, after its final state has been stored.
+            # The task would then look unfinished for good. So the SQL gets the age of this run, and skips the write if
+            # an outcome other than RETRY was stored since the run began.
             age_s = running_collector.age_s if running_collector else None
             statements = results.write_state(row.id, row.state, row.content, row.expires_s, age_s)
             own_connection.commit(None, statements)  # None means that no task is sent with them
@@ -194,9 +192,10 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
                 f"the value of task {task_id} has {size} bytes, but at most {MAX_MESSAGE_BYTES} are allowed; store the"
                 " data elsewhere, and return its key"
             )
-        # When the outcome commits, a state with the flag `secondhand` does not replace a stored success. One state of
-        # the task's own run needs that flag too: if an operator has retried a task (`is_retry`), they can still declare
-        # the original as succeeded while the retry runs, and a failure of the retry must not undo that.
+        # A state with the flag `secondhand` never replaces a stored success. Two kinds of state get it:
+        # - One that does not come from its task's own run, such as the report of a crash or a cancellation.
+        # - Anything but a success from an operator's retry (`is_retry`). That is a new task in Orbit with the same
+        #   Celery id. While it runs, an operator can mark the original task as succeeded, and that must stand.
         is_own_state = collector is not None and not collector.secondhand and task_id == collector.celery_id
         is_unsuccessful_retry = collector is not None and collector.is_retry and state != states.SUCCESS
         secondhand = not is_own_state or is_unsuccessful_retry
@@ -361,17 +360,17 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
     def on_chord_part_return(self, request: Any, state: str, result: object, **_: object) -> None:
         """Report that a task of a chord's header has finished.
 
-        The chord's body needs the task's value even with `ignore_result`. It is then stored in a row that has already
-        expired, which only the chord reads.
+        The chord needs the member's value or exception even if Celery has not stored it, as with `ignore_result`. This
+        method then stores that state itself, as already expired: `AsyncResult` does not see it, but the chord does.
         """
         if not (request.id and request.group):
             return
         member_id, succeeded = stored_id(request.id), state == states.SUCCESS
         with members.collector_for(self.app, request) as collector:
             stored = collector.states.get(member_id)
-            # `collector` is either the running task's, or a new, empty one for a report from outside of a task's
-            # outcome. In the second case, `stored is None` says nothing: a failure has then been committed at once, and
-            # an expired row would replace it. So a failure only gets such a row in the running task's collector.
+            # A report from outside of a task's outcome, as from a web process, gets a new collector. That is empty even
+            # if Celery has stored the member's state, because the state was committed at once. An expired row would
+            # then replace a stored failure, so a failure only counts as missing in the running task's own collector.
             lacks_failure = stored is None and collector is collecting.current_collector()
             lacks_value = stored is None or stored.state != states.SUCCESS
             if (succeeded and lacks_value) or lacks_failure:
@@ -381,7 +380,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
 
 
 def _note_task_ended(task_id: str, *, failed: bool = False) -> None:
-    """Tell the collector of the running task, if there is one, that Celery marks a task as finished."""
+    """Begin to collect states if `task_id` is the running task. Another task, such as an eager call, is ignored."""
     if (collector := collecting.current_collector()) is not None:
         collector.note_end(task_id, failed=failed)
 

@@ -9,7 +9,7 @@ InboxQueue, Store                store the events in batches, and call the user'
 Quarantine, QuarantineWriter     the dead-letter table for events that were refused
 EarlyRetry                       retries failed events once their cause may be fixed
 Relay                            submits the tasks in the outbox table to Orbit
-Fence                            notices that a backup is being loaded, and stops the storing
+Fence                            keeps raising a timestamp in the database; a lower one shows a restore
 OwnRetries                       releases or discards a delivery as an `exactly_once` task's own retry rules say
 Admission                        checks that this receiver may store events in this database
 Probe                            tests the database at the start and during an outage
@@ -22,7 +22,8 @@ of them keep open together.
 An event is a task's result, and a delivery is Orbit's record of sending it to this receiver. The user's handler
 is a plain function, or an `App`, which defines tasks together with the functions that handle their results. A
 *restore* loads a backup into the database, which so loses the events that were stored after that backup. An *embedded*
-Orbit keeps its own tables in that same database. `earlier_names` are the names that this receiver has had before.
+Orbit keeps its own tables in that same database. `settings.scope` is the receiver's name and queue, which select its
+rows in the tables, and `earlier_names` are the names that it has had before.
 """
 
 from __future__ import annotations
@@ -143,8 +144,10 @@ async def consume(
     dsn, allowance, transactions = settings.dsn, settings.allowance, settings.transactions
     # When a restore begins, the receiver pauses. It exits instead if an embedded Orbit's tables are restored too.
     fence = Fence(settings, halt_after_restore if settings.embedded else None)
+    # The fence looks for a restore at the end of each transaction that stores events, and on each new connection.
     admission = Admission(settings, fence.check, fence.check_server)
     # The lanes share `hosts`, so that they agree on the database's primary server, and run the same checks on it.
+    # With an embedded Orbit, `guard` also makes transactions begin by reading the fence.
     hosts = Hosts(dsn.hosts, admit=admission.admit_connection, guard=fence.guard)
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
@@ -155,6 +158,7 @@ async def consume(
     ):
         # First, the path of an event: the consumer receives it, and `delivery_handler` puts it into the queue, which
         # passes it to the store. If it is refused, it goes to the quarantine.
+        # `for_store` has the scope, the user's handler, and the admission's check for each transaction.
         probe = Probe(probe_lane, **admission.for_store)
         store = Store(lanes, **admission.for_store)
         quarantine = Quarantine(lanes, **settings.scope)
@@ -196,15 +200,19 @@ async def consume(
         relay = Relay(
             client,
             lanes,
+            # Up to which time Orbit has deleted old tasks. Sending an outbox row that old could run its task twice.
             _nothing_removed if settings.embedded else loss_check.permanent_losses.removed_until,
             shutdown.drain,
             _blocked_rows_check(client, lanes, settings, admission),
-            # Whether the application may ask for such a task's result at once, so that its outbox row must get Orbit's
-            # task id before the result is stored.
+            # The relay may put off writing Orbit's task ids into the outbox. This says, by a task's name, that it must
+            # not, because the application may soon look up that task's result by the id.
             is_awaited=settings.handler.needs_row_at_once if isinstance(settings.handler, App) else lambda _: False,
         )
         check_tables = partial(are_tables_consistent, dsn, Scope(**settings.scope), allowance)
         recovery = Recovery(client, lanes, settings, admission, fence, queue.health, check_tables)
+        # In each round, the watch first lets `before_check` pause the receiver if storing is forbidden, and then looks
+        # for acknowledged events that the database lacks. If there are some, `check_loss` pauses the receiver if a
+        # restore is running, and otherwise `replay_missing` fetches them from Orbit again.
         loss_watch = LossWatch(
             loss_check,
             lanes,
@@ -255,9 +263,7 @@ async def consume(
                 outages = _pause_in_outages(queue.health, consumer, store, probe, partial(fence.advance, lanes))
                 # Mistakes are misuses by the handler, such as a write outside of the event's transaction.
                 mistakes = keep_recording_mistakes(settings.mistakes, lanes, settings.scope)
-                # The fence is a timestamp in the database. It moves forward as events are stored, so a lower one shows
-                # a restore.
-                fence_updates = fence.follow_storing(lanes)
+                fence_updates = fence.follow_storing(lanes)  # raises the fence soon after events were stored
                 background_loops = [
                     outages,
                     early_retry.run(embedded=settings.embedded),
@@ -405,7 +411,7 @@ async def _pause_in_outages(
 
     async def is_outage_over(in_doubt: Event | None, probes: int) -> bool:
         # `in_doubt` is the last event whose COMMIT got no answer, and `probes` counts the probes so far.
-        # Update the fence first, because that is how it notices that the database was dropped for a restore, or that an
+        # Raise the fence first, because that is how it notices that the database was dropped for a restore, or that an
         # operator has ended the restore with a replay. An error is left to the probe, which logs what is wrong.
         with suppress(DatabaseError):
             await advance_fence()

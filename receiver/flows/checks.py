@@ -1,21 +1,20 @@
 """Poll the tasks that were submitted with `after=[keys]`, and release those that need not wait any longer.
 
 Such a task is a `blocked` row of the outbox, the table from which tasks are sent to Orbit. To *release* it means to
-unblock that row. The keys are the idempotency keys of other tasks. Its *join* counts the tasks that it waits for, its
-*members*. The receiver calls `JoinChecker.check_due` regularly, which creates the join for a new row, and counts the
-members that were missed.
+unblock that row. The keys name the tasks that it waits for, its *members*, and its *join* is a row that counts them.
 
-A member is normally counted by the transaction that stores its result. But that cannot see a join that is created later
-or at the same moment, and a receiver of release 0.6.0 counts nothing. And a member whose outbox row was refused is not
-sent, so no result reports it. So the outbox and the *views* (the table `receiver_task_views`, with each task's last
-stored state) are also read: when the join is created, and again whenever its age has doubled. No lock could cover all
-these cases, so none is taken on the members' rows.
+A member is normally counted by the transaction that stores its result. That misses it if the join is created later or
+at the same moment, if the receiver is of release 0.6.0, or if the member is never sent and so has no result. So the
+receiver regularly calls `JoinChecker.check_due`. It creates the join of a new row, and looks the members up in the
+outbox and in the *views* (the table `receiver_task_views`, with each task's last stored state). No lock could cover all
+these cases, so none is taken on the members' rows. Instead, `_claim_due_rows` schedules another check, with a backoff.
 
 Two kinds of row are *urgent*, and are checked in every round: one that was cancelled, and one that could not be
 released because the application had locked it.
 
 A member's state is PENDING until its task ends, and then that of its result, such as SUCCEEDED or FAILED. Three more
-states come from the outbox: MISSING (no task has this key), REFUSED and DISCARDED. The join's own state is one of:
+states come from the outbox: MISSING (no task has this key), REFUSED (it is not sent until an operator decides) and
+DISCARDED (it was given up). The join's own state is one of:
 
 UNKNOWN          only just created, and without members yet
 WAITING, HELD    its row is blocked; HELD means that a member has failed or is missing
@@ -64,8 +63,11 @@ _TYPICAL_KEY_BYTES: Final = 35
 class JoinChecker:
     """Checks the blocked rows of one queue. Any number of processes can do so at once.
 
-    `names` returns the receiver's consumer names, whose views are read. `compare` is called after a release, to ask
-    Orbit about a task that was set aside as a possible duplicate; see `joins.count_members`.
+    `names` returns the receiver's consumer names, whose views are read.
+
+    `compare` matters after a restore from a backup, when a *replay* processes old results again, and so writes the rows
+    of their follow-up tasks again. Such a task may have run before. So its release only moves it from `blocked` to
+    `refused`, and `compare`, which is called after every release by members, asks Orbit whether it has that task.
     """
 
     def __init__(
@@ -97,7 +99,7 @@ class JoinChecker:
 
     async def check(self, key: str, queue_id: str) -> None:
         """Check one row, whether or not it is due. Raises DatabaseError. Safe to cancel and to repeat."""
-        # The row may have no join yet, and any size above 0 has it treated as new.
+        # The row may have no join yet. Any `new_bytes` above 0 makes the check create one.
         await self._check_all([blocked.DueRow(key, queue_id, new_bytes=1)])
 
     async def _check_all(self, rows: Sequence[blocked.DueRow]) -> None:
@@ -144,15 +146,13 @@ class JoinChecker:
         ready = [join.id for join in map(Join._make, stored_joins.rows) if join.state == JoinState.READY]
         locked = await changes.lock(tx, cancelled.union(updates, ready))
         for join in locked:
-            # A cancelled task is released too. A worker then finds the revocation and does not call the task, which
-            # so gets a result like any other cancelled one. With `may_be_replay=False`, it is never set aside.
+            # A cancelled task is released too, and is sent even if a replay has written it. A worker then finds the
+            # revocation and does not call the task, which so gets a result like any other cancelled one.
             is_cancelled = join.id in cancelled and join.state in OPEN_JOIN_STATES
             if is_cancelled and await joins.release(tx, join, may_be_replay=False):
                 await changes.close(tx, join)
         uncancelled = [join for join in locked if join.id not in cancelled]
-        # After a restore, a *replay* processes old results again, and writes the rows of their follow-up tasks again.
-        # Such a task may have run before. So with `may_be_replay`, the release of a row that a replay has written sets
-        # it aside as refused, until `compare` has asked Orbit.
+        # With `may_be_replay`, a row that a replay has written is not sent until `compare` has asked Orbit.
         released = await joins.count_members(tx, uncancelled, updates, may_be_replay=True)
         if released or cancelled:
             # Wake the relay, which sends the outbox's rows, as soon as this transaction has ended.
@@ -161,7 +161,10 @@ class JoinChecker:
 
 
 async def _claim_due_rows(queue_id: str, tx: Transaction) -> list[blocked.DueRow]:
-    """Return some rows whose check is due, and postpone their next check, so that no other process takes them."""
+    """Return some rows whose check is due, and postpone their next check, so that no other process takes them.
+
+    The delay is the row's age, within limits: a row that is a minute old is checked again in a minute.
+    """
     rows = [blocked.DueRow._make(row) for row in await tx.fetch(blocked.LOCK_DUE, {"queue_id": queue_id})]
     if rows:
         await tx.execute(transitions.POSTPONE_CHECK, {"queue_id": queue_id, "keys": [row.key for row in rows]})
@@ -235,6 +238,7 @@ def _find_member_updates(rows: Iterable[Sequence[Any]]) -> dict[str, dict[str, j
     updates: dict[str, dict[str, joins.MemberUpdate]] = defaultdict(dict)
     for (join_id, member_id, known_state), states in observed_states.items():
         # A member can have several rows, for several queues or receiver names. A success wins, and PENDING loses.
+        # Among the other states, `min` simply takes the first in the alphabet.
         state = SUCCEEDED if SUCCEEDED in states else min(states - {PENDING}, default=PENDING)
         is_known_from_result = known_state not in {PENDING, MISSING, "REFUSED", "DISCARDED"}
         if state != known_state and (state == SUCCEEDED or not is_known_from_result):
@@ -246,14 +250,14 @@ def _member_state(in_outbox: str | None, reason: str | None, in_view: str | None
     """Return a member's state by one row of the outbox, and by the view of that row's task.
 
     `in_outbox` and `reason` are the row's columns `state` and `reason`, and `in_view` is the state in the view. Each is
-    None if there is none. Three reasons say what an operator has done after the receiver refused the member's result:
+    None if there is none. If the receiver could not store the member's result, `reason` says what was done about it:
 
-    - RESUBMITTED: its work was submitted as a new task, so the member is pending again.
-    - UNFOLLOWED: the same, but the new task cannot be traced back to the member, so there is no task to wait for.
+    - RESUBMITTED: an operator has submitted its work as a new task, so the member is pending again.
+    - UNFOLLOWED: the same, but the new task's labels had no room for the member's key, so it will never be counted.
     - RESULT_DISCARDED: the result was given up.
 
-    Without a view or such a reason, the member is pending, unless its row `is_set_aside`: it is refused or discarded,
-    and does not merely wait for a replay to compare it with Orbit. The member is then REFUSED or DISCARDED.
+    Without a view or such a reason, the member is pending, unless its row is refused or discarded (`is_set_aside`).
+    A row that is only refused until a replay has compared it with Orbit counts as pending.
     """
     if in_outbox is None or reason == successors.UNFOLLOWED:
         return MISSING
