@@ -371,9 +371,9 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
             # A report from outside of a task's outcome, as from a web process, gets a new collector. That is empty even
             # if Celery has stored the member's state, because the state was committed at once. An expired row would
             # then replace a stored failure, so a failure only counts as missing in the running task's own collector.
-            lacks_failure = stored is None and collector is collecting.current_collector()
+            lacks_state = stored is None and collector is collecting.current_collector()
             lacks_value = stored is None or stored.state != states.SUCCESS
-            if (succeeded and lacks_value) or lacks_failure:
+            if (succeeded and lacks_value) or lacks_state:
                 row = self._build_state(request.id, self.encode_result(result, state), state, None, request)
                 collector.states[member_id] = msgspec.structs.replace(row, expires_s=0)
             members.report_member(collector, request, succeeded=succeeded)
