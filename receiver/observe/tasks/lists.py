@@ -1,30 +1,28 @@
 """Filter and paginate the user's tasks, for the dashboard and `receiver tasks`. `read_page` is the entry point.
 
-Tasks are spread over several *sources*: Orbit, the outbox table (tasks that Orbit does not have yet), and the
-quarantine (the dead-letter table for results that could not be stored). A page reads a batch from each source that the
-filter needs, and merges the batches, the newest task first.
+A task starts as a row in the outbox table, and then runs in Orbit. Each retry by Celery or an operator is a new *run*,
+a task of its own in Orbit. The receiver then stores the result, or else records a *refusal* in the quarantine (the
+dead-letter table). The function of an `exactly_once` task is only called in the transaction that stores its result. So
+a task that has ended in Orbit can still be waiting, running or failed for its user.
 
-Every source has its own order and its own cursor. So a list is only roughly in the order of time, but paging through it
-skips and repeats no task that stays as it is. A source can have many tasks that do not match the filter, so reading
-stops once all sources together have filled the page. A page also has a time limit, and may then be short.
+No single query finds all these tasks. A page therefore reads a batch from each *source* that the filter needs, and
+merges the batches, the newest task first. In cursors, sources have these names, most of them with a number appended:
 
-A *run* is one task in Orbit; a retry by Celery or an operator makes a new one. A *refusal* is a task's entry in the
-quarantine. An *urgent* task does not end without an operator. So a result that cannot be stored is urgent, and one that
-was discarded is not.
-
-These are the sources, by the names that they have in the cursors. Most names also end with a number, because such a
-source can exist more than once.
-
+    waiting, ...  the rows of the outbox in one `RowState`
+    held          the rows of the outbox that wait for a task which has not succeeded
     orbit         a search in Orbit, by Orbit's own state
     results       a search in Orbit, for tasks that have ended there while their result is not stored
     quarantined   the open entries of the quarantine, which wait for an operator
     given-up      the discarded entries of the quarantine
-    waiting, ...  the rows of the outbox in one `RowState`
-    held          the rows of the outbox that wait for a task which has not succeeded
 
 A source only finds candidates. For each, `TaskReader` makes a `Task`, whose `facts` are what Orbit and the tables say,
 and whose `status` is the state that the user sees. The filter is applied to that. `status.place` says which record has
-decided the state: the task in ORBIT, its row in the OUTBOX, or its RESULT that is not stored.
+decided the state: the task's row in the OUTBOX, its run in ORBIT, or its RESULT that is not stored. A task is *urgent*
+if it does not end without an operator.
+
+Every source has its own order and its own cursor. So a list is only roughly in the order of time, but paging through it
+skips and repeats no task that stays as it is. A source can have many tasks that do not match the filter, so reading
+stops once all sources together have filled the page. A page also has a time limit, and may then be short.
 """
 
 from __future__ import annotations
@@ -85,7 +83,7 @@ _OUTBOX_STATES: Final[Mapping[DisplayState | None, tuple[RowState, ...]]] = {
 """The states of the outbox rows that can hold tasks in each state. None stands for any state."""
 _UNFINISHED_RESULTS: Final[Mapping[str, Any]] = {"unstored": True, "only_cause": RETRYING}
 """The search for tasks whose result is not stored yet, but has not failed. When the receiver does not store a result,
-Orbit records a cause. This allows only RETRYING, which says that the task's function has asked to be called again.
+Orbit records a cause. `only_cause` allows no cause but RETRYING, by which an `exactly_once` function asks for a retry.
 """
 _RESULT_CONDITIONS: Final[Mapping[DisplayState, Mapping[str, Any]]] = {
     DisplayState.SCHEDULED: _UNFINISHED_RESULTS,
@@ -99,6 +97,9 @@ _RESULT_CONDITIONS: Final[Mapping[DisplayState, Mapping[str, Any]]] = {
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskFilter:
     """The conditions of a list. None and "" match any task.
+
+    `queue` is one of the application's queue names, such as Celery's. In Orbit, these all share one queue, whose id is
+    called `queue_id` below.
 
     With `flows=True`, only tasks that wait for other tasks are wanted, and with False only the rest. A `cause` is the
     text by which tasks with the same problem are grouped, such as an exception's class and line.
@@ -321,8 +322,8 @@ def _orbit_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _So
 def _quarantine_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _Source]:
     """Return the sources in the quarantine. The task of an open entry is failed and urgent.
 
-    That of a discarded entry is not urgent. It is failed if its own function has given up, cancelled if an operator has
-    discarded it, and waiting if an operator has since asked for a retry.
+    That of a discarded entry is not urgent. It is failed if its `exactly_once` function has failed for the last time,
+    cancelled if an operator has discarded it, and waiting if an operator has since asked for a retry.
     """
     state = task_filter.state
     sources: dict[str, _Source] = {}
@@ -334,7 +335,11 @@ def _quarantine_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str
 
 
 def _home_source(task: Task) -> str:
-    """Return the kind of source that is responsible for listing a task: "orbit", "results" or "quarantine"."""
+    """Return which kind of source lists a task that several can find: "orbit", "results" or "quarantine".
+
+    For example, all three find a task that has failed in Orbit, and whose result is in the quarantine. Its place is
+    RESULT, so "orbit" leaves it out. It has a current refusal, so "results" leaves it out too.
+    """
     if task.status.place is not Location.RESULT:
         return "orbit"
     refusal = task.facts.refusal
@@ -349,9 +354,11 @@ def _home_source(task: Task) -> str:
 def _orbit_searches(reader: TaskReader, task_filter: TaskFilter) -> list[dict[str, Any]]:
     """Return the arguments of the searches by which Orbit leaves out most tasks that do not match the filter.
 
-    A name takes two searches. For some tasks, it is their handler in Orbit. Others, such as Celery's, share one of
-    SHARED_HANDLERS, and have their name in a label. A queue is searched by the *kinds* of its tasks, which are their
-    handlers and versions.
+    A name takes two searches. Usually, it is the task's *handler*, which is Orbit's word for a task's name. But some
+    tasks share one of SHARED_HANDLERS, and have their name in a label.
+
+    Orbit stores no queue name with a task. So a queue is searched by the *kinds* of tasks that its workers have
+    reported, which are their handlers and versions.
     """
     times = {name: format_time(at) for name, at in (("since", task_filter.since), ("until", task_filter.until)) if at}
     if task_filter.name:
@@ -400,7 +407,8 @@ async def _read_next_to_send(reader: TaskReader, queue_id: str, _cursor: str, ba
 
 
 async def _outbox_batch(reader: TaskReader, rows: list[UnsentTask], batch_size: int) -> _Batch:
-    # `is_machinery` marks our internal tasks, which only report another task's outcome to Celery.
+    # `entry.queue` is the id of a queue in Orbit, not a queue name. `is_machinery` marks our internal tasks, which only
+    # report another task's outcome to Celery.
     user_rows = [row for row in rows if row.entry.queue in reader.outbox.queue_ids and not row.is_machinery]
     tasks = await reader.tasks_from_outbox(user_rows)
     entries = [

@@ -70,9 +70,11 @@ WITHOUT_SUCCESS: Final = sql(
 )
 """Page through all rows, each with its size and with whether its task is neither discarded nor known to have succeeded.
 
-`receiver.repair.prune.chords` searches the messages of those tasks, to find out whether any can still report to a
-chord. `$names` are the receiver's names, under which `receiver_task_views` has the state of each task. `$begun` is when
-the search began. A task that succeeds after that still counts as unsuccessful: its success writes the next task of its
+Such a task can still run or be retried. `receiver.repair.prune.chords` searches their messages for the id of a chord's
+group. If none has it, no further member of that chord can finish, so the chord is abandoned.
+
+`$names` are the receiver's names, under which `receiver_task_views` has the state of each task. `$begun` is when the
+search began. A task that succeeds after that still counts as unsuccessful: its success writes the next task of its
 chain, whose row the search may already have passed.
 """
 

@@ -11,9 +11,11 @@ The key of a row is Celery's id and a `part`, which says what the row has:
 - A chord's own *copy* of the outcome of a member, one of the tasks that the chord's callback waits for. The chord needs
   a copy because another task can use the member's id before the chord ends.
 
-A task's *outcome* is the final state that is written in the transaction which stores the task's result. A row is
-invisible to readers from `expires_at` on. From `due_at` on, pruning examines it, and either deletes it or moves
-`due_at` because the row is still needed.
+An *outcome* is the state with which one run of a task ends, such as SUCCESS or RETRY. It is written in the transaction
+that stores the run's result.
+
+A row is invisible to readers from `expires_at` on. From `due_at` on, pruning examines it, and either deletes it or
+moves `due_at` because the row is still needed.
 
 All texts are ASCII, so that no character set of an application's connection changes them. Stored rows have these
 formats, so they may only be extended.

@@ -110,9 +110,11 @@ class Sweep(Cleanup):
 
         Between the two cutoffs, the events of all failed tasks remain, which are too many to read each time. So the
         pass starts at a stored position: the first event that an earlier pass found due, but had to leave. This
-        position can be weeks behind, because the earlier runs of a failed task are kept for as long as that task is. If
-        it is more than `LOOK_BACK` behind, only a `thorough` pass, which runs once an hour, starts there. The others
-        read only the events that have recently become due, and do not move the position.
+        position can be weeks behind: each retry by Celery is a task of its own, and if the last one fails, the earlier
+        ones are kept for as long as it is.
+
+        If the position is more than `LOOK_BACK` behind, only a `thorough` pass, which runs once an hour, starts there.
+        The others read only the events that have recently become due, and do not move the position.
         """
         scope, cutoffs = {**self._scope, "consumer_name": name}, self._cutoffs
         await self._remove_between(scope, LONG_AGO, cutoffs.failed)
@@ -290,8 +292,8 @@ class Sweep(Cleanup):
     async def remove_unanswered_from_outbox(self) -> None:
         """Delete the outbox rows of tasks that Orbit has deleted, but whose results were never stored.
 
-        That happens after a discard in Orbit. Such a row is deleted even if another task waits for it. That task would
-        otherwise wait unnoticed, whereas a missing key is reported.
+        That happens after a discard in Orbit. Such a row is deleted even if another task waits for it with `after=`.
+        That task would otherwise wait unnoticed. Once the row is missing, it is shown as held, for an operator.
         """
         async for page in self._outbox.pages_without_result(before=self._cutoffs.failed):
             removed = await find_removed_tasks(self._client, page, self._permanent_losses.removed_until)
@@ -305,9 +307,13 @@ class Sweep(Cleanup):
         return parse_time(until, "removed_until").replace(tzinfo=None) if until else LONG_AGO
 
     async def _commit_removal(self, remove: Callable[[Transaction], Awaitable[T]]) -> T:
-        """Run `remove` in a transaction that also records how far retention has come.
+        """Run `remove` in a transaction that also records two times, which make up for the deleted rows.
 
-        Without that record, the check for lost events would report the deleted ones.
+        - `removed_until` is how far Orbit has deleted its tasks. An acknowledged event that the inbox lacks is normally
+          reported as lost by a restore from a backup. One that is older than this time, and gone from Orbit, is not.
+        - `pruned_until` makes a receiver with a handler refuse older events, because the inbox cannot recognise them as
+          duplicates any more. It can be the earlier time, because `settled_until` keeps it before any result that
+          Orbit has yet to deliver, such as one that waits for a fix of the handler. That result must still be accepted.
         """
         # Before the first deletion, record the events that a restore has lost for good. Afterwards, they could not be
         # told from those that retention has removed.
@@ -320,9 +326,6 @@ class Sweep(Cleanup):
         async def work(tx: Transaction) -> T:
             result = await remove(tx)
             if status.removed_until is not UNSET:
-                # Two times are stored. "Removed until" tells the check for lost events how far Orbit had deleted.
-                # "Pruned until", which can be earlier, makes a receiver refuse older events, because it cannot
-                # recognise them as duplicates now.
                 await state.advance_removed_until(tx, self._scope, parse_time(status.removed_until, "removed_until"))
                 await state.advance_pruned_until(tx, self._scope, settled_until(status))
             return result
