@@ -2,7 +2,7 @@
 
 The record is a receipt: the same row in `receiver_receipts` that `once` writes (see `receiver.receipts`). It is
 inserted in the caller's own transaction. A duplicate key means that an earlier attempt of the task has committed the
-step. A second row, the receipt's *note*, says which function has made a call without a key, and with which content.
+step.
 
     with transaction.atomic():
         if first_time(key=order.id):  # attempt 1 inserts the receipt, gets True, commits, and later crashes
@@ -12,6 +12,9 @@ A `Run` is the state that all calls of `first_time` and `once` share during one 
 A receipt is identified by the task's idempotency key and the column `step`, a digest of the caller's key and of
 `run.scope`. That *scope* is the task's name and the digest of its payload, so that two different tasks with the same
 idempotency key do not share receipts.
+
+Normally, all calls without a key share one receipt. A second row, the receipt's *note*, lets a later attempt check that
+it skips the same work: it names the function that has called without a key, and has the digest of the call's content.
 """
 
 from __future__ import annotations
@@ -97,10 +100,12 @@ class Step:
         value_by_step = {row_step: value for row_step, _, value in rows}
         stored = Note.parse(value_by_step.get(receipts.note_step_of(step)))
         is_from_this_attempt = attempt_by_step[step] == run.context.attempt_id
-        # Without a key, the stored note can name another function. That counts as the same work, renamed by a deploy,
-        # unless the other call has followed a failure, or this is a retry and the application still has both functions.
-        # (A retry is one that the task or an operator has asked for, not a new attempt after a crash.) For different
-        # work, `separate_key` makes a key from this function's name, so that it gets a receipt of its own.
+        # Without a key, the stored note can name another function. Usually a deploy has renamed it, so the step is
+        # skipped. But in two cases it was other work, and `separate_key` gives this call a receipt of its own:
+        # - `once` wrote the note after a failure. Skipping `charge()` because `record_failure()` has committed would
+        #   lose the charge.
+        # - The task or an operator has asked for this retry, and the other function still exists, so it was not
+        #   renamed. A new attempt after a crash is not such a retry.
         if separate_key := note.separate_key(stored, is_retry=run.is_retry and not is_from_this_attempt):
             return self._insert(run, connection, separate_key, Note(content=note.content))
         # This attempt has already written or skipped the step, so the task uses one key for two pieces of work.
@@ -110,6 +115,7 @@ class Step:
                 f"first_time got {describe_key(key)}, like an earlier call of it or of once in this attempt;"
                 f" {_GIVE_KEYS}"
             )
-        # If the step was committed with other data, the work is now divided differently, so this ends the attempt.
+        # If the key was committed with other data, as when "batch 2" now means other rows, further steps could repeat
+        # rows. So this ends the attempt.
         run.require_same_content(stored.content, note.content, f"first_time got {describe_key(key)}")
         return False

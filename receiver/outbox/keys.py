@@ -73,7 +73,7 @@ def derive_key(text: str) -> DerivedKey:
 
 
 def is_derived(key: str) -> bool:
-    """Whether a stored key was derived from an event."""
+    """Whether a stored key comes from `derive_key`, which also makes the keys of Celery's retries and next steps."""
     return _DERIVED_KEY.fullmatch(key) is not None
 
 

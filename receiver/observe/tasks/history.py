@@ -7,14 +7,20 @@ What the user calls one task can be several tasks in Orbit, because a retry by C
 are called its *runs*, and a task is always shown by its last run.
 
 `task.facts` has what each place knows: the `run` in Orbit, the outbox row (`unsent`), the last event in the inbox
-(`stored`), and the entry in the quarantine, the dead-letter table for results (`refusal`). Only a Celery task has a
-`call`, which is its name with its arguments.
+(`stored`), and the entry in the quarantine, the dead-letter table for results (`refusal`). A task's *view* is its row
+with the latest state that the receiver has stored. Only a Celery task has a `call`, its name with its arguments.
 
-The worker of an `exactly_once` task only hands the payload back as its result. The task's function, its *body*, runs
-later, in the transaction that stores this result.
+A *flow* is a task that waits in the outbox for other tasks, its *members*, as the callback of a chord does.
 
-Orbit may also have an *announcement* under the same Celery id: an internal task of ours that tells Celery how the
-user's task has ended. A task's *view* is its row with the latest state that the receiver has stored.
+An *announcement* is an internal task of ours that tells Celery how a user's task has ended. Orbit has both under the
+same Celery id.
+
+An `exactly_once` task has its history in other places than an ordinary one:
+
+1. Its worker only *hands back* the payload as the result. So the run succeeds in Orbit before any work is done.
+2. The task's function, its *body*, runs in the transaction that stores this result.
+3. If the body fails, the result goes into the quarantine. No attempt in Orbit has the exception.
+4. After the last failure of a Celery task's body, an announcement brings that exception to Celery.
 """
 
 from __future__ import annotations
@@ -146,6 +152,7 @@ async def _find_by_key(reader: TaskReader, text: str) -> Task | None:
 async def _find_in_flows(reader: TaskReader, text: str) -> Task | None:
     """Find a task that waits for others, by the id of its chord or callback."""
     flow = await reader.flows.find(text)
+    # `flow.join` is the row that counts the members, and its `key` is that of the waiting task.
     return await _find_by_key(reader, flow.join.key) if flow is not None and flow.join.key else None
 
 
@@ -168,11 +175,11 @@ async def find_earlier_step(reader: TaskReader, text: str) -> Task | None:
 
 
 async def _follow_to_last_run(reader: TaskReader, task: Task) -> Task:
-    """Return the task by its last run. A search can also find an earlier run, or an announcement.
+    """Return the task by its last run, if a search has found an earlier run or an announcement.
 
-    `is_replaced` says that a retry or Celery's `replace` has taken the run's place, and `is_internal` that it is an
-    announcement that has not failed. Any other task is returned as it is. So is one whose shown state was not decided
-    in Orbit (`status.place`), as when its result is in the quarantine.
+    An earlier run `is_replaced`, by a retry or by Celery's `replace`. An announcement `is_internal`, unless it has
+    itself failed, and is then shown like any task. A task is also returned as it is if its state was decided outside
+    Orbit (`status.place`), as when its result is in the quarantine.
     """
     run = task.facts.run
     if run is None or task.status.place is not Location.ORBIT:
@@ -219,8 +226,8 @@ async def read_history(reader: TaskReader, task: Task) -> TaskHistory:
             call = celery_history.call
     else:
         failure = _last_failure(attempts)
-    # If the result could not be stored, show that error instead. The exception is a body that has failed and will not
-    # be retried (`has_given_up`): if Orbit has its failure from the announcement, that is kept.
+    # If the result is in the quarantine, show the error that has put it there. But once a body has failed for the last
+    # time (`has_given_up`), Orbit's history can have that error already, from the announcement, and `failure` stays.
     if (refusal := task.facts.refusal) is not None and not (failure and refusal.has_given_up):
         # Without its prefix, the cause reads `Class at file:line`, so the first word is the exception's class.
         exception = strip_outcome_prefix(refusal.cause).partition(" ")[0]
@@ -305,15 +312,16 @@ async def _read_result_timeline(reader: TaskReader, task: Task) -> tuple[list[Ti
     run, refusal = task.facts.run, task.facts.refusal
     view = await reader.inbox.view(run.task.task_id) if run is not None and run.task.state in OVER else None
     result = (view and view.result) or ""
-    # Orbit marks such a run as `uncommitted` until its result is acknowledged. Afterwards, the marker HANDED_BACK at
-    # the start of the stored result shows it. An ordinary Celery task's result can have that marker too, but it then
-    # also has Celery's final states (`has_end`), because the function has already run in the worker.
+    # Until its result is acknowledged, Orbit marks an `exactly_once` run as `uncommitted`. Afterwards, only the stored
+    # result tells: it begins with HANDED_BACK and the task's id. With our result backend, an ordinary Celery task's
+    # result borrows that beginning for another format, which `has_end` recognises.
     is_exactly_once = run is not None and bool(
         run.task.uncommitted or (result.startswith(f"{HANDED_BACK}{run.task.task_id}") and not has_end(result))
     )
     # `facts.refusal` is None once the result is stored. The quarantine's entry may still tell of earlier, failed tries.
     if refusal is None and run is not None and run.delivery:
         refusal, _ = await if_migrated(reader.quarantine.read(run.delivery.delivery_id)) or (None, "")
+    # The time of storing is only shown if the body ran then, or if earlier tries have failed.
     shows_storing = view is not None and task.facts.refusal is None and (is_exactly_once or refusal is not None)
     stored_at = view.updated_at if view is not None and shows_storing else None
     return result_timeline(refusal, strip_outcome_prefix(refusal.cause) if refusal else "", stored_at), is_exactly_once

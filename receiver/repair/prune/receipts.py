@@ -3,8 +3,8 @@
 A *receipt* records that a step of a task has committed, so that a retry skips that step. Receipts belong to a
 *history*: a task together with all its retries, each of which is a *run*. A history is named by the key of its first
 task. An operator's retry has the same key. A retry by Celery, a *successor*, has a key that is derived from it. A
-*writer* is a run that has written receipts. A *key* is always a task's idempotency key, and the *retention* is how long
-the rows of ended tasks are kept.
+*writer* is a run that has written receipts; its `task_key` is the key of its history, which need not be its own. A
+*key* is always a task's idempotency key, and the *retention* is how long the rows of ended tasks are kept.
 
 Each run usually has a row in the outbox, from which it was submitted to Orbit, and a *view*, the row with its stored
 result. While a history has receipts, pruning keeps both for all its runs; see `keys_with_receipts`. That has two
@@ -73,8 +73,8 @@ class _Run(NamedTuple):
 def may_write_receipts() -> bool:
     """Whether the application uses `once` or `first_time`, judged by whether this process has imported their modules.
 
-    The receiver never imports them by itself, so only the application's code can have done that. If it has, and
-    the table of receipts is hidden from the account, the retention job refuses to delete tasks.
+    Both write receipts when a task calls them. The receiver never imports them by itself, so only the application's
+    code can have done that. If it has, and the account may not read the receipts, the retention job deletes no tasks.
     """
     return "receiver.receipts.decorator" in sys.modules or "receiver.dedup.function" in sys.modules
 
@@ -138,10 +138,10 @@ class ReceiptCleanup(Cleanup):
     async def _finished_writers(self, writers: Sequence[ReceiptWriter], *, thorough: bool) -> list[ReceiptWriter]:
         """Return the writers in whose histories all runs are finished.
 
-        Successors can only be found by reading the outbox's rows with derived keys, of which there are many. So the
-        first round only reads the old and the unsent rows, which nearly always show that a history is unfinished. If a
-        history looks finished, but its last known run may have been retried by Celery, a second round with `thorough`
-        reads all those rows.
+        Successors can only be found by reading the outbox's rows with derived keys, of which there are many. But one
+        unfinished run is enough to keep a history. So the first round only reads the old and the unsent rows, which
+        nearly always show such a run if there is one. It can miss a recent successor, though. So if a history looks
+        finished, but Celery may have retried its last known run, a second round with `thorough` reads all those rows.
         """
         runs_of = await self._runs_of(writers, thorough=thorough)
         outcomes = await self._outcomes_of(run for writer_runs in runs_of.values() for run in writer_runs)
@@ -208,7 +208,7 @@ class ReceiptCleanup(Cleanup):
                 yield [row.key for row in page if is_derived(row.key)]
 
     async def _outcomes_of(self, runs: Iterable[_Run]) -> dict[str, view_sql.Outcome]:
-        """Return the stored outcomes by task id. If several names of the receiver have one, the latest counts."""
+        """Return the stored outcomes by task id. If receivers with different names have one, the latest counts."""
         names, outcomes = await self._outbox.receiver_names(), {}
         for task_ids in split_into_batches((task_id, 0) for task_id in {run.task_id for run in runs}):
             for task_id, *columns in await self._rows.fetch(view_sql.OUTCOMES, names=names, task_ids=task_ids):
@@ -218,7 +218,8 @@ class ReceiptCleanup(Cleanup):
     async def _events_in_orbit(self, event_ids: list[str]) -> set[str]:
         """Return those of the events that Orbit still has.
 
-        Unlike a search by key, this takes one request for many tasks, and also finds those of other applications.
+        This takes one request for many tasks. And while a search by key only finds the tasks that our own application
+        has submitted, a subscription also has the events of other applications that use the queue.
         """
         in_orbit: set[str] = set()
         for subscription in (await self._client.list_subscriptions()).subscriptions:
