@@ -61,7 +61,7 @@ class Binding:
         """The application's scoped sessions. Whichever session one of them hands out in our thread is covered too."""
         self._other_connections: WeakSet[Connection] = WeakSet()
         """The connections that covered sessions have to other engines."""
-        self._read_only_outer: set[SessionTransaction] = set()
+        self._inner_transactions: set[SessionTransaction] = set()
         """The transactions of sessions that joined the connection when no other session had an open savepoint or an
         uncommitted write on it. See `on_transaction_end`."""
         self._added: WeakSet[InstanceState[Any]] = WeakSet()
@@ -149,7 +149,7 @@ class Binding:
             return other
         self.guard.require_intact()  # raises if the guard is broken
         # WRITING_TRANSACTIONS has the transactions that have written or locked rows since the guard's last savepoint.
-        has_only_read = (
+        others_have_only_read = (
             not connection.in_nested_transaction() and connection.get_transaction() not in WRITING_TRANSACTIONS
         )
         mode, session.join_transaction_mode = session.join_transaction_mode, "create_savepoint"
@@ -157,19 +157,19 @@ class Binding:
             default_connect(connection, options)
         finally:
             session.join_transaction_mode = mode
-        if has_only_read and connection.in_nested_transaction():
-            self._read_only_outer.add(transaction)
+        if others_have_only_read and connection.in_nested_transaction():
+            self._inner_transactions.add(transaction)
         return connection
 
     def on_transaction_end(self, transaction: SessionTransaction) -> None:
-        """When a transaction in `_read_only_outer` ends, keep later rollbacks from undoing what is written so far.
+        """When a transaction in `_inner_transactions` ends, keep later rollbacks from undoing what is written so far.
 
         For example, an outer session reads, an inner one writes and commits, and the outer one is then closed without
         a commit. That is common, and must not undo the inner session's rows. So the guard's savepoint, to which a
         ROLLBACK returns, is moved to the present.
         """
-        if transaction in self._read_only_outer and not self.guard.is_broken:
-            self._read_only_outer.remove(transaction)
+        if transaction in self._inner_transactions and not self.guard.is_broken:
+            self._inner_transactions.remove(transaction)
             self.guard.set_savepoint()
 
     def check_statement(self, connection: Connection, sql: str, context: object) -> None:
