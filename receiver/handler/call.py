@@ -162,12 +162,12 @@ class Handler:
         if isinstance(self._target, Router):
             try:
                 with use_encryption_scope(encryption):
-                    events = prepare_events(self._target, events)
+                    events = prepare_events(self._target, events)  # an App unwraps and decrypts the results
             except ValueError as error:  # the result is encrypted, and waits for a process that has its key
                 raise _to_handler_failed(function, events[0], error) from None
         install_hooks()  # they detect mistakes, such as a write through another connection or a forgotten `await`
-        # The functions that must run in the other place. The value is the error of the awaitable that the function has
-        # returned in its first place, or None if the function itself has failed there.
+        # The functions that must run in the other place. If one has returned an awaitable that then failed, its value
+        # is that error, which `running` reports as the true one if the move does not help. Otherwise, it is None.
         moved: dict[UserFunction, Exception | None] = {}
         while True:
             call = await begin_call(transaction, events[0], self._mistakes)

@@ -1,24 +1,12 @@
-"""The in-memory queue in front of the store, which writes result events to the application's database.
+"""The in-memory queue that batches result events into transactions, and tries them again after a failure.
 
-The consumer puts its events here, and gets a final decision for each. The queue forms groups, which are batches of
-events that share a transaction, and tries events again after the store has reported a failure. Its rules are:
+The consumer receives an *event*, a task's result, from Orbit, the task server, and puts it here. It has a *lease* on
+the event: for that time, Orbit gives it to no other consumer. The *store* writes a *group* of events to the database in
+one transaction, in which it calls the application's *handler* for each. That is one *try* for each of these events.
 
-1. Events that arrive during a transaction go together. With a handler, the size of groups follows its speed.
-2. The events of one task are stored one after the other, in the order in which they arrived.
-3. Events that were delivered before, must run alone, or are of an unknown type have a low priority: they share no
-   transaction with the others, and get at most half of the transactions.
-4. When a call of the handler is stuck, the events behind it may be stuck too. So each new one only gets a short try, in
-   which its call is interrupted as soon as it takes unusually long.
-5. After a deadlock, there is one transaction at a time for a while.
-6. A queue that is `in_order` runs one transaction at a time, and no event overtakes another that is still undecided.
-
-The *handler* is the application's function that is called for each event inside the transaction. An event's *lease* is
-the time for which Orbit, the task server, gives it to no other consumer. Times are those of `lease_clock`, a monotonic
-clock that also runs while the machine is suspended.
-
-`put` adds an `Entry` for each event to `_waiting`. `_start_transactions` moves a group from there to `_running`, and
-passes it to the store. That is one *try* for each of its events. After a try, or if an entry has waited for too long,
-`decision.decide` returns one of four decisions. All but the first are final, and `put` yields them to its caller:
+`put` adds an `Entry` for each event to `_waiting`, and `_start_transactions` moves a group from there to `_running`.
+The try gives each event a *verdict*: `Applied`, or an exception. `decide` turns that into one of four decisions. All
+but the first are final, and `put` yields them to its caller:
 
 - `TryAgain`: the entry returns to the front of `_waiting`, possibly for a smaller group or with a delay.
 - `Acknowledge`: the event is committed.
@@ -28,10 +16,26 @@ passes it to the store. That is one *try* for each of its events. After a try, o
 For example, if the handler raises for one of ten events, all ten are rolled back and get `TryAgain`. The other nine
 then commit together. The failing one runs alone, fails again, and gets `Release`.
 
-An event is *in doubt* if a COMMIT with it got no answer (`CommitUnconfirmed`), so that it may or may not be stored.
-`NotCommitted` is a failure of the database after which it certainly is not. The queue also creates one itself, for a
-try that was cancelled or never began. `Kind.RETRY` with `Stage.OPENING` then says that the failure is temporary, and
-counts as having come before the first statement, so that the event is not blamed for it.
+The rules for groups are:
+
+1. Events that arrive during a transaction go together. With a handler, the size of groups follows its speed.
+2. The events of one task are stored one after the other, in the order in which they arrived.
+3. An event has a low priority if it was delivered before, must run alone, or is of a task whose name (its *type*) the
+   handler does not know. Such events share no transaction with the others, and get at most half of the transactions.
+4. If a call of the handler is stuck, as on a row that a batch job has locked, other events may need locked rows too,
+   and each would hold up a transaction. So the other events of normal priority in the queue get a *short try*: a call
+   that takes unusually long is interrupted, and its event is normally released, to wait in Orbit.
+5. After a deadlock, there is one transaction at a time for a while.
+6. A queue that is `in_order` runs one transaction at a time, and no event overtakes another that is still undecided.
+
+A failed try has one of these exceptions as its verdict:
+
+- `EventRefused`: the event itself is the cause, as when the handler raises for it, or it conflicts with a stored one.
+- `CommitUnconfirmed`: the COMMIT got no answer. The event is then *in doubt*: it may or may not be stored.
+- `NotCommitted`: any other failure of the database. The queue also creates one for a try that was cancelled or never
+  began, with `Kind.RETRY` (temporary) and `Stage.OPENING` (before the first statement), so that no event is blamed.
+
+Times are those of `lease_clock`, a monotonic clock that also runs while the machine is suspended.
 """
 
 from __future__ import annotations
@@ -100,15 +104,17 @@ class Entry(RetryState):
     - `deadline` is the end of the lease.
     - `epoch` counts how often Orbit has leased the event: 1 at its first delivery. It is 0 for an event that has not
       come with a delivery, as in `InboxQueue.apply`, and so has no lease.
+    - `attempt` counts the deliveries too, but Orbit limits it, and a `Release` can leave it unchanged.
+    - `tries` counts the event's own database failures since it was put into this queue.
     - `largest_group` limits the size of its next group, where 1 means alone.
-    - `short_try` is explained in rule 4, and `in_doubt` at the end of the module's docstring.
+    - `short_try` (rule 4) and `in_doubt` are explained in the module's docstring.
     """
 
     event: Event
     position: int = 0
     low_priority: bool = False
     is_requested: bool = False
-    """Whether an operator has asked for this try, which overrides an earlier discard."""
+    """Whether an operator has asked for this try, so that the event is stored even if it was discarded before."""
     sent: bool = False
     """Whether its transaction is running, or has committed."""
     not_before: float = 0.0
@@ -148,7 +154,7 @@ class InboxQueue:
 
     `budget_s` is the time limit of one transaction. When `draining` is set, as at shutdown, running transactions
     finish, and events that wait are released. `find_discarded` returns those of some event ids that an operator has
-    discarded, and these are not stored.
+    given up (*discarded*) in the dead-letter table. Orbit may still deliver these, but they are not stored.
 
     `health` is the circuit breaker: during an outage of the database, it makes the consumer pause. The pause exists
     because Orbit only delivers an event a limited number of times, and failures would use these up. So only events with
@@ -413,6 +419,7 @@ class InboxQueue:
                 suspect = len(suspects)  # the event was one of so many in the failed call, and these are split in half
             else:
                 suspect = 0  # the failed call was for other events, so this one keeps its group size
+            # `decide` keeps a blocked event here if a later one of its task waits, which would overtake it (rule 2).
             has_later_event = entry.event.task_id in waiting_task_ids
             results.append(TryResult(error, group_size=len(group), suspect=suspect, has_later_event=has_later_event))
         self._decide(group, results)
@@ -476,8 +483,9 @@ class InboxQueue:
         queue, and for a group's failure that any of its events may have caused (`is_group_failure`).
         """
         failure = entry.count_failure(result)
-        # The failure of a whole group is reported too, although the entry does not count it. Events in doubt can fail
-        # because they wait for the row locks of their own earlier COMMIT, which is still stalled.
+        # `health` begins an outage after several unconfirmed COMMITs in a row. Once an event is in doubt, each further
+        # failure of the database counts as one, even if `failure` is None: the earlier COMMIT may still be stalled, and
+        # hold the row locks for which this try has waited in vain.
         if entry.in_doubt and entry.epoch and isinstance(result.verdict, CommitUnconfirmed | NotCommitted):
             self.health.record_unconfirmed(entry.event, result.verdict)
         elif isinstance(result.verdict, EventRefused) and not result.is_group_failure:

@@ -129,7 +129,8 @@ async def find_failed_results(
 ) -> list[FailedResult]:
     """Ask Orbit for the failed results of a task, or without `task_id` of a key. A key needs tasks:read.
 
-    Orbit knows all failed results, while the quarantine only has the first thousand. Raises OrbitError. Safe to cancel.
+    Orbit knows all failed results, while the quarantine, our dead-letter table, only has the first thousand. Raises
+    OrbitError. Safe to cancel.
     """
     # If the subscription has no failures at all, or Orbit is too old to list them (None), there is nothing to find.
     failures = await none_if_unsupported(client.list_failures(subscription_id))

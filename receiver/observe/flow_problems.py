@@ -156,6 +156,8 @@ def _advise_on_chord(chord: Flow) -> str:
             f" receiver outbox discard {shell_arguments(chord.join.key or '')}"
         )
     advice = []
+    # The function of an `exactly_once` task runs in the transaction that stores its result. A chord's member is
+    # DISCARDED if that function has raised an exception, and the result was given up in the quarantine (dead letters).
     if discarded_ids := [member.task_id or member.id for member in chord.held_by if member.state == "DISCARDED"]:
         advice.append(
             f"To repeat the exactly_once body of {', '.join(discarded_ids)}, find its delivery with"

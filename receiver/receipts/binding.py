@@ -62,8 +62,8 @@ class Binding:
         self._other_connections: WeakSet[Connection] = WeakSet()
         """The connections that covered sessions have to other engines."""
         self._inner_transactions: set[SessionTransaction] = set()
-        """The transactions of sessions that joined the connection when no other session had an open savepoint or an
-        uncommitted write on it. See `on_transaction_end`."""
+        """The transactions of sessions that began inside another session's, when that one had only read. See
+        `on_transaction_end`."""
         self._added: WeakSet[InstanceState[Any]] = WeakSet()
         """The ORM instances that covered sessions have added in this call. A real rollback moves them to `stale`."""
         self._stale = stale
@@ -83,9 +83,9 @@ class Binding:
             for session in reversed(self._sessions):
                 with suppress(SQLAlchemyError):
                     session.rollback()
-            # SESSION_CONNECTIONS has the connections that sessions have used, and `check_statement` refuses writes on
-            # them. The tasks that the function has sent are still to be written on our connection. If this call is
-            # inside another `once`, that one's check would refuse them, so take the connection out of the set.
+            # The caller next inserts the tasks that the function has sent into the outbox, on our connection. If this
+            # call is inside another `once`, that one's `check_statement` would take the INSERT for a write of a second
+            # session as long as the connection is in SESSION_CONNECTIONS.
             SESSION_CONNECTIONS.discard(self.guard.connection)
 
     def can_cover(self, session: Session, engine: object) -> bool:
@@ -134,8 +134,12 @@ class Binding:
     ) -> Any:
         """Return the connection that a session's transaction uses for an engine.
 
-        `_on_begin` puts this method in the place of SQLAlchemy's own, which is `default_connect`. A covered session
-        joins the guard's connection with a savepoint, so that its commit or rollback does not end the real transaction.
+        `_on_begin` puts this method in the place of SQLAlchemy's own, which is `default_connect`. Covered sessions all
+        get the guard's connection, on which they nest:
+
+        - The first is the *outer* session. It commits and rolls back the connection, which the guard intercepts.
+        - One that begins while another is open is an *inner* session. SQLAlchemy gives it a savepoint of its own
+          ("create_savepoint"), which its commit releases and its rollback returns to. The guard's does not move.
         """
         session, connection = transaction.session, self.guard.connection
         if not self.is_active:
@@ -157,16 +161,17 @@ class Binding:
             default_connect(connection, options)
         finally:
             session.join_transaction_mode = mode
-        if others_have_only_read and connection.in_nested_transaction():
+        if others_have_only_read and connection.in_nested_transaction():  # it got a savepoint, so it is an inner one
             self._inner_transactions.add(transaction)
         return connection
 
     def on_transaction_end(self, transaction: SessionTransaction) -> None:
-        """When a transaction in `_inner_transactions` ends, keep later rollbacks from undoing what is written so far.
+        """Keep an outer session that has only read from rolling back what an inner one has committed.
 
-        For example, an outer session reads, an inner one writes and commits, and the outer one is then closed without
-        a commit. That is common, and must not undo the inner session's rows. So the guard's savepoint, to which a
-        ROLLBACK returns, is moved to the present.
+        It is common that the outer session reads, an inner one writes and commits, and the outer one is then closed
+        without a commit. Closing rolls back to the guard's savepoint, which is older than the inner session's rows. So
+        that savepoint is moved to the present when the inner transaction ends. This is not done if the outer session
+        has uncommitted writes, because its rollback must still undo those.
         """
         if transaction in self._inner_transactions and not self.guard.is_broken:
             self._inner_transactions.remove(transaction)
