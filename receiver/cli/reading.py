@@ -19,7 +19,8 @@ The help texts use these terms:
 - The *outbox* is the table of tasks that the application has committed, from where they are submitted to Orbit.
 - A *flow* is a Celery chord, or a task that waits for others by its option `after`. Such a task is *held* if one of
   those has not succeeded or is missing. A chord is *lost* if members of it have finished, but it was never written
-  itself. A flow of either kind is *stalled* if no task that can still run would report to it.
+  itself. A flow of either kind is *stalled* if no *live* task, one that can still run, would report to it.
+- An *internal task* is one that we run on Celery's behalf, for example to send a chord's callback.
 - A task *needs a review* if it is unknown what it has done, as after a crash of its worker.
 - A task with `exactly_once` runs in the receiver's transaction. If it fails for good, its event is refused.
 - `tasks:read` is a permission of the credential for Orbit. In `--platform`, the word "platform" means Orbit.
@@ -73,6 +74,13 @@ def doctor() -> None:
     """
 
 
+# What the help of `status` says only briefly:
+# - `failing` counts results that the receiver could not store. `tasks_failed` counts tasks that have themselves failed,
+#   and `tasks_not_started` those that failed before any worker began them, as when their deadline passed.
+# - To find events that a restore has lost, the command looks for Orbit's acknowledged events in the inbox. Orbit has
+#   deleted those up to the time `not_compared_until`, and keeps only the ids of the newest deleted ones. So of that
+#   period, only these "last ones" can be looked for.
+# - A failed chord is "only named": it is printed, but is not a problem, because Celery tells the application of it.
 @click.command(
     cls=LazyCommand, work="receiver.commands.status:status", epilog=examples("receiver status --http 127.0.0.1:9464")
 )
@@ -190,6 +198,7 @@ def tail() -> None:
     """
 
 
+# The problem `two_ends` is a further result for a task that had ended, after Orbit's own database was restored.
 @click.command(
     "verify",
     cls=LazyCommand,

@@ -1,9 +1,12 @@
 """Describe an event that the receiver has refused, for its row in the quarantine (the dead-letter table). No I/O.
 
-An event is a task's result. In an *event conflict*, the inbox has a different event with the same id. In a *version
-conflict*, it has a different event for the same version of the task. An event's *canonical text* is its JSON in the
-normal form from which its digest is computed. The *body* of an `exactly_once` task is its function, which runs in the
-transaction that stores the event.
+An event is a task's result, and the inbox is the table of stored events. A task can have several events, which Orbit
+numbers by `task_version`. In an *event conflict*, the inbox has a different event with the same id. In a *version
+conflict*, it has a different event of the same task with the same number. An event's *canonical text* is its JSON in
+the normal form from which its digest is computed.
+
+A task with the option `exactly_once` is not run by its worker, which only *hands back* the payload as the result. The
+task's function, its *body*, runs in the transaction that stores this event, so that its writes commit exactly once.
 
 "Handler" has two meanings. An event's field `handler` is Orbit's word for the task's name, beside `key`, the task's
 idempotency key. HandlerFailed and HANDLER_FAILED mean that the user's code for the result has failed in that
@@ -122,7 +125,8 @@ def delivery_cause(reason: Outcome, detail: str) -> str:
     """
     if reason is not Outcome.HANDLER_FAILED:
         return reason.value
-    signature = detail.removeprefix(f"{reason}: ")  # a row that was copied from Orbit has the whole cause
+    # A row that was made later for a failed delivery (`add_missing_rows`) has Orbit's whole cause as its `detail`.
+    signature = detail.removeprefix(f"{reason}: ")
     return f"{reason}: {signature.partition(': ')[0]}"
 
 
@@ -141,9 +145,8 @@ def _exception_message(event: Event, error: Exception) -> str | None:
     # exception is ours.
     if not isinstance(error, HandlerFailed) or error.error is None or error.unknown_type:
         return None
-    # The worker of an `exactly_once` task does not run the body, but "hands back" the task's payload as its result,
-    # with a tag (its "versions") that tells the receiver which body to call. CELERY_BODIES are the tags of Celery's
-    # tasks, whose payload is a Celery message.
+    # A result that was handed back has a tag, its "versions", which tells the receiver what kind of body to call.
+    # CELERY_BODIES are the tags of Celery's tasks, whose payload is a Celery message.
     if handed_back_versions(event) not in CELERY_BODIES:
         return None
     if msgspec.json.decode(handed_back_payload(event), type=_CeleryMessage).encrypted is not None:

@@ -82,7 +82,8 @@ class Run:
         """Whether `@once` is known to wrap the task's whole function, so that the task makes no other call without a
         key. Only Celery's subclass sets this."""
         self.places_without_key: dict[str, object] = {}
-        """For each value of `scope`, the line that has called `first_time` without a key. A second line is refused."""
+        """The line of code that has called `first_time` without a key, under this run's `scope`. A call from a second
+        line is refused, because both would share the task's one receipt without a key."""
         self.failed_without_key: set[str] = set()
         """The functions whose calls without a key were rolled back.
 

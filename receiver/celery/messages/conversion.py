@@ -3,22 +3,24 @@
 A sender calls `build_submission`. The whole message, as JSON, becomes the task's payload, and Celery's options, such as
 `eta` and `priority`, become Orbit's. A worker parses the payload, and gives Celery what `to_kombu_message` makes of it.
 
-Orbit routes a task by a *handler* name and a *version*, and each worker asks for the pairs that it can run. The handler
-is normally the name of the Celery task. The constants below are the handlers that many tasks share, and their version
-names the Celery queue.
+A message's *body* has the call's arguments and its *steps*, the tasks that are to run after it: the rest of its chain,
+its own callbacks, and the callback of its chord. A step's *key* (its idempotency key) is *derived* from the task before
+it, so a step that is sent twice runs once; see `steps`. Concurrency keys, which keep tasks from running at the same
+time, and encryption keys are always called by their full names.
 
-A message's *body* has the call's arguments and its steps. A plain *key* is a task's idempotency key. Concurrency keys,
-which keep tasks from running at the same time, and encryption keys are always called by their full names.
-
-A *step* is a task that a message names to run after it: the rest of its chain, or the callback of it or of its chord.
-Its idempotency key is *derived* from the task before it, so a step that is sent twice runs once; see `steps`.
+Orbit routes a task by two texts, *handler* and *version*, and each worker asks for the pairs that it can run. Normally,
+the handler is the name of the Celery task, and the version is "v1". The constants below are handlers that many tasks
+share. Their version names the Celery queue, as in "queue.mail", so that only the workers of that queue get them. For an
+encrypted message, the version also has the id of the encryption key, so that only a worker with that key gets it.
 
 A worker does not run a task with `exactly_once=True`. It *hands the message back* as the task's result, and the
 receiver runs the task's function in the transaction that stores this result.
 
-An *announcement* is an internal task that runs Celery's hooks, signals and next steps for an outcome which Celery's
-tracer has not seen, such as a cancellation or the commit of an `exactly_once` task. Its payload is the original message
-with one more field, `end`, which describes that outcome.
+An *announcement* is an internal task that runs Celery's hooks, signals and next steps for an outcome that Celery has
+not seen, because it came about outside of a worker's call of the task: a cancellation, for example, or the commit of an
+`exactly_once` task. Its payload is the original message with one more field, `end`. That is a dict with the outcome's
+"state", and with the return value, an error "code" or an exception ("error"). The internal task that sends a chord's
+callback has the same format, and its `end` has the "chord" and the "callback".
 
 Tasks that are already queued have these formats, so fields may be added, but not changed or removed.
 """
@@ -71,7 +73,10 @@ REFERENCE_FIELD: Final = "stored"
 """The field by which a payload refers to such a message; see `large`."""
 
 ANY_WORKER_VERSION: Final = "end"
-"""The version of the announcements that a worker of any queue can run, if it has our result backend."""
+"""The version of the announcements that a worker of any queue can run, if it has our result backend.
+
+Their messages have this text in place of a queue. `backend_version_of` also uses it as a prefix.
+"""
 
 MAP_TASKS: Final = ("celery.map", "celery.starmap")
 """Celery's tasks that call another task as a function, for each item of a list. `chunks` consists of them."""
@@ -260,6 +265,9 @@ def concurrency_key_of(celery: Any, message: Message) -> str | None:
 def hand_back_versions(message: Message, *, commits_outcome: bool) -> str:
     """Return the format tag of the result with which a worker hands an `exactly_once` message to the receiver.
 
+    The tag is one text, and has no part in routing. It is called "versions" because, for a task that is not Celery's,
+    the same place in the result has the versions of its handler and its payload.
+
     `commits_outcome` says that the task's state and next steps will commit together with the rows of its function.
     That case and encryption have tags of their own, so that a receiver of 0.6.0, which knows neither, refuses them.
     """
@@ -338,7 +346,7 @@ def _build_announcement(message: Message, end: Mapping[str, object], key: str) -
 def backend_version_of(queue: str) -> str:
     """Return the version of announcements that a queue's workers only ask for if they have our result backend.
 
-    It is the queue's usual version with "end" in place of the prefix "queue", or "end-default" if it has no prefix.
+    For example, the usual version "queue.mail" becomes "end.mail", and "v1", of the queue "default", "end-default".
     """
     version = version_for_queue(queue)
     return ANY_WORKER_VERSION + (version.removeprefix("queue") if version.startswith("queue") else "-default")
@@ -422,9 +430,9 @@ def _stable_content(message: Message) -> str:
         # EXACT_FIELD has the return value in a second encoding. That says nothing new, and a pickle can differ between
         # two runs.
         end = {name: value for name, value in end.items() if name != values.EXACT_FIELD}
-        # An `end` has a "key" if the receiver has built it for our result backend, in `send_announcement`. After a
-        # restore has removed the task's message, that function uses one without arguments, so only `end` is compared.
-        # The same goes for an encrypted message, whose arguments cannot be read here.
+        # With our result backend, `send_announcement` adds the idempotency key of the finished task to `end`. If a
+        # restore has removed that task's message, it builds the announcement from a message without arguments. So only
+        # `end` can be compared. The same goes for an encrypted message, whose arguments cannot be read here.
         if "key" in end or find_ciphertext(message):
             return _MEMORY_ADDRESS.sub(">", ascii(end))
     # A reference to a large message has no arguments, so the key of the message's task stands for them.

@@ -14,9 +14,10 @@ A chord's row is an *announcement*, an internal task that sends the callback. Th
 name in Orbit, then has one of the names in ANNOUNCEMENTS. In its payload, `headers` has the callback's name and Celery
 id, and `end` says what has ended: here, the chord.
 
-A row is identified by its idempotency key (`operation_key`) and its `queue_id`, which is empty if the row names no
-queue. In the parameters, `$queue_id` is a value of that column, `$own` is the receiver's queue, and `$most` limits the
-rows that are read. A *revocation* is a row of `receiver_revocations` that cancels the task with some key.
+A row is identified by its idempotency key (`operation_key`) and its `queue_id`, a queue of Orbit and not of Celery,
+which is empty if the sender has named none. In the parameters, `$queue_id` is a value of that column, `$own` is the
+receiver's queue, and `$most` limits the rows that are read. A *revocation* is a row of `receiver_revocations` that
+cancels the task with some key.
 
 The `due_at` of a row with `after` is the time of its next check, at most CHECK_LONGEST_S ahead. A chord's row needs no
 checks, because its members release it. So its `due_at` is decades ahead, beyond CHORDS_AHEAD_S.
@@ -181,7 +182,7 @@ class AnnouncementRow(NamedTuple):
     """A row of READ_ANNOUNCEMENTS, in any state.
 
     An *announcement* is an internal task that runs Celery's follow-up work. It either reports another task's `state`
-    and error `code`, or it runs the callback of a `chord`.
+    and error `code`, or it runs the callback of a `chord`, and then has the fixed `state` "JOINED".
     """
 
     key: str
