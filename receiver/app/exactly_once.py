@@ -4,6 +4,8 @@ The worker does not run the task's function, its *body*. It *hands the payload b
 task's result. The receiver then calls the body in the transaction that stores this result. Each result is stored
 exactly once, so the body's writes commit exactly once. The body thus takes the place of the task's *result function*,
 the function such as `on_success` that the receiver would otherwise call in that transaction.
+Most tasks should use `@once` instead. This option is for a short task whose writes a separate Orbit must be able to
+replay after the database is restored from a backup.
 
 The result looks like `{"$exactly_once": "<task id> <versions>", "payload": ...}`. Its first field is the *marker*,
 which says that the body has not run yet. The receiver could not tell that from the task's definition, because during a

@@ -66,7 +66,7 @@ class FlowCommitHook:
     async def __call__(self, transaction: Transaction, events: Sequence[Event], *, replayed: bool) -> None:
         """Have what follows from these events written before the COMMIT. They are of one queue. Safe to cancel."""
         for event in filter(has_outcome, events):
-            add_outcome(transaction, event, parse_result(event).end)
+            add_outcome(transaction, event, parse_result(event).end)  # the result's field `end` is its outcome
         awaitable_events = [event for event in events if event.key and self._can_be_awaited(event)]
         if awaitable_events and await self._is_migrated(transaction):
             _pending_writes_of(transaction).awaitable_events += awaitable_events
@@ -207,7 +207,8 @@ class _PendingWrites:
                 continue  # so the result is that of another task with the same key
             updates[join_id][key] = joins.MemberUpdate(events[key].state)
             if row_state == RowState.WAITING:
-                # The result came before the relay has written the task's id into its row, which `task.result` needs.
+                # The result came before the relay has written the task's id into its row. The application's
+                # `task.result(key)` needs that id to find the result.
                 keys_to_repoint.add(key)
         return updates, [_repoint_statement(key, events[key]) for key in sorted(keys_to_repoint)]
 
@@ -265,7 +266,11 @@ def _step_statements(outcomes: Sequence[tuple[Event, TaskOutcome]]) -> Iterator[
 
 
 def _row_of(step: OutboxStep, event: Event) -> dict[str, Any]:
-    """Return the outbox row for a step. One with a `reason` may be a duplicate, and is written as refused."""
+    """Return the outbox row for a step.
+
+    A step has a `reason` if a replay has made it, and the same work may have been sent before under another key. Its
+    row is written as refused, so the relay does not send it; see `receiver.records.outbox.replayed`.
+    """
     return {
         **{name: getattr(step, name) for name in step.__struct_fields__},
         "queue_id": event.queue_id,

@@ -109,10 +109,11 @@ class CeleryGate(AppGate):
     def lookup_for(self, key: str | None, payload_version: str, payload: Value) -> RevocationLookup | None:
         """Return the query for the revocations that apply to a task, or None if it cannot be revoked.
 
-        As in Celery, an application can use a revoked id again after `REVOKE_EXPIRES`. So a revocation does not apply
-        to a task that was sent more than that much later, and the query needs the time of sending. A retry, or a later
-        task of a chain, counts as sent when the application sent the first task. `origin` has that task's idempotency
-        key and time.
+        As in Celery, an application can use a revoked id again after `REVOKE_EXPIRES` (`reach_s`). So a revocation does
+        not apply to a task that was sent more than that much later, and the query needs the time of sending. A retry,
+        or a later task of a chain, counts as sent when the application sent the first task, the `origin`. The query
+        takes that time from the outbox row with the origin's key, or from `sent_by` if that is earlier or the row is
+        gone.
 
         With `result_id`, the task's id in our result backend, the same query also finds out whether a caller of
         `AsyncResult.get` is waiting for the task; see `_is_awaited`.
@@ -188,8 +189,8 @@ class CeleryGate(AppGate):
         """
         running = self._running.pop(call, None)
         if running and isinstance(running.task.payload, dict) and envelope.may_have_steps(running.task.payload):
-            # A child process may have written the task's next step to the outbox. It cannot wake the relay of this
-            # process, which submits those rows to Orbit, so do that here.
+            # A child process may have written a *step*, such as the next task of a chain, to the outbox. It cannot wake
+            # the relay of this process, which submits those rows to Orbit, so do that here.
             note_write()
         if running and running.terminate_signal and isinstance(call.outcome, Crashed | Uncalled):
             # Orbit only accepts "cancelled" after a request to cancel the task. The revocation is only a row in the
@@ -200,24 +201,20 @@ class CeleryGate(AppGate):
     def may_wait(self, task: AssignedTask, result: str | None) -> bool:
         """Whether Orbit may deliver this success later, in a batch with others, because nothing is waiting for it.
 
-        For a Celery task, all of these must hold:
-
-        - The receiver of this process passes its results to our App, so we know what storing one does. `receiver work`
-          then sets the attribute `has_blocked`. Any other result handler might be waiting for every result.
-        - Storing it calls no function of the application, sends no next task, and reports to no chord. The inherited
-          `_is_only_stored` tests that.
-        - No caller of `AsyncResult.get` waits for it.
-
-        Unlike the base class, this does not ask whether some task waits for others with the option `after`, because
-        that option cannot name a Celery task.
+        A Celery task's success may wait if storing it sets nothing off (`_is_only_stored`: it calls no function of the
+        application, sends no next task, and reports to no chord), and no caller of `AsyncResult.get` waits for it.
         """
-        # The base class says no if `has_blocked` is None, and decides about the tasks that are not Celery's.
-        if self.has_blocked is None or not _is_celery_payload(task.payload_version):
+        # `receiver work` only sets `has_blocked` if this process passes its results to our App. Otherwise, we cannot
+        # know what storing one sets off, and the base class says no.
+        app_gets_results = self.has_blocked is not None
+        if not app_gets_results or not _is_celery_payload(task.payload_version):
             return super().may_wait(task, result)
+        # The base class would now call `has_blocked()`, to ask whether any task waits for others with the option
+        # `after`. That option cannot name a Celery task, so the answer does not matter here.
         if task.handler in {ANNOUNCE_HANDLER, LARGE_ANNOUNCE_HANDLER} and result is not None:
-            # These are internal tasks whose result brings states for the result backend on behalf of another task. That
-            # task has ended earlier, so the states are late already. And if they did not fit into its own result, a
-            # chord may need them.
+            # This internal task's result has what the result backend must store for another task, for example one that
+            # has crashed, or whose own result had no room for it all. That task has ended earlier, so add no further
+            # delay. A chord may also need those states.
             return False
         # All tasks that are sent to another queue than their route's share one handler name, and so do all with a large
         # message. The label `task` then has the task's own name.

@@ -1,19 +1,28 @@
 """The transactions of the relay, which submits the outbox's rows to Orbit: poll, claim, and record the outcomes.
 
-A *claim* is a short lease. It moves the `due_at` of some rows into the future and commits, so other relays leave them
-alone, and no lock is held during the request to Orbit. A claim skips locked rows, and remembers no position, so it
-cannot miss a row that commits late. If a claim or its outcome is lost, the rows become due again, and Orbit recognises
-their idempotency keys. The leading relay needs no claim for the few rows that its poll has read; see
-`receiver.outbox.unclaimed`.
+The *outbox* is the table of tasks that the application has sent, and Orbit is the task server. Every receiver process
+runs a relay, which repeats these steps:
 
-A new `due_at` or state moves the row in the index `by_state`, so it must wait if the application holds a gap lock
-there, as a locking read under REPEATABLE READ can take. An `InPlaceClaim` changes no indexed column, and so never waits
-for a gap.
+1. `poll` reads the first due rows, and locks nothing.
+2. `claim` takes a short lease on a batch. It moves the rows' `due_at` into the future and commits, so other relays
+   leave them alone, and no lock is held during the request to Orbit. It skips locked rows, and remembers no position,
+   so it cannot miss a row that commits late.
+3. After that request, `record_outcomes` stores each row's next state.
 
-In the SQL, `$own` is the relay's queue, and `$queue_id` a value of the column, which is NO_QUEUE ('') if the row names
-none. `$sent` has the keys that the leader has sent without a claim and not yet marked, which must not be sent again. A
-row's `request` is the task as it is submitted, and is only read if it has at most `$bytes` bytes. `$lock` is the name
-of the MySQL lock whose holder is the leader.
+Sending a row twice does no harm, because Orbit recognises its idempotency key. So if a claim or its outcome is lost,
+the rows simply become due again. There are two variations:
+
+- To spare the database, the relays of a queue elect a *leader*, and only that one polls eagerly. It can skip step 2 for
+  the few rows that its poll has read, which saves a COMMIT; see `receiver.outbox.unclaimed`.
+- If a lock of the application makes step 2 time out, the relay falls back on an `InPlaceClaim`.
+
+The SQL has these parameters:
+
+    $own        the id of the relay's queue in Orbit
+    $queue_id   a value of that column, which is NO_QUEUE ('') if the row names no queue
+    $sent       the keys that the leader has sent without a claim and not yet marked, which must not be sent again
+    $bytes      the size up to which a row's `request`, the task as it is submitted, is read
+    $lock       the name of the MySQL lock whose holder is the leader
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -103,16 +112,17 @@ POLL: Final = sql(f"SELECT NULL, NULL, NULL, {_POLL}")
 POLL_AS_LEADER: Final = sql(f"SELECT NULL, @@GLOBAL.gtid_executed, NULL, {_POLL}")
 """POLL, which also reads the ids (GTIDs) of the server's committed transactions.
 
-The leader waits for the next COMMIT between its polls, and can skip these: MySQL reads the variable before the first
-row, so the poll sees all that they have written.
+Between its polls, the leader waits for MySQL to commit any transaction (`receiver.outbox.commits`). Those with these
+ids need not wake it: MySQL reads the variable before the first row, so this poll has already seen all their rows.
 """
 _RECEIVER_QUEUES: Final = (
     f"SELECT CAST(JSON_ARRAYAGG(queue_id) AS BINARY) FROM ({QUEUE_OF_EACH_RECEIVER.text}) AS receivers"
 )
 POLL_WITH_RECEIVERS: Final = sql(f"SELECT NULL, @@GLOBAL.gtid_executed, ({_RECEIVER_QUEUES}), {_POLL}")
-"""POLL_AS_LEADER, which also reads the queue of each receiver name that uses this database.
+"""POLL_AS_LEADER, which also lists the queues that use this database, each once for every RECEIVER_NAME that it has.
 
-The leader needs that list, because it may only skip the claim for rows that no receiver of another name can send.
+The leader must claim the rows that a receiver with another name could send too. To Orbit, that one may be another
+application, whose idempotency keys are separate, so the task could run twice.
 """
 LOCK_DUE: Final = sql(
     f"SELECT {_TASK_COLUMNS} FROM receiver_outbox FORCE INDEX (by_state)"
@@ -167,10 +177,14 @@ class SendResult(NamedTuple):
 
 
 class InPlaceClaim(NamedTuple):
-    """The options of a claim that leaves `due_at` unchanged, and so waits for no gap lock of the application.
+    """The options of a claim that works while the application holds a gap lock on the index `by_state`.
 
-    The rows stay due, so the claim pages through them: it takes the rows after the position (`at`, `key`). Without
-    `repeat`, it skips rows that were tried before, which are those that have a `reason`.
+    A locking read under REPEATABLE READ can take such a lock. A new `due_at` or state moves a row in that index, so
+    neither a normal claim nor an outcome can be stored meanwhile. This claim only writes columns outside the index,
+    such as LOCKED_REASON into `reason`. It is no lease: the rows stay due, and other relays may send them too.
+
+    The relay therefore pages through them, taking the rows after the position (`at`, `key`). Without `repeat`, it skips
+    rows that were tried before, which are those that have a `reason`.
     """
 
     repeat: bool = True
@@ -202,7 +216,7 @@ class PollResult(NamedTuple):
     leader: int | None
     executed: str | None
     receivers: Sequence[str] = ()
-    """The queue of each receiver's name, if the poll has asked for that."""
+    """The list of queues that only POLL_WITH_RECEIVERS reads."""
 
     @property
     def keys(self) -> set[str]:
