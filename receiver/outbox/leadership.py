@@ -7,15 +7,22 @@ The lock only saves work, and correctness does not depend on it: whoever sends a
 recognises its idempotency key. So no transaction checks the lock, and any relay may send a row that the leader has
 left.
 
-On the connection that holds the lock, the leader also runs the *commit watch* (`commits`). That is a statement which
-returns at the server's next COMMIT, upon which the relay polls. A *lane* is a MySQL connection, and the *allowance*
-limits how many of them this process keeps open. `allowance.crowded` means that the server has run out of them.
+On the connection that holds the lock, the leader also runs the *commit watch* (`commits`), a statement that returns at
+the server's next COMMIT. This module and the relay's loop are two asyncio tasks, which take turns through `PollTimer`:
+
+1. `watch.wait` returns, because somebody has committed.
+2. `PollTimer.notify_commit` wakes the relay, and blocks while that polls and sends rows. The watch is then *held*
+   (`holds_watch`): it is still switched on (`is_watching`), but no statement is running.
+3. When the relay goes back to sleep, `release_watch` lets `notify_commit` return, and the next wait begins.
+
+A *lane* is a MySQL connection, and the *allowance* limits how many of them this process keeps open. `allowance.crowded`
+means that the server has run out of them.
 
 A relay is in one of these states, and `Leadership._step` moves it between them:
 
     state                      what it does in each round
     candidate                  asks for the lock, and becomes the leader if it gets it (`session_id` is then set)
-    leader with the watch      waits for a COMMIT, and then for the relay's poll (`PollTimer.notify_commit`)
+    leader with the watch      goes through the three steps above
     leader without the watch   confirms its lock and tries to start the watch, while the relay polls on a timer
 
 A leader has no watch if the server does not suit it, as without gtid_mode=ON, or if the watch has failed a short time
@@ -93,8 +100,7 @@ class Leadership:
 
     @property
     def can_resign_now(self) -> bool:
-        """Whether `resign` would take effect at once. A running wait for a COMMIT cannot be interrupted."""
-        # `holds_watch` means that `_step` is in `notify_commit`, which `resign` can end, and not in a statement.
+        """Whether `resign` would take effect at once. It can end `notify_commit`, but not a wait for a COMMIT."""
         return self._poll_timer.holds_watch or not self.watch.is_watching
 
     def resign(self) -> None:
@@ -132,10 +138,12 @@ class Leadership:
         ((version,),) = await self._lanes.read(lambda tx: tx.fetch(_VERSION), budget_s=CALL_TIMEOUT_S)
         if is_oceanbase(version):
             return "OceanBase announces no commits, and keeps the named locks of a lost session for a minute"
+        # The lock needs a connection of its own. `waits_s` extends the time limit of its statements, which wait on
+        # purpose, and `silence_s` is the session's `wait_timeout`.
         async with self._lanes.separate("lead", waits_s=WAIT_TIMEOUT_S, silence_s=SESSION_TIMEOUT_S) as lane:
-            # After a COMMIT of this process, two reads happen at the same moment: the relay's poll, which the watch
-            # triggers, and the read that follows that COMMIT anyway. If only one idle connection were kept, an idle
-            # receiver would open and close a second one again and again.
+            # Keep one more idle connection open than usual. After a COMMIT of this process, the watch makes the relay
+            # poll while the process is already reading on another connection. An idle receiver would otherwise open and
+            # close the second one again and again.
             with allowance.keeping_one_more():
                 while not (allowance.crowded or draining.is_set()):
                     await self._step(lane, allowance)
@@ -176,8 +184,8 @@ class Leadership:
                 self._poll_timer.note_activity()
         should_poll = self.watch.is_watching and (was_candidate or await self.watch.wait(lane))
         async with _keep_in_use(lane, allowance):
-            # `notify_commit` only returns when the relay has polled and pauses, which a busy relay may not do for a
-            # long time. Limit the wait, because the server ends a session that is silent for SESSION_TIMEOUT_S.
+            # A busy relay may not go back to sleep for a long time, and `notify_commit` blocks until then. Limit the
+            # wait, because the server ends a session that is silent for SESSION_TIMEOUT_S.
             with suppress(TimeoutError):
                 async with asyncio.timeout(WAIT_TIMEOUT_S):
                     if should_poll:

@@ -5,12 +5,20 @@ Each value has a name and a `scope`, which is a `consumer_name` (the receiver's 
 deleted, because a receiver's account need not have the privilege DELETE. The module that writes a value defines its
 name and its encoding.
 
-The calls run in the caller's transaction, so a value commits together with the rows that it describes. The caller also
-decides the order of the locks. A transaction that stores events reads its values without a lock. Two functions take a
-`lane` instead, which is a managed MySQL connection, and run a transaction of their own on it.
+The calls run in the caller's transaction, so a value commits together with the rows that it describes, and the caller
+decides what to lock, and in which order. Two functions take a `lane` instead, which is a managed MySQL connection, and
+run a transaction of their own on it.
 
-This module also defines a few values itself. Two of them are times that explain why an old *event*, a task's result
-from Orbit, is no longer in the inbox table: `pruned_until` and `removed_until`.
+This module also defines a few values itself. Two are times that explain why an old *event*, a task's result from Orbit,
+is missing from the inbox table, so that it is not taken for lost:
+
+- `pruned_until`: events up to this time were deleted here on purpose. Even if Orbit still has one, it is not fetched
+  again, because the inbox could not recognise it as a duplicate.
+- `removed_until`: Orbit has deleted tasks that ended up to this time. Such an event is only excused if Orbit lacks it
+  too. If Orbit still has it, it must be stored.
+
+`receiver prune --tasks` only advances the first. *Retention*, the periodic job that deletes old tasks in Orbit and then
+here, advances both, but keeps `pruned_until` before the oldest event that Orbit has yet to deliver.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -40,12 +48,11 @@ DATABASE_ID: Final = "database_id"
 """The name of the id by which a receiver recognises its database. Each receiver writes this value at its first start,
 so the rows with this name also tell which receivers use the database."""
 _PRUNED_UNTIL: Final = "pruned_until"
-"""The name of the time up to which old events were deleted from the inbox on purpose; see `pruned_until`."""
 TASKS_PRUNED_UNTIL: Final = "tasks_pruned_until"
-"""The name of a second copy of that time, for `setup.admission`, which must be sure that events were really deleted.
+"""The name of a second copy of `pruned_until`. A receiver with a handler refuses the events up to this time.
 
-The first copy does not prove that, because `receiver bind` of release 0.2.0 also wrote it, although older events
-could still arrive.
+It cannot use the first copy for that, which does not prove a deletion: the command `receiver bind` of release 0.2.0
+also wrote it, although older events could still arrive.
 """
 _REMOVED_UNTIL: Final = "removed_until"
 _WHOLE_DATABASE: Final = {"consumer_name": SHARED_OWNER, "queue_id": ""}
@@ -124,11 +131,9 @@ async def setdefault(transaction: Transaction, scope: Mapping[str, str], name: s
 
 
 async def pruned_until(transaction: Transaction, scope: Mapping[str, str]) -> datetime | None:
-    """Return the time up to which `prune --tasks` or retention (see `removed_until`) has removed events, or None.
+    """Return the time up to which events were deleted from the inbox on purpose, or None.
 
-    The inbox no longer recognises these events as duplicates.
-
-    The time is an event's own `occurred_at`, so the clocks of the two databases need not agree.
+    It is compared with an event's `occurred_at`. Both are by Orbit's clock, so this database's clock does not matter.
     """
     text = await read(transaction, scope, _PRUNED_UNTIL)
     return parse_time(text, _PRUNED_UNTIL) if text else None
@@ -141,12 +146,7 @@ async def advance_pruned_until(transaction: Transaction, scope: Mapping[str, str
 
 
 async def removed_until(transaction: Transaction, scope: Mapping[str, str]) -> datetime | None:
-    """Return the time up to which Orbit had deleted its tasks when retention last deleted rows here, or None.
-
-    Retention is the periodic job that deletes old tasks, first in Orbit and then here. So if an event with an earlier
-    `occurred_at` is in neither place, it is not reported as lost. But if Orbit still has such an event, it must be
-    stored. That is the difference from `pruned_until`, before which a replay of Orbit's events skips them all.
-    """
+    """Return the time up to which Orbit had deleted its tasks when retention last deleted rows here, or None."""
     text = await read(transaction, scope, _REMOVED_UNTIL)
     return parse_time(text, _REMOVED_UNTIL) if text else None
 

@@ -11,17 +11,20 @@ Orbit is the task server that has given the task to this worker. The outcome rea
 - After any other exception, it is unknown whether the work was done.
 
 A task's *successors* are its retry or its replacement. Its *lineage* is what the idempotency keys of its next steps are
-derived from; see `messages.steps`. There is only a *collector* with our result backend, where it gathers the task's
-state and next steps so that they commit together.
+derived from; see `messages.steps`. With our result backend, a *collector* gathers the task's state and next steps, so
+that they commit together. With any other backend, there is no collector.
 
 Two contexts of the base class surround all code that can send tasks. In `_tracking_steps`, next steps get the same
 idempotency keys in every attempt, so that each is sent once. In `_propagating_first_sent`, they inherit when the work
 was first sent, which decides whether a revocation applies to them.
 
 The base class also has `_message` (the stored message), `_request` (Celery's Request for it), `_request_dict` (the same
-as a dict, with the next steps), and `_fail`, which marks the task as failed in Celery. `_should_requeue` becomes true
-when the Request rejects its message with `requeue=True`. It does so if the task raises such a `Reject`, and after a
-failure if Celery's settings for late acknowledgement say so. In the second case, Orbit may retry the failed task.
+as a dict, with the next steps), `_stores_result` (the result backend keeps this task's state), and `_fail`, which marks
+the task as failed in Celery. `_should_requeue` becomes true when the Request wants its message back in the queue:
+
+- If the task has raised `Reject(requeue=True)`, we send the message again, as a new task.
+- If the task has failed, and Celery's settings for late acknowledgement ask for a requeue, we report the failure as
+  retryable, so that Orbit may make another attempt.
 
 A bare `key` is the task's idempotency key, or its id if it has none. It is unrelated to the concurrency key.
 """
@@ -68,8 +71,9 @@ class TaskExecution(TracedRun):
         Withdrawn if the message is sent again, and WorkerFailure if the key cannot be computed.
         """
         celery, key = self._task.app, context.key or context.task_id
-        # Usually, a task that has come with a concurrency key needs no check. The exception is a message that turns out
-        # to be for an `exactly_once` task, for which such keys do not hold: its key is computed again below.
+        # A task that has come with a concurrency key needs no check, unless it has the option `exactly_once`. Such a
+        # task's function only runs when its result is stored, and by then Orbit has freed the key. For that task,
+        # `concurrency_key_of` logs a warning that the key is ignored, and returns None.
         if context.concurrency_key is not None and find_exactly_once_task(celery, self._message) is None:
             return
         try:
@@ -82,7 +86,7 @@ class TaskExecution(TracedRun):
             raise self._translate_failure(states.FAILURE, error) from error
         with self._tracking_steps(key, context.task_id), self._propagating_first_sent(context.key):
             self._send_again(steps.lineage_of(self._message, key), has_run=False)
-        # Without details, the task's history would show this requeue as a pause for a deploy.
+        # The task's history shows a requeue without details as a pause for a worker's shutdown, so give a reason.
         reason = Reject("it was sent without its concurrency key", requeue=True)
         raise Withdrawn(REQUEUED, failures.failure_details(reason))
 
@@ -95,7 +99,7 @@ class TaskExecution(TracedRun):
         | the hard time limit is reached                    | WorkerFailure                                       |
         | the task returns                                  | its value                                           |
         | it raises `Reject(requeue=True)`                  | Withdrawn, and the message is sent again            |
-        | a hook or the result backend raises               | what is known of the task, or else that exception   |
+        | a hook or the result backend raises               | one of the four cases at the end of this method     |
         | it raises Retry or Ignore                         | Withdrawn                                           |
         | it raises anything else                           | WorkerFailure                                       |
         """
@@ -146,21 +150,23 @@ class TaskExecution(TracedRun):
             with tracking_steps(), self._propagating_first_sent(context.key):
                 self._send_again(lineage)
             raise Withdrawn(REQUEUED, failures.failure_details(info.retval))
-        # `value` is Celery's ExceptionInfo now. It is `internal` if the exception has come from outside of the task's
-        # function, as from a hook or the result backend.
+        # `value` is Celery's ExceptionInfo now. It is `internal` if a hook or the result backend has raised the
+        # exception, and not the task's function. The first of these cases that applies then decides:
+        # 1. The function has failed too, without a successor, and the backend has the final state or is not meant to
+        #    store one. This is an ordinary failure, with the function's own error.
+        # 2. The collector has seen Celery begin to mark the task as finished. The exception is reported as a failure,
+        #    by the last lines of this method.
+        # 3. The task has a successor, which goes on with the work. It is withdrawn, because an operator's retry would
+        #    double that work.
+        # 4. Nothing says whether the work was done. The exception itself is raised, so that an operator decides.
         if info.state == states.FAILURE and value.internal:
-            # If the function itself has failed before a hook raised, the task is an ordinary failure with the
-            # function's error, which `error_of_function` returns. That does not hold if a retry was sent, or if the
-            # result backend should have the task's final state and still lacks it.
             own_error = None if successors else receipts.error_of_function()
             if own_error is not None and (not self._stores_result or self._has_outcome()):
                 raise self._translate_failure(states.FAILURE, own_error)
-            # If our result backend has collected how the task has ended, that is reported below. Otherwise, nothing
-            # says whether the work was done.
             if collecting.collector_if_task_ended() is None:
-                if successors:  # they go on with the work, so an operator's retry would double it
+                if successors:
                     raise Withdrawn(RETRIED, failures.failure_details(info.retval))
-                raise info.retval  # the work may be done, so an operator must decide
+                raise info.retval
         with tracking_steps():
             failure = self._translate_failure(info.state, info.retval)
         raise failure

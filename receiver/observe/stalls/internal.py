@@ -1,13 +1,14 @@
 """Find internal tasks that keep failing or were cancelled, for `receiver status`, `receiver dismiss` and the dashboard.
 
-Internal tasks (announcements) are those that we run on Celery's behalf, such as the one that sends a chord's callback.
-The lists of tasks leave them out until they have used up their attempts, which takes a long time.
+An *internal task* does Celery's follow-up work: it reports ("announces") the outcome of another task, or sends a
+chord's callback. Hence the name `announcements` in the code. Two kinds of trouble with them could go unnoticed:
 
-`orbit task cancel --all` can cancel such a task unnoticed, and the chord's callback is then never sent. The search for
-these starts with the cancelled tasks in Orbit, and then finds each chord's *join*, the row that counts its members. It
-cannot start with the joins, because no index separates the few released joins of chords from the many of `after`.
+- One keeps failing. The lists of tasks leave it out until it has used up its attempts, which takes a long time.
+- One was cancelled, as by `orbit task cancel --all`, so that a chord's callback is never sent.
 
-A join is *released* once its members have ended and the task that waited for them was let go.
+A *join* is the row that counts the tasks for which another task waits, and `join.key` is the waiting task's idempotency
+key. For a chord, that is the internal task. Once all awaited tasks have ended, the join is *released*, and the waiting
+task is sent. So a chord is stuck if its join is released, but the task with that key was cancelled.
 
 A *run* (`FoundTask`) is one of Orbit's tasks as a search returns it. Orbit makes several *attempts* at one run by
 itself, whereas an operator's retry creates a new run that replaces the old one. `subscription_id` names the receiver's
@@ -91,10 +92,13 @@ async def find_cancelled_chords(
 
     Raises OrbitError, and NotCommitted if the database cannot be read. Safe to cancel.
     """
+    # Start from the cancelled tasks, and not from the released joins. Each task that waits for others with the option
+    # `after=[keys]` has a join too, and no index separates these many joins from the few of chords.
     cancelled = await list_internal_tasks(client, subscription_id, [TaskState.CANCELLED])
     runs = {run.task.key: run for run in cancelled if run.task.key}
     rows = RowReader(lanes, {}, CALL_TIMEOUT_S)
-    # The outbox row of each cancelled task says whether it was to send a chord's callback, and usually of which chord.
+    # The outbox row of each cancelled task says whether it was to send a chord's callback. It also has the chord's id,
+    # unless the callback is large. In that case, the join is found by the task's key.
     chords = [row for row in await blocked.read_announcements(rows, list(runs)) if row.is_chord]
     join_ids = [chord_join_id(row.chord) for row in chords if row.chord]
     keys_without_chord_id = [row.key for row in chords if not row.chord]

@@ -76,9 +76,9 @@ SAMPLE: Final = sql(
 )
 """Read enough rows of a state and queue to count them up to MAX_ROWS, and to find the one that is most overdue.
 
-The index is ordered by `due_at`, and a task is given priority by backdating that, a day for each step. So the oldest
-row need not be the first: it may be the first of any of the last nine days. A row whose submission has failed goes to
-the end of the order, so the last row is read too.
+The index is ordered by `due_at`, not by age. A task's priority, from 0 to 9, backdates its `due_at` by that many days,
+so that it is sent earlier. The oldest row may have any priority, so the first row of each of the last nine days is
+read. A row whose submission has failed goes to the end of the order, so the last row is read too.
 """
 PAGE: Final = sql(
     f"SELECT {ENTRY_COLUMNS} FROM receiver_outbox {_WHERE_STATE}"
@@ -114,8 +114,8 @@ KEYS_WITHOUT_RESULT: Final = sql(
 )
 """The keys of the tasks that were submitted to `$queue_id` since `$since`, and have no stored result.
 
-`$of_queue` is the value of the column `queue_id`: that same queue, or NO_QUEUE. The keys are read as one text, which
-costs the driver far less than a row for each. They come in the index's order.
+The rows of a queue have either its id or NO_QUEUE in the column `queue_id`, and `$of_queue` says which of the two to
+read. The keys come in the index's order, as one text, which costs the driver far less than a row for each.
 """
 
 
@@ -158,8 +158,8 @@ class TaskList(NamedTuple):
 class OutboxSummary(NamedTuple):
     """The numbers of waiting and refused rows of the outbox, and what is known about the causes.
 
-    - `behind_s` is by how much a waiting row is overdue at most: its age, less the time for which it was meant to let
-      others go first. `reason` says why one of them was not submitted.
+    - `behind_s` is by how many seconds the most overdue waiting row is late; see `Outbox._max_lateness_s`.
+    - `reason` says why one of the waiting rows was not submitted.
     - `unserved` are the queues of waiting rows for which no receiver has ever started on this database.
     - `held` are the refused rows that a replay has left to an operator.
     - `unchecked` counts the refused rows that a replay has yet to compare with Orbit.
@@ -239,8 +239,9 @@ class Outbox:
     async def _max_lateness_s(self, queue_id: str, sample: Sequence[Sequence[Any]]) -> float:
         """Return by how many seconds the most overdue of these waiting rows is late.
 
-        `lateness` excuses the delay that a task has asked for, and the time while a relay is sending it (LEASE_S). But
-        it does not excuse the time since any row was last submitted (`sent_at`), so that a stopped relay is noticed.
+        A row is late by its age, less its task's delay (up to an hour), because the relay sends undelayed tasks first.
+        A row that a relay is sending, which may take LEASE_S, is not late. Both only hold while the relay works: if it
+        has submitted nothing for five minutes (since `sent_at`), every row of that age is at least five minutes late.
         """
         sent_at = await self._nth_latest_submission(queue_id, skipped=0) or datetime.min  # noqa: DTZ901 - the columns have no zone
         now = await self.now()
@@ -357,6 +358,7 @@ class Outbox:
     async def start_of_latest(self, count: int) -> datetime | None:
         """Return the time after which the last `count` rows were submitted, or None if there are not more than that.
 
+        The check for tasks that Orbit has lost passes this time as `since`, to limit its work to the recent rows.
         Rows that name this queue and rows that name none are counted apart, and the later time is returned.
         """
         times = [await self._nth_latest_submission(queue_id, count) for queue_id in (self._queue_id, NO_QUEUE)]
