@@ -10,18 +10,22 @@
 
     session.execute(charge.statement(Charge(1999), key="order-17"))
 
-An App has two roles. As a `WorkerRunner`, it runs the tasks. Each function is registered as a *handler* under a
-*capability*, which is the task's name and versions. As a `Router`, it chooses the function that the receiver calls in
-the transaction that stores a result event.
+An App has two roles.
 
-That function, such as `paid`, is a *result function*. A worker does not run a task with `exactly_once`. It *hands back*
-the payload as the result, and the task's function, its *body*, runs as the result function; see `exactly_once`.
+As a `WorkerRunner`, it runs the tasks. Each function is registered as a *handler* under a *capability*: the task's name
+and its two *versions*, which are the options `version` and `payload_version`. Orbit only gives a task to a worker that
+has declared all three, so a new version keeps a changed task away from old workers. A `queue_name`, such as "mail", is
+not a queue of Orbit (a `queue_id`). A process serves it by declaring only the handlers that have this `queue_name`.
 
-The result of a Celery task can also carry an *outcome*: the states for Celery's result backend, and the next tasks of
-its chain or chord. The transaction that stores the result writes those too; see `receiver.flows.outcome`.
+As a `Router`, it chooses the *result function*, such as `paid`, which the receiver calls in the transaction that stores
+a result event. Two kinds of result are special:
 
-A task's *versions* are its handler version and its payload version. All of Celery's messages have the payload version
-`exactly_once.CELERY`, whether or not their task has that option.
+- A worker does not run a task with the option `exactly_once`, but *hands back* its payload as the result. The task's
+  function, its *body*, then runs as the result function, and so commits exactly once; see the module `exactly_once`.
+- A Celery task's result can carry an *outcome*: the states for Celery's result backend, and the next tasks of its chain
+  or chord. The same transaction writes those too; see `receiver.flows.outcome`.
+
+Every Celery message has the payload version `exactly_once.CELERY`, even if its task is not `exactly_once`.
 
 Methods that say "Not for applications" have public names only because other modules of the receiver call them. Several
 private methods are called from other modules too:
@@ -167,6 +171,7 @@ class App(Router, WorkerRunner):
 
     def taken(self) -> Mapping[Capability, RegisteredHandler]:
         """Return the `handlers` in this process's `queues`. Raises InvalidConfiguration for a queue without a task."""
+        # `offered` has the handlers that the worker declares to Orbit: those for which `_serves_capability` is true.
         if self.handlers:
             check_queues_exist(self._queues or (), self.queue_names)
         return self._registry.offered
@@ -195,9 +200,9 @@ class App(Router, WorkerRunner):
     def _group_of(self, capability: Capability) -> str | None:
         """Return the group of a handler. When tasks of several groups wait, the groups get free slots in turn.
 
-        Each of Celery's queues is a group. So is each queue of `exactly_once` tasks, because such a task can keep its
-        slot while it waits for the receiver to run earlier bodies. All other tasks are in the one group None, because
-        their `queue_name` only says which workers take them.
+        Each of Celery's queues is a group. So is each queue of `exactly_once` tasks: while the receiver has a backlog
+        of bodies, the worker delays handing back more, and these tasks keep their slots (see `back_pressure`).
+        All other tasks are in the one group None, because their `queue_name` only says which workers take them.
         """
         has_body = (capability.handler, exactly_once.versions_of(self._registry.handlers[capability])) in self._bodies
         takes_turns = has_body or capability.payload_version == exactly_once.CELERY
@@ -262,6 +267,7 @@ class App(Router, WorkerRunner):
         name = handler.capability.handler
         if len(self._registry.handlers) == CAPABILITIES_MAX:
             problem = f"task {name}: one worker can have at most {CAPABILITIES_MAX} kinds of task"
+            # Besides a handler for each task, Celery needs internal ones for each queue, such as for large messages.
             queues_hint = "; each of Celery's queues takes four of them, or six with receiver.celery:Backend"
             keys_hint = "; each encryption key takes all of them once more" if configured_keys() else ""
             raise InvalidConfiguration(problem + ("" if self.celery is None else queues_hint) + keys_hint)
@@ -331,9 +337,9 @@ class App(Router, WorkerRunner):
     def needs_row_at_once(self, name: str) -> bool:
         """Whether the outbox row of such a task must get its task id before the result is stored. Not for applications.
 
-        The relay, which submits the outbox's rows to Orbit, asks this before it puts off recording an id. `task.result`
-        finds a result through that id. If the task has a result function or a body, the application can see the rows
-        that this has written, and call `task.result` at once.
+        The relay, which submits the outbox's rows to Orbit, may wait to record the ids that Orbit returns in one batch.
+        Until then, `task.result` cannot find the result. That matters if the task has a result function or a body: the
+        application may see that function's writes, conclude that the task is over, and call `task.result` at once.
         """
         if name in self._celery_names:
             return False

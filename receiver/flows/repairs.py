@@ -50,7 +50,7 @@ async def start(lane: Lane | LanePool, join: Join) -> bool:
         row = {"key": join.key, "queue_id": join.queue_id}
         is_blocked = bool(await tx.fetch(blocked.LOCK_ROW, row))
         if is_blocked:
-            # If no check has made the join yet, the row still has the members' keys after its request.
+            # Until a check has made the join, the members' keys are appended to the column `request`. Cut them off.
             await tx.execute(transitions.REMOVE_AFTER_KEYS, row)
             # A replay (which processes old results again after a restore) may have written this row for work that Orbit
             # already has. `release` would normally set such a row aside. Here, the operator has decided that it runs.

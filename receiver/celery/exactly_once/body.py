@@ -186,7 +186,8 @@ class _BodyRun(TracedRun):
         began = time.monotonic()
         # `self.retry()` sends a new message and then raises Retry. `defer_successors` holds that message back, and
         # drops it when the exception leaves this block. The retry is made by delivering the same result again instead.
-        # `_propagating_first_sent` lets next steps inherit when this work was first sent, which revocations need.
+        # A revocation only applies to work that was sent before it. So `_propagating_first_sent` gives the next steps
+        # the time at which this work was first sent.
         with (
             self._propagating_first_sent(),
             defer_successors(self._request_dict),
@@ -207,7 +208,10 @@ class _BodyRun(TracedRun):
         return self._success_outcome(value)
 
     def collecting_body(self, key: str, collector: OutcomeCollector) -> AbstractContextManager[object]:
-        """Return a context that collects the outcome of `execute_body`. `key` is the task's idempotency key."""
+        """Return a context that collects the outcome of `execute_body`.
+
+        `key` is the task's idempotency key. Those of its next steps are derived from it, and so match in every attempt.
+        """
         stack = ExitStack()
         stack.enter_context(collecting.collect_into(collector))
         stack.enter_context(self._tracking_steps(key, collector.task_id))
