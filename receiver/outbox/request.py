@@ -2,12 +2,12 @@
 
 The outbox is the table into which an application commits its tasks, and the *relay* submits them from there to Orbit.
 The column `request` holds the JSON that the relay submits, without the queue's id. For a task with the option `after`,
-a second JSON document with those keys follows in the same column. `key` always means a task's idempotency key, and
-the parameter `handler` its name. In comments, "the handler" is the application's function that processes a task's
-result, and that can submit further tasks.
+a second JSON document follows in the same column, with the keys of the tasks to wait for. `key` always means a task's
+idempotency key, and `handler` is Orbit's word for a task's name. A *result function* is the application's code that
+processes a task's result, and can submit further tasks.
 
 Every sender builds its row here. The task is validated as Orbit would validate it, so that a mistake is raised in the
-application's own call, and not later in the relay.
+application's own call, and not later in the relay. `build_revocation` does the same for the row that cancels a task.
 """
 
 from __future__ import annotations
@@ -149,19 +149,20 @@ def with_payload_comparison(row: dict[str, Any], key: str) -> dict[str, Any]:
     """Extend a row of `build_row`, so that its INSERT compares only the payload with a row that has the same key.
 
     If the outbox already has the key, the INSERT fails unless both rows are the same task. Normally, their options must
-    be equal too. An App's tasks use this function, because a new release of the application may change their options.
+    be equal too. This function leaves them out, because a new release of the application may change a task's options.
     `receiver.records.outbox.inserts` chooses its SQL by the parameters that are added here, in three cases:
 
-    - A `DerivedKey` was computed from the result event whose handler submits the task. The handler may be called again
-      and submit another payload, such as one with a new timestamp, so any payload counts as the same.
+    - A `DerivedKey` was computed from the result whose result function submits the task. That function may be called
+      again and submit another payload, such as one with a new timestamp, so any payload counts as the same.
     - An encrypted payload differs each time, so the digests of its arguments in a label are compared.
     - Any other payload is compared by the digest of its JSON.
     """
     if isinstance(key, DerivedKey):
         if (replayed_task_id := REPLAYED_TASK.get()) is not None:
-            # A replay after a restore is calling the handler again, so Orbit may have this work under another key. The
-            # row is written as refused, so that no relay sends it before the replay has compared it with Orbit. A
-            # blocked row keeps its state. See `receiver.records.outbox.replayed`.
+            # A *replay* is calling the result function again, for results that a restore from a backup has lost. Their
+            # order can differ from the first time. If the last of two payments sends a bonus, the other payment may
+            # send it now, under a new key, and it would run twice. So the row is written as refused, which no relay
+            # sends, and its `reason` tells the replay to look the key up in Orbit. A blocked row keeps its state.
             row = row | {
                 "state": row.get("state", RowState.REFUSED.value),
                 "reason": unchecked_reason(replayed_task_id),
@@ -171,7 +172,8 @@ def with_payload_comparison(row: dict[str, Any], key: str) -> dict[str, Any]:
     hex_length = 2 * row["request_bytes"]
     request, after_hex = bytes.fromhex(row["request_hex"][:hex_length]), row["request_hex"][hex_length:]
     task = _decode_compared(request)
-    # The version of an encrypted task names its encryption key, so `key_id_in` tells whether the payload is encrypted.
+    # An encrypted task has a `handler_version` of the form `encrypted-KEY_ID.VERSION`, so that only workers with that
+    # encryption key get it. For any other task, `key_id_in` returns None.
     if key_id_in(task.handler_version) and (digests := (task.labels or {}).get(DIGEST_LABEL)):
         return row | {"digests_hex": digests.encode().hex()}
     as_written = bytes(task.payload)
@@ -229,7 +231,7 @@ def _json_prefix(queue_id: str) -> str:
 def resolve_queue_id(queue_id: str | None, configured: str | None) -> str:
     """Return the id of the queue that the caller means, or NO_QUEUE.
 
-    The first of these counts: the option `queue_id`, the queue of the result event whose handler is running, the
+    The first of these counts: the option `queue_id`, the queue of the result whose result function is running, the
     environment variable, and `configured`, which comes from Django's settings.
     """
     if queue_id is not None:

@@ -4,15 +4,16 @@ That check finds stalled chords. A chord is a group of tasks, its *members*, wit
 finished. Every task that is a member, or will send one, has the chord's id in its Celery message. So if the message of
 no live task has that id, the callback would wait for ever. A task that this scan missed would cause a false alarm.
 
-A task is *live* until it has finished and its result is stored. It moves from the outbox table to Orbit, and from there
-to a delivery of its result. The transaction that stores the result writes the task's successors to the outbox.
+A task is *live* until it has finished and its result is stored. It first waits in the outbox table, is then submitted
+to Orbit, and ends as a *delivery*, Orbit's record of a result that the receiver has yet to acknowledge. The transaction
+that stores the result writes the task's successors to the outbox.
 
 Workers go on during the scan, and no snapshot covers all these places. So they are read in the direction in which tasks
-move. The outbox comes last, together with every row that has left it since the scan began. So a task that was live at
-the start is listed, or one of its successors is, or it has ended without any.
+move: Orbit, the deliveries, and last the outbox. A submitted row stays in the outbox, so that last read also finds the
+tasks that were submitted during the scan. Thus a task that was live at the start is listed, or one of its successors
+is, or it has ended without any.
 
-A task's row stays in the outbox after it was submitted. So the scan only collects idempotency keys, and `read_messages`
-gets each message from the row with that key.
+The scan only collects idempotency keys. `read_messages` gets each message from the outbox row with that key.
 """
 
 from __future__ import annotations
@@ -60,17 +61,18 @@ class LiveTaskScan:
         self._limit = limit
         self._seen: set[str] = set()
 
-    async def keys(self, likely_since: Callable[[], datetime]) -> AsyncGenerator[list[str]]:
+    async def keys(self, oldest_chord_sent_at: Callable[[], datetime]) -> AsyncGenerator[list[str]]:
         """Yield the tasks' idempotency keys in pages. Raises TooManyTasks, OrbitError and NotCommitted. Safe to cancel.
 
-        Tasks that were created after `likely_since()` come first, so that a caller can usually stop before it gets to
-        old ones, such as thousands of reminders with an ETA. That function is called again for each page. So once the
-        caller has found a task for its oldest chord, it can move the time forward to the next chord.
+        The caller stops as soon as it has found a live task for each of its chords. `oldest_chord_sent_at()` returns
+        when the oldest chord without such a task was sent. Tasks that were created since then are the most likely to
+        belong to a chord, so they come before old ones, such as thousands of reminders with an ETA. The function is
+        called again for each page, because its answer moves forward as the caller finds tasks.
         """
         began_at = await self._rows.now()
         sources = (
             # A quick pass over the recent tasks in Orbit and the other two places, which usually lets the caller stop.
-            self._keys_in_orbit(likely_since),
+            self._keys_in_orbit(oldest_chord_sent_at),
             self._keys_in_deliveries(),
             self._keys_in_outbox(began_at),
             # The complete scan. Orbit's tasks and deliveries are listed one state after the other, and each list is
@@ -166,7 +168,7 @@ def _decode_message(stored: Mapping[str, Any]) -> MessageText:
     # that form too.
     if group := stored["headers"].get("group"):
         text += stored_id(group).encode()
-    # A *carrier* is an internal task that transports a part of another task's large outcome. That part can have the
-    # messages of further tasks, which may be encrypted or stored elsewhere, so they cannot be searched here.
+    # A task's result includes the messages of its successors. If they do not all fit, internal *carrier* tasks bring
+    # the rest. The messages inside a carrier may be encrypted or stored elsewhere, so they cannot be searched here.
     is_carrier = stored.get("end", {}).get("state") == "CARRIED"
     return MessageText(text, is_whole and not is_carrier, sent_at)
