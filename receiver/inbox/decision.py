@@ -12,9 +12,9 @@ An event is only tried again within its lease, the time for which Orbit gives it
 longer is released: it goes back to Orbit and waits there, where it takes no room from other events.
 
 A try can fail in three ways. With `EventRefused`, such as `HandlerFailed`, the event or the handler is at fault. With
-`CommitUnconfirmed`, the COMMIT got no answer, so the event is *in doubt*: it may be stored. `NotCommitted` is any other
-failure of the database. Its `stage` is OPENING before the transaction's statements, and WORKING during them. Its `kind`
-is one of these:
+`CommitUnconfirmed`, whose `kind` is UNCONFIRMED, the COMMIT got no answer, so the event is *in doubt*: it may be
+stored. `NotCommitted` is any other failure of the database. Its `stage` is OPENING before the transaction's statements,
+and WORKING during them. Its `kind` is one of these:
 
 - RETRY: another transaction was in the way, as in a deadlock.
 - RECONNECT: the connection is lost, or its server takes no more writes.

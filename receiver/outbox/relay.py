@@ -1,20 +1,24 @@
 """The relay: a loop that finds the committed rows of the outbox, submits them to Orbit, and records the answers.
 
-Every receiver runs one. Each round (`_step`) polls the table, starts an asyncio task that sends the rows and records
-their outcomes, and pauses (`poll_timer`). Before it sends rows, a relay can *claim* them: it commits a short lease,
-which keeps other relays away from them (`receiver.records.outbox.claims`).
+Every receiver process runs one. Each round (`_step`) polls the table, starts an asyncio task that sends the due rows,
+and pauses. That task then records each row's *outcome*: submitted, refused, or waiting for another try. Orbit
+recognises a row's idempotency key, so a row that is sent again does not run twice. Rows are sent in one of three ways:
 
-Usually, one relay of a queue is the leader (`leadership`). It sends what its poll has read without a claim, which saves
-a COMMIT (`unclaimed`). Whenever several relays may work on the same rows, or the outcomes cannot be recorded, the rows
-are claimed first. `dispatch` makes that decision.
+1. *Claimed*: the relay first commits a short lease, by moving the rows' `due_at` into the future. That keeps other
+   relays away from them.
+2. *Unclaimed*: the relays of a queue elect a leader, which may send a few rows as its poll has read them. That saves a
+   COMMIT. It records their outcomes together, every GROUP_S (half a second).
+3. *In place*: a fallback without a lease, while a lock of the application blocks both claims and outcomes.
 
-A *lane* is one of the receiver's MySQL connections. A row's *outcome* is its next state after a try: submitted,
-refused, or waiting for another try. A *blocked* row waits for other tasks, and is normally released by the transaction
-that stores their last result. The relay also starts periodic *checks* of the blocked rows; see `receiver.flows.checks`.
+Several receivers can share a database, each under its own RECEIVER_NAME. To Orbit they may be different applications,
+whose idempotency keys are separate. So even the leader claims a row that a receiver of another name could send too.
 
 A row names its queue in Orbit, or has NO_QUEUE. Such a row belongs to the only queue whose receivers use this database.
 If there are several, it is *ambiguous*, and is refused. Otherwise, `record_queue` stores in the row to which queue it
 was sent, so that no relay sends it to another one later.
+
+A *blocked* row waits for other tasks, and is normally released by the transaction that stores their last result. The
+relay also starts periodic *checks* of these rows; see `receiver.flows.checks`. A *lane* is a MySQL connection.
 """
 
 from __future__ import annotations
@@ -76,8 +80,8 @@ class Relay:
     - Once `draining` is set, at a shutdown, no more rows are taken.
     - `check_blocked` checks the blocked rows that are due, and returns their number. Only an App's receiver has it.
     - `is_awaited` gets a task's handler name, and says whether its row must be marked as submitted at once, because the
-      application may soon look up the result by the task id in that row. Rows that were sent without a claim are
-      otherwise marked in batches, every GROUP_S seconds.
+      application may soon look up the result by the task id in that row. An unclaimed row otherwise waits for up to
+      GROUP_S.
 
     The caller also runs `leadership.run`. Without that, each batch is claimed.
     """
@@ -111,7 +115,7 @@ class Relay:
         """Whether the last attempt to record outcomes has succeeded. If not, no row is sent without a claim."""
         self._policy = DispatchPolicy()
         self._receiver_queues: Sequence[str] = []
-        """Receivers can share a database under different names. This caches the queue id of each name."""
+        """A cache with one queue id for each RECEIVER_NAME that uses this database."""
         self._receiver_queues_expire_at = 0.0
         self._send_tasks: set[asyncio.Task[None]] = set()
         self._batch_size = SUBMIT_MAX
@@ -205,7 +209,8 @@ class Relay:
         if polled is None:
             await asyncio.sleep(MAX_ERROR_PAUSE_S)
             return 0
-        # The leader's *watch* wakes it at each COMMIT on the server. It can skip those that this poll has already seen.
+        # Between polls, the leader waits for any COMMIT on the MySQL server (`watch`), as that may have added a row.
+        # `executed` has the ids (GTIDs) of the transactions that this poll has already seen, which need not wake it.
         self.leadership.watch.note_seen(polled.executed)
         self.has_blocked = polled.has_blocked
         if polled.needs_check or (polled.has_blocked and time.monotonic() >= self._next_check_at):
@@ -252,20 +257,19 @@ class Relay:
     def _get_status(self, polled: PollResult) -> RelayStatus:
         """Gather the facts from which `DispatchPolicy` chooses what to do with the polled rows."""
         rows = [row for queue_rows in polled.queues.values() for row in queue_rows]
-        # If only the workers of other processes can run these tasks, one of their relays should lead and send them.
+        # A task starts soonest if the process that sends it can also run it. So a leader *hands over* the leadership if
+        # only other processes' workers can run the due rows. `is_complete` says that the poll has read all of these.
         are_all_for_others = polled.is_complete and self._sender.are_for_other_workers(rows, self._worker)
         return RelayStatus(
             can_hand_over=are_all_for_others and self.leadership.can_resign_now,
             can_start_task=self._can_start_task(),
             max_unclaimed=min(self._batch_size, self._unclaimed.free_capacity) if self._can_record else 0,
+            # A backlog, or a row that this process has just written, lets a relay send although another one leads.
             has_own_work=self._was_batch_full or self.poll_timer.has_just_written,
         )
 
     async def _queues_with_one_sender(self) -> set[str]:
-        """Return the values of `queue_id` whose rows need no claim, because only receivers of one name can send them.
-
-        Receivers of different names may be different applications for Orbit, which would not recognise each other's
-        idempotency keys.
+        """Return the values of `queue_id` whose rows need no claim, because only one RECEIVER_NAME can send them.
 
         The list of receivers is cached for GROUP_S. That is safe, because a newly started receiver leaves the leader's
         rows alone for longer than that.
@@ -339,11 +343,12 @@ class Relay:
     ) -> None:
         """Send the due rows once, while a lock of the application keeps their claims and outcomes from being stored.
 
-        An open transaction of the application can hold a gap lock on the outbox's index, which blocks any change of a
-        row's state or `due_at`. So this claims *in place*: it only writes LOCKED_REASON into the rows, and pages
-        through them, because they stay due. As no row can be marked as submitted, all are sent again every LEASE_S
-        seconds (`repeat`). In between, only new rows are sent, which have no reason yet. Orbit recognises the
-        idempotency keys, and runs no task twice.
+        An open transaction of the application can hold a gap lock on the outbox's index of `state` and `due_at`. That
+        blocks changes to these columns, but not to `reason`. So a claim *in place* only writes LOCKED_REASON there.
+
+        The rows thus stay due, and the loop pages through them: `at` and `key` are the position of the last one. As
+        none can be marked as submitted, all are sent again every LEASE_S seconds (`repeat`). In between, only new rows
+        are sent, which have no reason yet.
         """
         self._log_wait_reason(LOCKED_REASON)
         in_place = claims.InPlaceClaim(repeat=time.monotonic() >= self._resend_at.get(queue_id, 0))

@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 
 QUERY_TIMEOUT_S: Final = 3.0
 SHARED_HANDLERS: Final = (*CARRIERS, DJANGO_TASK_HANDLER)
-"""These handlers run many different tasks, so a task's own name is in a label."""
+"""These handlers run many different tasks, of Celery (CARRIERS) or Django, so a task's own name is in a label."""
 RUN_PREFIX: Final = "run:"
 KEY_PREFIX: Final = "key:"
 DELIVERY_PREFIX: Final = "delivery:"

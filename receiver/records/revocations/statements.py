@@ -39,8 +39,8 @@ FIND_WITH_AWAITED: Final = sql(f"{_FIND} UNION ALL (SELECT '{AWAITED}', result_i
 
 _REVOCATIONS: Final = "receiver_revocations FORCE INDEX (PRIMARY)"
 _WHERE_TASK_KEY: Final = "WHERE kind = 'key' AND target = $key"
-# With these two, a release also sets the time of the task's revocations to the current time. So they are not older than
-# its outbox row, and are not pruned before it.
+# The transaction that releases a task locks its revocations with TRY_LOCK_OF_TASK, and gives them the current time with
+# RENEW. So they are not older than its outbox row, and are not pruned before it.
 # `$since` is when the application wrote the task. A revocation from before that was meant for an earlier task.
 TRY_LOCK_OF_TASK: Final = sql(
     f"SELECT queue_id FROM {_REVOCATIONS} {_WHERE_TASK_KEY} AND revoked_at >= $since FOR UPDATE SKIP LOCKED"
