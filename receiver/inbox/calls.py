@@ -83,7 +83,8 @@ class TransactionOutcome(NamedTuple):
 class NeedsSavepoint(Exception):
     """A call of the handler must be repeated, but has already written, and there is no savepoint to undo that.
 
-    The transaction then starts again with savepoints. This is too rare to begin every call with one.
+    A call is repeated if its function has run on the event loop but belongs in a thread, or the reverse. The
+    transaction then starts again with savepoints. This is too rare to begin every call with one.
     """
 
 

@@ -1,22 +1,25 @@
 """Celery's chords with our result backend: write a chord when it is sent, and send its callback once it is complete.
 
-A chord is stored as two things. Its *join* is a row that counts the members (the tasks of the header) as they end. Its
-*chord task* is an internal task that stays blocked in the outbox until the join is complete. `begin_chord` writes both.
-A worker then runs the chord task with `finish_chord`, which reads the members' values and sends the callback, or fails
-it, with Celery's own code.
+A chord is a group of *members* (its *header*, not to be confused with a message's `headers`) and a callback.
 
-That work is not part of the transaction that counts the last member, because errbacks and signals are the application's
-code, and the values can be large. The chord task's idempotency key is derived from the chord, and not from that member.
+1. The sender calls `begin_chord`. It writes the *join*, a row that counts the members as they end, and the *chord
+   task*, an internal task that has the callback in its message, and waits as a blocked row in the outbox.
+2. The transaction that stores a member's result updates the join. Once all have succeeded, it unblocks the chord task;
+   see `receiver.flows.joins`. It does not send the callback itself, because errbacks and signals are the application's
+   code, and the members' values can be large.
+3. A worker runs the chord task with `finish_chord`, which reads those values and sends the callback.
 
-If a member fails, or the chord is cancelled, the chord task is not released. A *copy* of it is sent under another key,
-and only tells Celery that the callback has failed or is revoked. After a failure, the original stays blocked, so that
-an operator who retries the member can still complete the chord.
+If a member fails, or the chord is cancelled, `receiver.flows.joins` sends a *copy* of the chord task under another
+idempotency key. For the copy, `finish_chord` only tells Celery that the callback has failed or is revoked. After a
+failure, the original stays blocked, so that an operator who retries the member can still complete the chord.
 
-Internal tasks like this one are called *announcements*, and have their own data in the field `end` of the message.
-Blocked chord tasks outlast a deploy, so that data may get new fields, but none may change.
+Orbit runs only one task for each key. A *step* is what a task's message names to run after it, such as the rest of its
+chain. Its key is derived from that task's key and its own id, so a task that runs twice sends no step twice; see
+`steps`. A chord can be such a step, and the callback is always treated as a step of the chord task. A `collector`
+gathers what a running task sends, so that it commits together with that task's result.
 
-A chord's *header* is its group of members, whereas `headers` are those of a Celery message. A `collector` gathers what
-a running task sends, so that it commits together with that task's result.
+Internal tasks like the chord task are called *announcements*. Most report how a task has ended, so their data is in the
+message's field `end`. Blocked chord tasks outlast a deploy, so that data may get new fields, but none may change.
 """
 
 from __future__ import annotations
@@ -82,14 +85,16 @@ def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Call
     # `stored_id` is the id itself, or its digest if the id does not fit our columns.
     chord, tracker = stored_id(group_id), steps.CURRENT_TRACKER.get()
     callback_id = next(steps.task_ids_in(callback), group_id)
-    # `tracker` exists while a task runs, and knows the ids of the steps that follow that task in its canvas. It can
-    # know this chord by its group's id or by its callback's. If the chord is such a step, `key_of` derives the key from
-    # that id, so that a task that runs twice writes the chord only once. Otherwise, the key is a new one.
+    # `tracker` exists while a task runs, and has the ids of that task's steps. If this chord is one of them, and Celery
+    # has frozen it (given it its ids), the group's id is among those. Otherwise, Celery has only just chosen that id,
+    # and the chord can only be recognised by its callback's.
     step_id = group_id if tracker and group_id in tracker.step_ids else callback_id
-    # These are not the headers of the chord task's message. They describe the chord to the functions below that ask
-    # whether it continues the running task. NESTING_HEADER is Celery's count of `Task.replace` calls.
+    # These stand-in headers are never sent. `first_sent`, `collector_for` and `collector.add` tell from a message's
+    # headers whether it continues the running task: by the id of a step, or by a higher count of `Task.replace` calls
+    # (NESTING_HEADER), which means that the task is replacing itself with this chord.
     headers = {"task": callback.name, "id": step_id, steps.NESTING_HEADER: callback.options.get(steps.NESTING_HEADER)}
     transactional = is_transactional(celery, callback.name, callback.options.get("transactional"))
+    # `key_of` derives the chord task's key if the chord is a step. Any other chord gets a new key.
     key = (tracker.key_of(step_id, ANNOUNCE_HANDLER) if tracker else None) or generate_key(ANNOUNCE_HANDLER)
     chord_fields = {
         "state": JOINED,
@@ -110,6 +115,7 @@ def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Call
     }
     if encrypted.needs_encryption(celery, callback.name, callback.options.get(ENCRYPTED), lambda: callback):
         message_fields[ENCRYPTED] = True
+    # `chord_fields` becomes the field `end`. A worker of any queue can run this task, if it has our result backend.
     task = build_any_worker_announcement(message_fields, chord_fields, key)
     row, parts = writing.build_rows(task)  # `parts` are the statements that store a large message
     if (collector := writing.collector_for(headers, transactional=transactional)) is not None:
@@ -153,10 +159,12 @@ def finish_chord(celery: Any, message: Message, collector: OutcomeCollector, key
     """
     chord_fields = message["end"]
     callback = signature(values.decode(chord_fields["callback"], celery.conf), app=celery)
-    # Describe this run like a Celery task whose next step is the callback. `track_steps` then gives the callback the
-    # same idempotency key in every run, and `propagate` passes on when the chord was first sent.
+    # This stand-in request makes the callback a step of this task. `track_steps` then derives the callback's key from
+    # `key` (its "lineage") and the callback's id, so it is the same if this task runs again. `propagate` passes on when
+    # the chord was first sent.
     request = {"id": None, "task": ANNOUNCE_HANDLER, "chord": callback}
-    # Tasks that errbacks send are then collected like those of an ended task's hooks, and commit with the result.
+    # A task that an errback sends is no step, and is only collected once the running task counts as ended, as in
+    # Celery's hooks. Set that from the start, so that such tasks commit with the result too.
     collector.has_ended = True
     with (
         steps.track_steps(request, (), lineage=steps.lineage_of(message, key), task_id=collector.task_id),
@@ -247,8 +255,9 @@ def _read_outcomes(
 ) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield the id and Celery's meta dict of each of these members whose outcome agrees with `succeeded`.
 
-    The chord's own copy of a member's outcome is read first. A worker of 0.7.0 neither writes that copy nor corrects it
-    after a retry, so the ordinary state of the member's id is the fallback.
+    A member's outcome is stored in two rows, which differ in the column `part`. The chord's row is read first, because
+    it is kept until the chord ends, whatever `result_expires` says. A worker of 0.7.0 neither writes that row nor
+    corrects it after a retry, so the member's ordinary row (TASK_PART) is the fallback.
     """
     missing = set(ids)
     for part in (results.chord_copy_part(chord), results.TASK_PART):

@@ -5,7 +5,7 @@ such as the next step of its chain, is part of that task's *outcome*. It is not 
 and commits later with the task's result; see `collecting`. For all others, `write_row` takes the first of these that
 the caller has:
 
-1. the session of a `with joining(session):` block;
+1. the SQLAlchemy session that the application has named in a `with joining(session):` block;
 2. the transaction of a function with `@once(session=...)`;
 3. Django's connection;
 4. the transaction of a result function, which the receiver calls while it stores a task's result;
