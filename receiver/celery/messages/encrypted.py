@@ -1,15 +1,19 @@
 """Decide which of Celery's messages are encrypted, and convert them into their stored form.
 
+In memory, an encrypted message is complete, and is only marked with `"encrypted": true`. What is stored is its
+*outline*: the names, ids and times in plaintext, and the ciphertext of the whole message in the field `encrypted`.
+
 A message is encrypted if its task is, if it carries a signature of such a task, or if an encrypted task sends it. A
 *signature* is Celery's description of a later call with its arguments, such as the next step of a chain.
 
-For the last rule, workers wrap each task in `track_run`. It puts an `EncryptionScope`, an object with the flag
-`is_encrypted`, into the context variable ENCRYPTION_SCOPE. The flag starts as that of the message, and `note_decrypted`
-sets it if the code gets a secret later. An *eager* call, which Celery runs in the caller instead of sending it, gets a
-scope of its own. CURRENT_CALL is only set in a *result function*, which runs in the transaction that stores a result.
+For the last rule, the context variable ENCRYPTION_SCOPE has an object with the flag `is_encrypted`. The flag is set if
+the running task's message is encrypted, or once the code has got decrypted data, such as another task's result
+(`note_decrypted`). Three kinds of code have such a *scope*:
 
-In memory, such a message is complete, and is only marked with `"encrypted": true`. What is stored is its *outline*: the
-names, ids and times in plaintext, and the ciphertext of the whole message in the field `encrypted`.
+- A worker's run of a message; see `track_run`.
+- An *eager* call, which Celery runs in the caller instead of sending it; see `track_eager_call`.
+- A *result function*: the application's handler for a task's result, which runs in the transaction that stores that
+  result. CURRENT_CALL is set during its call, and tells it apart from the other two.
 
 An *announcement* is an internal task that runs Celery's hooks for a task that has ended. It has that task's message,
 with the outcome in a further field `end`; see `conversion`. That field is encrypted separately, so that a failure can
@@ -53,8 +57,7 @@ _ENTRY_NAME_HEADER: Final = "periodic_task_name"
 """django-celery-beat names a run's entry in this header, and its older releases in this property."""
 
 _CURRENT_RUN: Final[ContextVar[EncryptionScope | None]] = ContextVar("receiver_celery_encrypted", default=None)
-"""The scope of the message that a worker runs here. Only `track_run` sets this, whereas ENCRYPTION_SCOPE is also set
-for an eager call, and for a result function."""
+"""The scope that `track_run` has set. Unlike ENCRYPTION_SCOPE, it tells whether a worker runs a message here."""
 _RUNS_OF_PROCESS: Final[set[EncryptionScope]] = set()
 """The runs in all threads, for a thread that a task has started and that so lacks its context."""
 
@@ -62,8 +65,9 @@ _RUNS_OF_PROCESS: Final[set[EncryptionScope]] = set()
 @contextmanager
 def track_run(message: Message) -> Iterator[None]:
     """Surround the run of a message. If the message is encrypted, so is all that the task stores and sends."""
-    # The function of an `exactly_once` task runs as a result function, so CURRENT_CALL is set. It must mark that call's
-    # scope instead of a new one, because the call's commit hooks run after this block, and may send tasks too.
+    # A task with the option `exactly_once` runs in place of its result function, so that its writes commit with its
+    # result. It must mark that call's scope instead of a new one, because the call's `on_commit` hooks run after this
+    # block, and may send tasks too.
     scope_of_call = ENCRYPTION_SCOPE.get() if CURRENT_CALL.get() is not None else None
     run = scope_of_call or EncryptionScope()
     run.is_encrypted |= ENCRYPTED in message
@@ -107,7 +111,8 @@ def is_encrypted_run() -> bool:
 def is_state_encrypted() -> bool:
     """Whether a state that goes to the result backend now must be encrypted.
 
-    In a worker's run of a message, that run decides. Elsewhere, as in a view, the setting for all tasks also applies.
+    In a worker's run of a message, only the scope's flag counts, so a plain task stores plain states even with the
+    setting that encrypts all tasks (`encrypts_all`). Elsewhere, as in a view, that setting applies too.
     """
     return is_encrypted_run() or (_CURRENT_RUN.get() is None and encrypts_all())
 

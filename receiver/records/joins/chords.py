@@ -29,7 +29,7 @@ _IS_NEW_OR_UNKNOWN: Final = f"({_IS_NEW_RUN} OR receiver_joins.state = 'unknown'
 # key (`operation_key`), and a new *run* begins, whose counts start at 0. (2) Members have finished before the chord was
 # written, and have created the join in the state 'unknown'. It starts to wait now. (3) The statement is only repeated,
 # with the same key, and changes nothing. MySQL assigns from left to right, so `state` and `operation_key`, which the
-# conditions read, come last.
+# conditions read, come last. `any_end` is 0 because all members must succeed.
 BEGIN: Final = (
     "INSERT INTO receiver_joins (join_id, operation_key, queue_id, any_end, run, size, succeeded, failed, missing,"
     " state, changed_at) VALUES (%(join_id)s, %(key)s, %(queue_id)s, 0, 1, %(size)s, 0, 0, 0, 'waiting',"

@@ -4,8 +4,11 @@ The two exceptions are the INSERT of senders (`inserts`) and the clean-up of tes
 package's docstring has the table of state transitions, and names who makes each. `states` explains the columns.
 
 A row's *key* (`operation_key`) is its task's idempotency key, `handler` is the name by which Orbit routes the task to a
-worker, and `request` is the JSON for Orbit. The *relay* is the loop that submits waiting rows to Orbit, the task queue.
-A *refused* row is set aside for an operator.
+worker, and `request` is the JSON for Orbit, the task queue. Each `$name` in a statement is a parameter.
+
+A row normally begins as *waiting*. The *relay*, a loop in each receiver, sends such rows to Orbit from their `due_at`
+on, and marks them as *submitted*. A *refused* row is set aside with a `reason`, until an operator retries or *discards*
+it.
 
 A *blocked* row waits for other tasks: it is the callback of a Celery chord, or was submitted with the option `after`.
 Its *join*, a row of `receiver_joins`, counts these tasks as they end. The transaction that stores their last result
@@ -13,8 +16,8 @@ normally *releases* it to the relay. A row with `after` is also *checked* period
 counts the results that were missed.
 
 A *replay* delivers results again, as after a restore from a backup, and so writes their follow-up tasks again. These
-may have run already. So their `reason` ends with the text `$unchecked`, and they are refused until they are compared
-with Orbit.
+may have run already, so they are refused until the replay has looked for them in Orbit. Until then, their `reason` ends
+with "it is not compared with Orbit yet", which callers pass as `$unchecked`.
 
 A `queue_id` of '' means that the application has named no queue. `chosen_queue_id` then records where the task is sent.
 """
@@ -62,9 +65,12 @@ RETRY: Final = sql(
     " chosen_queue_id = COALESCE(chosen_queue_id, IF(queue_id = '', $chosen, NULL))"
     f" {WHERE_KEYS} AND state IN ('{RowState.WAITING}', '{RowState.REFUSED}')"
 )
-"""Make refused and waiting rows due now. A refused row gets a new `created_at`, so that it is not refused again for its
-age after an operator has retried it. IGNORE keeps the statement from failing if a waiting row's `created_at` is an
-invalid date, such as 0000-00-00."""
+"""Make refused and waiting rows due now.
+
+A refused row also gets the present time as `created_at`, so that it is not refused again for its age. MySQL assigns
+from left to right, so the IF reads the new `due_at` and the old `state`. IGNORE keeps the statement from failing if a
+waiting row's `created_at` is an invalid date, such as 0000-00-00.
+"""
 DISCARD: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6), state = '{RowState.DISCARDED}'"
     f" {WHERE_KEYS} AND state IN ('{RowState.WAITING}', '{RowState.REFUSED}')"
@@ -119,7 +125,11 @@ DISCARD_SUPERSEDED: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET state = '{RowState.DISCARDED}', reason = $reason,"
     f" due_at = UTC_TIMESTAMP(6) {BLOCKED_ROW} AND LOCATE($unchecked, reason)"
 )
-"""Discard the blocked row of a chord that a replay has written a second time."""
+"""Discard the blocked row of a duplicate chord, but only if a replay has written it (`$unchecked`).
+
+When a replay repeats the code that has sent a chord, Celery gives the chord a new id. Its tasks are not sent again,
+because Orbit has them already, and they report to the first id. So the new chord would wait for ever.
+"""
 POINT_TO_TASK_TEXT: Final = (
     "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET task_id = %(task_id)s, reason = %(reason)s,"
     f" due_at = IF(state = '{RowState.WAITING}', UTC_TIMESTAMP(6), due_at), state = '{RowState.SUBMITTED}',"
@@ -130,7 +140,10 @@ POINT_TO_TASK_TEXT: Final = (
     " AND (%(is_final)s OR task_id IS NULL OR LEFT(task_id, 12) <= LEFT(%(task_id)s, 12))"
 )
 POINT_TO_TASK: Final = pyformat_sql(POINT_TO_TASK_TEXT)
-"""Give a key's row the id of the task that now stands for it, such as an operator's retry; see `successors`.
+"""Set a row's `task_id`, so that `task.result(key)` and tasks that wait for the key see that task's outcome.
+
+This is needed when an operator's retry or `quarantine resubmit` has made a new task for the key (see `successors`), and
+when a join waits for a task whose result arrives before the relay has marked its row as submitted.
 
 `is_final` is true if that task has succeeded, and its id is then always written. Otherwise, it does not replace the id
 of a newer task, because a replay delivers results in any order. The first 12 digits of an id are its creation time.
@@ -150,8 +163,11 @@ CLAIM: Final = sql(
 CLAIM_IN_PLACE: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE}, reason = $reason {WHERE_KEYS}"
 )
-"""Like CLAIM, but the rows stay due. Changing `due_at` would have to wait while the application holds a lock on the
-index `by_state`; see `claims.InPlaceClaim`."""
+"""The relay's fallback while an application's transaction has a gap lock on the index `by_state`.
+
+CLAIM would wait for that lock, because `due_at` is in the index. This only writes other columns, and `$reason` tells an
+operator about the lock. It is no lease, so other relays may send the rows too, and Orbit recognises the repeated keys.
+"""
 CHOOSE_QUEUE: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET chosen_queue_id = $own {WHERE_KEYS} AND queue_id = ''"
 )
