@@ -161,12 +161,12 @@ async def run_survey(
     )
 
     # Compare the database with Orbit, if both have answered.
-    loss: dict[str, Any] | Unanswered = {}
-    coverage: dict[str, Any] = {}  # `_check_missing_events` adds what it could not compare
+    missing_fields: dict[str, Any] | Unanswered = {}
+    deletion_fields: dict[str, Any] = {}  # `_check_missing_events` adds what it could not compare
     lost: RecentLostTasks | Unanswered = RecentLostTasks()
     if not isinstance(database, Unanswered) and not isinstance(backlog, Unanswered):
         loss_check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
-        loss = await result_or_unanswered(_check_missing_events(loss_check, coverage, compare_s))
+        missing_fields = await result_or_unanswered(_check_missing_events(loss_check, deletion_fields, compare_s))
         if database[SYMPTOMS_KEY]["outbox"] is not None:  # None if nobody uses the outbox
             outbox_rows = Outbox(lanes, settings.credentials.queue_id, budget_s=QUERY_TIMEOUT_S)
             find_lost = partial(
@@ -182,7 +182,7 @@ async def run_survey(
 
     # Merge the answers. The entries that are popped below are only input for `find_problems`, and are not printed.
     fields: dict[str, Any] = {}
-    for section in (instance, database, loss):
+    for section in (instance, database, missing_fields):
         if not isinstance(section, Unanswered):
             fields |= section
     checks = fields.pop(CHECKS_KEY, {})
@@ -200,15 +200,15 @@ async def run_survey(
         settings.subscription_id,
         quarantined=fields.get("quarantined"),
         missing=fields.get("missing_at_least"),
-        gone=coverage.get("gone_at_least", 0),
+        gone=deletion_fields.get("gone_at_least", 0),
         doubt_s=fields.pop(UNCONFIRMED_AGE_KEY, 0.0),
         lost_tasks=None if isinstance(lost, Unanswered) else lost.tasks,
         **symptoms,
     )
-    unanswered = _describe_unanswered({"receiver": instance, "missing events": loss, "lost tasks": lost})
+    unanswered = _describe_unanswered({"receiver": instance, "missing events": missing_fields, "lost tasks": lost})
     if "missing_unknown" in fields:
         unanswered.append(f"missing events: {fields['missing_unknown']}")
-    fields |= coverage
+    fields |= deletion_fields
     if (outbox := symptoms.get("outbox")) is not None:
         fields |= _outbox_fields(outbox, lost)
     if (flows := symptoms.get("flows")) is not None:
@@ -349,19 +349,19 @@ async def _read_database_fields(
     return fields
 
 
-async def _check_missing_events(check: LossCheck, coverage: dict[str, Any], within_s: float) -> dict[str, Any]:
+async def _check_missing_events(check: LossCheck, deletion_fields: dict[str, Any], within_s: float) -> dict[str, Any]:
     """Run the loss check here, so that `status` does not depend on a running receiver. Return its fields.
 
     Orbit removes old events, so those cannot be compared or fetched again. Two fields say so: `not_compared_until` is
     the time up to which it has removed them, and `gone_at_least` counts those of them that the database is known to
-    lack. They are added to `coverage` instead of being returned, so that they survive a later error.
+    lack. They are added to `deletion_fields` instead of being returned, so that they survive a later error.
     """
     try:
         async with asyncio.timeout(within_s):
             if until := await check.permanent_losses.removed_until():
-                coverage["not_compared_until"] = until
+                deletion_fields["not_compared_until"] = until
             if gone := await check.permanent_losses.find():
-                coverage["gone_at_least"] = len(gone)
+                deletion_fields["gone_at_least"] = len(gone)
             return {"missing_at_least": len(await check.find_missing())}
     except NodeTooOld as error:
         return {"missing_unknown": str(error)}
