@@ -4,9 +4,13 @@
 fails does not raise: it returns `Unanswered`, whose reason the survey reports beside the other checks' findings.
 
 An *event* is a task's result. The *backlog* are the events that Orbit has yet to get acknowledged. The *outbox* is the
-table of tasks to submit to Orbit, and a *flow* is a task that waits there for other tasks. A restore can lose either
-side's data: events are *missing* if Orbit has them as acknowledged but the database lacks them, and tasks are *lost* if
-the outbox has them as submitted but Orbit lacks them.
+table of tasks to submit to Orbit, and a *flow* is a task that waits there for other tasks.
+
+After a restore from a backup, either side can lack what the other one has:
+
+- An event is *missing* if Orbit has it as acknowledged, but the database lacks it. `LossCheck` finds these.
+- An event is *gone* if Orbit has since deleted it too, so that no replay can fetch it again.
+- A task is *lost* if the outbox has it as submitted, but Orbit lacks it.
 
 `lanes` is a pool of connections to MySQL. `as_typed` rewrites the commands in a message into the form that works in
 this project, such as with `manage.py`.
@@ -66,7 +70,8 @@ LOSS_CHECK_TIMEOUT_S: Final = 60.0
 DAY: Final = timedelta(days=1)
 CHECKS_KEY: Final = "checks"
 UNCONFIRMED_AGE_KEY: Final = "doubt_s"
-"""The keys in `instance` for a running receiver's readiness checks, and for the age of its oldest unconfirmed COMMIT.
+"""The keys under which a running receiver reports to `run_survey` what only it knows: its readiness checks, and for how
+many seconds its oldest COMMIT without an answer has been in doubt.
 """
 SYMPTOMS_KEY: Final = "signs"
 """The key under which `_read_database_fields` returns the `Symptoms`. They are removed before printing."""
@@ -148,8 +153,8 @@ async def run_survey(
     3. Merge the answers into the fields to print, and let `find_problems` judge them.
     4. Search for flows that cannot go on.
 
-    `instance` has the fields that a running receiver has reported, or the reason why it has not. `compare_s` limits the
-    loss check, which compares the events that Orbit has as acknowledged with those in the database.
+    `instance` has the fields that a running receiver has reported, or the reason why it has not. `compare_s` is the
+    time limit of the search for missing events, and also caps that of phase 4's search.
 
     The dashboard sets `is_brief`. The survey then does not count the events of the last day, reads no entries of
     Celery's schedule, and asks Orbit only for some waiting tasks. It also reuses a recent search for lost tasks or
@@ -162,7 +167,7 @@ async def run_survey(
 
     # Compare the database with Orbit, if both have answered.
     missing_fields: dict[str, Any] | Unanswered = {}
-    deletion_fields: dict[str, Any] = {}  # `_check_missing_events` adds what it could not compare
+    deletion_fields: dict[str, Any] = {}  # about old events that Orbit has deleted; `_check_missing_events` fills it
     lost: RecentLostTasks | Unanswered = RecentLostTasks()
     if not isinstance(database, Unanswered) and not isinstance(backlog, Unanswered):
         loss_check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
@@ -239,8 +244,8 @@ def _add_stalls(
 ) -> Survey:
     """Return the survey with the findings about flows that cannot go on.
 
-    `stalls` are flows for which no unfinished task is left. `internal` are failing tasks that we run on Celery's
-    behalf, and `cancelled` the chords whose callback such a task should have sent.
+    `stalls` are flows that wait for an outcome which no remaining task will report. `internal` are failing tasks that
+    we run on Celery's behalf, and `cancelled` the chords whose callback such a task should have sent.
 
     A stall that is not proven is not `urgent`, and becomes a warning. An internal task that `is_over` gets no further
     attempt, and becomes a note. Everything else is a problem.
@@ -268,6 +273,10 @@ def _non_empty_fields(**fields: object) -> dict[str, Any]:
 
 
 def _outbox_fields(outbox: OutboxSummary, lost: RecentLostTasks | Unanswered) -> dict[str, Any]:
+    """Return the outbox's fields. `outbox.changed` are the tasks that had other arguments in a replay.
+
+    The search for lost tasks only goes back to `lost.since`. If it was incomplete, `lost.unfinished` says why.
+    """
     fields: dict[str, Any] = {
         "outbox_waiting": outbox.waiting,
         "outbox_refused": outbox.refused,
@@ -284,6 +293,11 @@ def _outbox_fields(outbox: OutboxSummary, lost: RecentLostTasks | Unanswered) ->
 
 
 def _flow_fields(flows: FlowOverview) -> dict[str, Any]:
+    """Return the number of waiting flows, and list those in trouble.
+
+    A `held` one needs an operator, a `lost` one is a chord of which only the finished members are stored, and a
+    `failed` one is a chord with a failed member.
+    """
     return {"flows_waiting": flows.waiting} | _non_empty_fields(
         flows=[flow_status_fields(flow) for flow in (*flows.held, *flows.lost, *flows.failed)],
         notes=[as_typed(note) for note in describe_failed_chords(flows)],
@@ -291,6 +305,10 @@ def _flow_fields(flows: FlowOverview) -> dict[str, Any]:
 
 
 def _backlog_fields(backlog: Backlog, quarantined: int) -> dict[str, Any]:
+    """Return the backlog's fields. A *delivery* is Orbit's record of sending one event to this receiver.
+
+    The `capped` states have more deliveries than were counted, and `uncounted` says why more may be failing.
+    """
     fields: dict[str, Any] = {}
     for state, number in backlog.deliveries.items():
         name = f"deliveries_{state.value.lower()}"
@@ -298,6 +316,7 @@ def _backlog_fields(backlog: Backlog, quarantined: int) -> dict[str, Any]:
         if state in backlog.capped:
             fields[f"{name}_capped"] = True
     fields["behind_s"] = round(backlog.behind_s, 1)
+    # Most events in the quarantine (the dead-letter table) are also failing in Orbit, so a sum would count them twice.
     fields["failing"] = max(backlog.failing.total(), quarantined)
     fields["failing_by_cause"] = {cause or "unknown": count for cause, count in backlog.failing.most_common()}
     return fields | _non_empty_fields(failing_uncounted=backlog.uncounted)
@@ -328,7 +347,7 @@ async def _read_database_fields(
     if lease := symptoms["beat"]:
         beat = BeatStore(lanes, settings.scope, budget_s=QUERY_TIMEOUT_S)
         fields |= beat_status_fields(lease, [] if is_brief else await beat.entries(lease))
-    # `check_quarantine` returns the reason why the quarantine (dead-letter table) cannot be used, or None if it can.
+    # `check_quarantine` returns the reason why the quarantine cannot be used, or None if it can.
     # With a reason, the field stays None, which `Survey.all_problems` reports.
     fields["quarantined"] = None
     if not await lanes.read(check_quarantine, budget_s=QUERY_TIMEOUT_S):
@@ -350,10 +369,10 @@ async def _read_database_fields(
 
 
 async def _check_missing_events(check: LossCheck, deletion_fields: dict[str, Any], within_s: float) -> dict[str, Any]:
-    """Run the loss check here, so that `status` does not depend on a running receiver. Return its fields.
+    """Count the missing events here, so that `status` does not depend on a running receiver. Return the fields.
 
-    Orbit removes old events, so those cannot be compared or fetched again. Two fields say so: `not_compared_until` is
-    the time up to which it has removed them, and `gone_at_least` counts those of them that the database is known to
+    Orbit deletes old events, so those cannot be compared or fetched again. Two fields say so: `not_compared_until` is
+    the time up to which it has deleted them, and `gone_at_least` counts those of them that the database is known to
     lack. They are added to `deletion_fields` instead of being returned, so that they survive a later error.
     """
     try:

@@ -16,11 +16,13 @@ So whatever goes wrong, the call begins again with that INSERT:
 | MySQL is unavailable, or the receipt is locked     | is repeated until the attempt must stop                |
 
 An attempt is one execution of the task by a worker. It must stop if the task is cancelled or its lease is over, for
-example. `Run` checks that before each call of the function and before each COMMIT.
+example. `Run`, the state that the attempt's calls of `once` share, checks that before each call of the function and
+before each COMMIT.
 
-A task with several calls of `once` gives each a key, and each is then a *step*. A receipt can have a *note*: a second
-row that describes the call, so that a later attempt can tell whether it makes the same one. The note has a digest of
-the call's `content`, and for a call without a key, the name of the function.
+A task with several calls of `once` gives each a `key`, and each is then a *step* with a receipt of its own. Calls
+without a key normally share one receipt, so that a deploy can rename the function. The user can also pass `content`,
+the data that the call works on. A receipt's *note* is a second row, with the digest of that data and, without a key,
+the function's name. By it, a later attempt checks that it is skipping the same work.
 """
 
 from __future__ import annotations
@@ -88,15 +90,16 @@ def _warn_of_unstorable_value(name: str, loss: str) -> None:
 class OnceCall:
     """One call of `once` that needs a receipt. Use it through `call_or_skip`.
 
-    `key` is the text of the key that the user has given to this step, or is empty. `note` is stored beside the receipt.
+    `key` is the text of the key that the user has given to this step, or is empty.
 
     There are two retry loops. `_begin_with_retries` repeats BEGIN and the INSERT until MySQL says whether a receipt
     exists. Around it, `_commit_with_retries` calls the function whenever none exists, at most MAX_CALLS times. Both end
-    with a committed receipt, and `call_or_skip` then asks who has written it:
+    with a committed receipt, and `call_or_skip` then asks who has written it. The first case that fits applies:
 
-    - Another attempt: the function is skipped, and the stored value is returned.
+    - A function that does other work, if neither call has a key: this call starts again, with a generated key.
+    - Another attempt: the function is skipped, and the stored value is returned. Other `content` is an error.
     - This call, even if the answer to its COMMIT was lost: the function's own value is returned.
-    - An earlier call in this attempt: the task has used one key twice, which is an error.
+    - An earlier call in this attempt: the task has used one key twice, or made two calls without one. That is an error.
     """
 
     def __init__(
@@ -150,13 +153,14 @@ class OnceCall:
                 " can be neither skipped nor repeated; check its rows, move that statement out, and send a new task"
             )
 
-        # A task has only one receipt without a key, whichever function takes it, because a deploy can rename the
-        # function. `separate_key` returns a key if the notes show that this call is other work, such as a function that
-        # records a failure after the real work was rolled back.
+        # If the receipt without a key names another function, that may be this one before a rename, or other work. Say
+        # that `charge()` was rolled back, and the task then committed `record_failure()`: a retry must still charge.
+        # `separate_key` takes it for other work, and returns a key, in two cases:
+        # - one of the two calls has followed a failure (it was in an `except` block, or after another one's rollback);
+        # - the task or an operator has asked for this retry, and the other function still exists.
         is_from_this_attempt = receipt.attempt_id == self._run.context.attempt_id
         is_retry = self._run.is_retry and not is_from_this_attempt
         if separate_key := self._note.separate_key(self._stored_note, is_retry=is_retry):
-            # Start again with that key, so that this function gets a receipt of its own.
             note = Note(content=self._note.content)
             separate_call = OnceCall(self._run, self._transaction, self._function, separate_key, note)
             return separate_call.call_or_skip(args, kwargs)
@@ -169,7 +173,7 @@ class OnceCall:
     def _finish_committed_call(self) -> Any:
         """Run the callbacks that wait for this call's own COMMIT, and return the function's value."""
         assert self._last_result is not None
-        if self._last_result.loss is not None:
+        if self._last_result.loss is not None:  # the reason why a later attempt could not restore the value
             _warn_of_unstorable_value(name_of(self._function), self._last_result.loss)
         self._transaction.run_commit_hooks()
         return self._last_result.value
@@ -186,8 +190,7 @@ class OnceCall:
                     return self._commit_with_retries(args, kwargs)
                 except BaseException as error:
                     if not self._key:
-                        # If another function is called without a key after this, its note says that it follows a
-                        # failure.
+                        # The next function without a key then counts as following a failure; see `call_or_skip`.
                         self._run.failed_without_key.add(identity_of(self._function))
                     self._handle_stop(error)
                     raise
@@ -407,7 +410,7 @@ class OnceCall:
         description = f"once: {name_of(self._function)} got {describe_key(self._key)}"
         # This raises, and stops the attempt, if the earlier attempt has committed the step with other `content`.
         self._run.require_same_content(self._stored_note.content, self._note.content, description)
-        if self._note.is_of_other_function(self._stored_note):
+        if self._note.is_of_other_function(self._stored_note):  # `call_or_skip` has taken it for a renamed function
             _standard_log.warning(
                 "%s, and is skipped because %s has committed without one; unless a deploy has replaced that function,"
                 " the task's work is missing, and each call needs a key",

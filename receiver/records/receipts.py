@@ -14,9 +14,9 @@ application's rows, so a second attempt waits at the INSERT while it holds no lo
 the JSON value `null`, and no STORE_VALUE follows.
 
 A receipt can have a *note*, by which a later attempt checks that it is making the same call. The note is a second row,
-written by the same INSERT, and its value has the digest of the call's `content` or the name of its function. A
-receipt's `step` is hexadecimal, and a note's begins with a hyphen, which sorts before all digits. So IS_RECEIPT can
-exclude the notes, and a worker of a release without notes never reads one.
+written by the same INSERT. It can have the function's name, and the digest of `content`, an optional argument with the
+data that the call works on. A receipt's `step` is hexadecimal, and a note's begins with a hyphen, which sorts before
+all digits. So IS_RECEIPT can exclude the notes, and a worker of a release without notes never reads one.
 """
 # ruff: noqa: S608 - only constants are formatted
 
