@@ -1,12 +1,13 @@
 """The `transaction` that the user's handler gets, and the state of one call of the handler.
 
-`Transaction` is for async handlers, and `SyncTransaction` for plain functions. Both offer SQLAlchemy's own connection
-and session, on top of the DB-API connection in `dbapi`. These can do everything but end the transaction, which the
-receiver commits together with the event. `CallScope` owns all these objects, and `call.py` creates one for each call.
+The handler is the function that applies a result event to the user's tables. An async one runs on the event loop, and
+gets a `Transaction`. A plain one runs in a thread, and gets a `SyncTransaction`, which blocks. Both offer SQLAlchemy's
+own connection and session. These can do everything but end the transaction, which the receiver commits together with
+the event. `CallScope` owns all these objects for one call.
 
-The handler is the function that applies a result event to the user's tables. `dbapi` is a `GuardedConnection`, which
-sends statements into the receiver's transaction. `dbapi.fail` keeps the event from being stored, `dbapi.refuse` also
-raises NotAllowed, and `dbapi.ended` says that the handler has ended and may send no more.
+Below them is `dbapi`, a `GuardedConnection`, which sends statements into the receiver's transaction. `dbapi.fail` keeps
+the event from being stored, and sets `dbapi.failure`. `dbapi.refuse` also raises NotAllowed. `dbapi.ended` says that
+the handler has ended and may send no more.
 
 SQLAlchemy's objects believe that they have a transaction of their own, but never send its COMMIT. So what
 `Session.commit()` would do is spread over the life of a call. `call.py` and `running.py` drive these steps:
@@ -17,6 +18,14 @@ SQLAlchemy's objects believe that they have a transaction of their own, but neve
 4. The receiver commits or rolls back in MySQL. The same transaction can have the calls of several events.
 5. `_mirror_outcome` tells SQLAlchemy's objects which of the two has happened, so that listeners such as `after_commit`
    run. Then `close` releases the call's thread. A call without `outcome_callbacks` is closed right after step 3.
+
+A wrapper can hide that a handler is async. Take `lambda tx, event: book(tx.session, event)`, where `book` is async:
+
+1. The lambda looks plain, so it runs in a thread. There, `tx.session` is the blocking session, and reading it sets
+   `dbapi.is_used_by_thread`.
+2. The coroutine that it returns is awaited on the event loop, where it cannot use that session, and fails.
+3. `running.py` marks the lambda as *misplaced*. `call.py` undoes the call, and repeats it in a new scope, with the
+   lambda *moved* to the event loop. It gets a `SyncTransaction` again, but there, `tx.session` is the async session.
 """
 
 from __future__ import annotations
@@ -113,8 +122,8 @@ class Transaction:
 class SyncTransaction:
     """The transaction of a plain function, which runs in a thread. It has the members of `Transaction`, and blocks.
 
-    A plain function can also be a wrapper of an async one, such as `lambda tx, event: save(tx, event)`. `save` then
-    uses this object on the event loop, where nothing may block. There, each member acts as that of `Transaction`.
+    On the event loop, where nothing may block, each member acts as that of `Transaction`. So a wrapper such as
+    `lambda tx, event: save(tx, event)` can pass this object to an async function.
     """
 
     def __init__(self, call: CallScope) -> None:
@@ -131,9 +140,9 @@ class SyncTransaction:
             dbapi.is_used_by_thread = True
             return None
         if self._call.moved and isinstance(dbapi.failure, NotAllowed):
-            # The call is being repeated because a function may have run in the wrong place (see `CallScope.moved`),
-            # and this try has failed too. Stop the function here, because it may be written for blocking calls.
-            # On the loop it gets coroutines, which are always true, so `while transaction.fetch(...)` would never end.
+            # A function was moved, and something that it did has been refused, so the event has already failed. Stop
+            # it here, because it may be written for blocking calls after all. On the loop it gets coroutines, which
+            # are always true, so `while transaction.fetch(...)` would never end.
             raise dbapi.failure
         return self._call.transaction
 
@@ -203,14 +212,13 @@ class CallScope:
     the handler has used its session.
 
     - `task` is the asyncio task that runs the handler, and is None before and afterwards.
-    - In a `strict` call, a write through another connection is refused, and not only reported.
+    - `strict` is set if the call goes through a `Router` or an `App`. A write to our database through another
+      connection is then refused, and not only reported.
     - `end_callbacks` run when the handler has ended, and can fail the event.
     - `outcome_callbacks` run in a copy of `context` when the transaction has ended. Each is paired with a flag: true
       for the call's thread, false for the event loop.
-    - An async function runs on the event loop, and any other in a thread. For a wrapper, that choice can be wrong. If
-      it fails in a way that suggests so, `running.py` sets `misplaced`. `call.py` then undoes the call, and repeats it
-      in a new scope with the function in the other place. `moved` has the functions that earlier tries have moved,
-      each with its `Misplaced.awaitable_error`.
+    - `misplaced` is the function to move before the call is repeated, as in the module's example. `moved` has those
+      that earlier tries have moved, each with its `Misplaced.awaitable_error`.
     - `returned` says that the handler has raised no exception, and `succeeded` that nothing else has failed the event.
     - `mistakes` collects faults of the handler that are only reported, such as a write after it has ended.
     - `origin` identifies the call, so that the tasks that it submits get the same idempotency keys if the event is
@@ -427,7 +435,8 @@ def _create_engine(dbapi: GuardedConnection, database: str | None) -> AsyncEngin
     dialect = _Dialect(dbapi=MySQLDialect_aiomysql.import_dbapi())
     engine = Engine(NullPool(refuse_connection), dialect, URL.create("mysql+aiomysql", database=database))
     dialect.initialize(Connection(engine, dbapi))
-    # This `event` is SQLAlchemy's module for listeners. `on_error` makes each SQL error a StatementFailed as well.
+    # This `event` is SQLAlchemy's module for listeners. `on_error` gives each DBAPIError the further base class
+    # StatementFailed, which handlers that were written for an earlier release catch.
     event.listen(engine, "handle_error", on_error)
     return AsyncEngine(engine)
 
@@ -456,7 +465,8 @@ def _only_async(name: str) -> property:
     def refuse(self: _RefusesToEnd) -> NoReturn:
         error = OnlyAsync(f"only the session or connection of an async handler has {name}")
         if self.dbapi.is_used_by_thread and self.dbapi.on_loop:
-            # An async function was given this blocking object. It may catch the error, so record it too.
+            # A wrapper has taken this object in its thread, and its coroutine now uses it on the event loop. That may
+            # catch the error, so record it too.
             self.dbapi.fail(error)
         raise error
 
@@ -506,8 +516,9 @@ class _Session(_RefusesToEnd, Session):
     def unflushed(self) -> frozenset[int] | None:
         """Return the ids of the objects with unwritten changes, or None while `begin` sets its savepoint.
 
-        The statement guard compares these between a SAVEPOINT and the rollback to it, to detect a savepoint of which
-        the session does not know.
+        If the handler sets a savepoint past the session, as with SQL, a rollback to it would not undo the session's
+        unwritten changes. So `dbapi.guard`, which checks each statement, refuses that rollback if these ids have
+        changed since the SAVEPOINT. None turns that check off, because the session undoes its own savepoints.
         """
         return None if self._beginning else frozenset(map(id, (*self.new, *self.dirty, *self.deleted)))
 

@@ -82,7 +82,8 @@ class Sender:
     def are_for_other_workers(self, rows: list[DueTask], worker: OwnWorker | None) -> bool:
         """Whether there are rows, and all of them are for workers with other queue names than `worker` has.
 
-        The relay of such a worker's process should then send them, so this relay can hand over its leadership.
+        Each worker process has a relay, and an elected leader sends most rows. If this is true, the leader can resign,
+        so that the relay of such a worker's process sends them.
         """
         if worker is None or not rows:
             return False

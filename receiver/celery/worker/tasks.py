@@ -1,20 +1,31 @@
 """Register the tasks of a Celery app with our `App`, so that `receiver work` runs them and processes their results.
 
-Each task gets two kinds of function. A *handler* runs its messages in the worker; see `running.handlers`. A *result
-function* runs in the transaction that stores its result. Ours calls the application's `on_failure`, and sends an
-*announcement* if Celery's tracer has not seen the outcome: an internal task that runs Celery's hooks and signals.
+Each task gets two kinds of function:
+
+- A *handler* runs its messages in the worker; see `running.handlers`.
+- A *result function* runs in the transaction that stores its result. Ours calls the application's `on_failure`. If
+  Celery has not seen the outcome, as after a crash, it also sends an *announcement*: an internal task that runs
+  Celery's hooks and signals.
+
+A task with the option `exactly_once=True` (which is not the decorator `@once`) gets a third. Its handler only returns
+the message as the result, and the task's own function, its *body*, runs in the transaction that stores this result.
 
 Orbit, the task server, gives a task only to a worker that has registered the task's handler name and *version*. So we
-use versions for routing: `version_for_queue` encodes the name of a Celery queue in one.
+use versions for routing. For a task `shop.charge` and a Celery queue "mail", these handlers are registered:
 
-Most messages go to the handler that has their task's name. Each queue also has shared handlers: for messages that were
-sent to it instead of their task's usual queue, for large messages, and for announcements. The Celery task's real name
-is then in the label `task`. A *large* message is too big for Orbit, so it is stored in MySQL, and the task only has a
-reference to it. The wrappers from the module `bodies` load such a message before they call the handler. That module has
-nothing to do with the *body* of an `exactly_once` task, which `add_body` registers.
+| for                                            | handler name        | version      | in workers of   |
+| ---------------------------------------------- | ------------------- | ------------ | --------------- |
+| the task, in its usual queue                   | `shop.charge`       | `v1`         | that queue      |
+| any task sent to "mail" instead of that queue  | OTHER_QUEUE_HANDLER | `queue.mail` | "mail"          |
+| a large message in "mail"                      | LARGE_HANDLER       | `queue.mail` | "mail"          |
+| an announcement in "mail"                      | ANNOUNCE_HANDLER    | `queue.mail` | "mail"          |
+| the same, if it needs our result backend       | ANNOUNCE_HANDLER    | `end.mail`   | "mail"          |
+| other internal tasks of that backend           | ANNOUNCE_HANDLER    | `end`        | all queues      |
+| a notice that tasks were revoked               | ANNOUNCE_HANDLER    | `revocation` | all queues      |
 
-`_has_backend` says whether the Celery app uses our result backend, and `has_our_backend(task)` whether one task does,
-because a task can have another backend than its app.
+The handlers of "mail" are *shared* by all tasks, so the label `task` has the name of the Celery task. A *large*
+message is too big for Orbit, and is stored in MySQL. The wrappers from `bodies` (message bodies, not those of
+`exactly_once`) load it before they call the handler.
 """
 
 from __future__ import annotations
@@ -75,6 +86,7 @@ class TaskRegistrar:
         self._task_names: set[str] = set()
         self._queue_names: set[str] = set()
         self._attached_function_count = 0
+        # Whether the Celery app uses our result backend. A task can have another, which `has_our_backend(task)` tells.
         self._has_backend = backend.is_used_by(self._celery)
         self._handlers = Handlers(self._celery)
         # The application's `on_failure` functions, by task name. `ignore("*")` lets a task have none.
@@ -101,8 +113,8 @@ class TaskRegistrar:
         )
         app.add_handler(revocation_handler, None)
         if self._has_backend:
-            # Internal tasks that a worker of any queue can run: they send a chord's callback, or carry a part of a
-            # large outcome.
+            # These internal tasks send a chord's callback, or store the states and next steps of a task that has
+            # produced too many for its own result.
             self._add_announcement_handlers(self._handlers.run_for_any_worker, ANY_WORKER_VERSION, None)
         # Orbit's runner consults the gate around each task. It applies Celery's revocations and rate limits.
         self.gate = registry_of(app).gate = CeleryGate(app)
@@ -162,16 +174,16 @@ class TaskRegistrar:
         if not task.name.startswith("celery."):
             self._app.note_task(task.name, queue)
         self._app.on(name, state=_FAILURE_STATES)(partial(self._on_failure_event, task))
-        if self._has_backend:
+        if self._has_backend:  # for a success that an operator has declared, this replaces the usual result function
             self._app.add_resolution(name, UserFunction(partial(self._on_resolved_as_success, task)))
-        # The worker does not call an `exactly_once` task, but returns its message as the result. The task's function,
-        # its *body*, then runs in the transaction that stores this result. Register it for each format of such a result
-        # (`CELERY_BODIES`), and for each handler under which the message can arrive, including `celery.map`.
-        for versions in exactly_once.CELERY_BODIES if is_exactly_once(task) else ():
+        # The App finds a body by the handler's name and by a tag that the worker has put into the result, such as
+        # "celery-encrypted". So register it for each tag, and for each handler under which the message can arrive. That
+        # includes `celery.map` and `celery.starmap`, which call another task for each item of a list.
+        for tag in exactly_once.CELERY_BODIES if is_exactly_once(task) else ():
             for shared_handler in (OTHER_QUEUE_HANDLER, LARGE_HANDLER):
-                self._app.add_body(shared_handler, versions, UserFunction(self._dispatch_by_task_label))
+                self._app.add_body(shared_handler, tag, UserFunction(self._dispatch_by_task_label))
             for handler_name in (name, *MAP_TASKS):
-                self._app.add_body(handler_name, versions, UserFunction(self._handlers.run_body))
+                self._app.add_body(handler_name, tag, UserFunction(self._handlers.run_body))
 
     def _attach_result_function(self, task: Any, is_for_success: bool, function: Any) -> None:
         """Register a function that the application has decorated with `on_success` or `on_failure`."""

@@ -4,8 +4,8 @@ Orbit, the task server, keeps all of an application's tasks in one queue of its 
 task. It only knows each task's *kind*, and gives a task to a worker that has asked for that kind. Workers tell Orbit
 which kinds belong to which queue name. `TaskReader` builds a `QueueDirectory` from that for each web page or command.
 
-A kind is a *handler*, which is Orbit's word for a task's name (not a result handler), and two versions. Because a
-worker must match the *handler version* too, that text is also used to steer a task to the right workers:
+A kind is a *handler*, which is Orbit's word for a task's name (not a result handler), a *handler version* and a payload
+version. Because a worker must match all three, the handler version is also used to steer a task to the right workers:
 
 | task                                        | handler              | handler version           |
 | ------------------------------------------- | -------------------- | ------------------------- |
