@@ -52,9 +52,12 @@ async def retry_results(
     Return the deliveries whose results will be tried, or are stored. A delivery that is only *counting down*, because
     its task's function has asked to be called again after a delay, is left alone.
 
-    A pending delivery comes again anyway, and an expired one gets one more attempt in Orbit. For all others, a retry is
-    requested in the quarantine. Orbit cannot do that for them: it never delivers a discarded or acknowledged one, and
-    can only speed up all deliveries with the same cause together.
+    Who makes the try depends on the delivery:
+
+    - PENDING: Orbit sends it again anyway. It is not hurried, because Orbit can only hurry all with the same cause.
+    - EXPIRED: Orbit is asked for one more attempt.
+    - Any other that is not stored: a retry is requested in its quarantine entry, and a receiver tries the copy there.
+      The same goes for any result whose entry is DISCARDED, because a receiver only stores such an event on request.
     """
     deliveries = await find_deliveries(client, subscription_id, delivery_ids)
     states = await quarantine.read_states(delivery_ids)
@@ -70,8 +73,8 @@ async def retry_results(
     not_due = [delivery for delivery in failed if delivery.delivery_id not in due]
     await add_missing_rows(client, subscription_id, quarantine, not_due)
     states = await quarantine.read_states(delivery_ids)
-    # If a delivery is discarded in Orbit, a running receiver soon discards its open entry too, which would withdraw our
-    # request. So discard such entries now, before the request is made.
+    # Discarding an entry withdraws its request, but an entry that is already discarded can get one. If a delivery is
+    # discarded in Orbit, a running receiver soon discards its open entry too. So do that now, before the request.
     open_entries = _entry_ids_in(QuarantineState.OPEN, states)
     await quarantine.discard(*(_delivery_ids_in(DeliveryState.DISCARDED, failed) & open_entries))
     acknowledged_without_entry = _delivery_ids_in(DeliveryState.ACKED, deliveries) - states.keys()
@@ -140,11 +143,11 @@ async def add_missing_rows(
 async def discard_in_orbit(client: OrbitClient, quarantine: Quarantine, delivery_ids: Sequence[str]) -> list[str]:
     """Discard in Orbit what the quarantine has already discarded. Return the deliveries that are still leased."""
     # NOT_FOUND is no error, because an entry that a replay has made may have no delivery in Orbit.
-    refused = await _change_each(client.discard_delivery, delivery_ids, ignore=ErrorCode.NOT_FOUND)
-    stored = _entry_ids_in(QuarantineState.STORED, await quarantine.read_states(refused))
+    not_discarded = await _change_each(client.discard_delivery, delivery_ids, ignore=ErrorCode.NOT_FOUND)
+    stored = _entry_ids_in(QuarantineState.STORED, await quarantine.read_states(not_discarded))
     # Orbit refuses to discard a leased delivery. If its event is stored by now, the receiver will acknowledge it, so
     # nothing is left to discard, and it is not returned.
-    return sorted(set(refused) - stored)
+    return sorted(set(not_discarded) - stored)
 
 
 async def redeliver(
@@ -166,10 +169,10 @@ async def redeliver(
 
 async def grant_attempts(client: OrbitClient, delivery_ids: Sequence[str], attempts: int) -> int:
     """Give deliveries more attempts. Return their number, without those that are acknowledged or discarded."""
-    refused = await _change_each(
+    not_granted = await _change_each(
         lambda delivery_id: client.grant(new_operation_key(), delivery_id, attempts), delivery_ids
     )
-    return len(delivery_ids) - len(refused)
+    return len(delivery_ids) - len(not_granted)
 
 
 async def note_replayed(client: OrbitClient, subscription_id: str, stored: Sequence[str]) -> None:
@@ -198,21 +201,21 @@ async def _change_each(
 
     The error code `ignore` counts as success.
     """
-    refused = []
+    in_wrong_state = []
 
     async def change_one(delivery_id: str) -> None:
         try:
             await change(delivery_id)
         except HTTPError as error:
             if error.code == ErrorCode.STATE_CONFLICT:
-                refused.append(delivery_id)
+                in_wrong_state.append(delivery_id)
             elif ignore is None or error.code != ignore:
                 raise
 
     # The client has CONNECTIONS connections. Further calls would wait for one, and time out if Orbit is slow.
     for start in range(0, len(delivery_ids), CONNECTIONS):
         await asyncio.gather(*map(change_one, delivery_ids[start : start + CONNECTIONS]))
-    return refused
+    return in_wrong_state
 
 
 def _is_counting_down(delivery: DeliveryRecord) -> bool:
