@@ -2,7 +2,8 @@
 
 Payloads and results travel as JSON, and are decoded into the annotated types. So a value can *arrive changed*, for
 example if its type has no annotation. `Task` calls these functions when a task is defined, when it is submitted, and
-when its function returns. A *handler* is a task's function in the form that a worker calls.
+when its function returns. A *handler* is a task's function in the form that a worker calls. Its `payload` is the
+decoder for the function's first parameter, and `capability.handler` is the task's name. A decoder's `kind` is its type.
 
 Three more terms occur here. `on_success` is the user's function that the receiver calls with a task's result, in the
 transaction that stores it. A *reader* is a decoder for one of the types that a result is read as. A *label* is a name
@@ -71,9 +72,9 @@ def make_handler(function: Callable[..., Any], name: str, version: str, payload_
         # the wrapper, it has not seen the function's return type at all.
         if handler.function is not function or not unwritable(return_type):
             _check_result_type(f"task {name}", return_type)
-    # `register` drops the parameter's default if its type allows None, because a caller of OrbitClient must always give
-    # a payload. A task of an App can be submitted without one, so the default is put back whatever the type is. Both a
-    # missing payload and None travel as JSON's null, and `label_explicit_none` tells them apart.
+    # A missing payload and None both travel as JSON's null. For `def send(limit: int | None = 10)`, `register` drops
+    # the default, so that null means None: a caller of OrbitClient cannot leave the payload out. But a task of an App
+    # can be submitted without one. So put the default back, and let `label_explicit_none` mark a real None.
     default = next(iter(inspect.signature(handler.function).parameters.values())).default
     return dataclasses.replace(handler, default=default, ignores_payload=handler.function is not function)
 
@@ -110,8 +111,9 @@ def check_payload(name: str, handler: RegisteredHandler, payload: object) -> Non
     if handler.ignores_payload:
         change = "the function has no parameter for it" if arrived else None
     else:
-        # `name_keys` lets the text show a dict's keys, which can be user data. This follows the rule for errors about a
-        # payload (see `orbit.sdk.submission.json_of`), which is the opposite of that for a result below.
+        # `name_keys` lets the text show a dict's keys, which can be user data. The `not` is intended, and follows the
+        # errors of `orbit.sdk.submission.json_of`: the text is meant for the caller, who owns the payload. But that can
+        # be a task, and with ORBIT_LOG_TRACEBACKS (`logs_details`), the texts of its exceptions go to the worker's log.
         change = first_change(payload, arrived, handler.payload.kind, name_keys=not logs_details())
     if change:
         warn(f"payload of {name} would arrive changed: {change}")
@@ -169,9 +171,10 @@ def result_readers(task_function: Callable[..., Any], on_success: Callable[..., 
     for annotation in annotations:
         if annotation is not inspect.Parameter.empty and annotation not in declared:
             declared.append(annotation)
-    # These decoders only serve `check_result`. The real one (`_make_decoder`) has `exact=True`, which reads an untyped
-    # float as a Decimal. That does not count as a change, and is slow to compare, so `exact` is normally off here. It
-    # is on if the type names Decimal, because it can then decide which class of a union the value gets.
+    # These decoders only serve `check_result`. The real one (`_make_decoder`) has `exact=True`, and reads 1.5 as a
+    # Decimal unless the type asks for a float. That does not count as a change, and is slow to compare, so `exact` is
+    # only on here if the type names Decimal. Then it matters: a Pydantic field `float | Decimal` gets a Decimal with
+    # `exact`, and a float without it.
     return [
         Decoder(annotation, exact=Decimal in classes_in(annotation, inside_models=True))
         for annotation in declared or [Any]

@@ -59,12 +59,13 @@ def make_handler(app: App) -> OnResult:
             task_version = (exactly_once.handed_back_versions(event) or "").partition(" ")[0]
             await _submit(tx, event, task, decrypt_payload(task_version, payload))
             return
-        # It is none of the App's own tasks, so it is a Celery task, and the payload is its message.
+        # It is none of the App's own tasks, so it is a Celery task, and the payload is its message. Sending that again
+        # keeps the task's Celery id and its chain.
         from receiver.celery.messages import conversion
 
         submission = conversion.build_submission(app.celery, conversion.parse_and_decrypt_message(payload))
-        # Write the task into the outbox. `with_payload_comparison` keeps the INSERT from failing if a row with this key
-        # exists, and only differs in its options.
+        # Write the task into the outbox. If that has the key already, the INSERT fails unless both rows are the same
+        # task. `with_payload_comparison` makes it compare only their payloads, so that their options may differ.
         await tx.execute(build_insert(with_payload_comparison(build_row(*submission), submission.key)))
 
     return resubmit
@@ -73,20 +74,23 @@ def make_handler(app: App) -> OnResult:
 async def _submit(tx: Transaction, event: Event, task: Task[Any, Any, Any], payload: bytes) -> None:
     """Submit the new task, and make whatever waits for the old task's key wait for the new task.
 
-    Otherwise, those tasks would start at once, because the old result is stored as a success. See
-    `receiver.records.outbox.successors`.
+    The old task has only handed back its payload, but that is stored as a success. So tasks with `after=[old key]`
+    would start before the work is done. They follow the old key's row in the outbox, which is updated twice:
+
+    1. Now, the row keeps the old task's id, and gets a `reason` which says that this success does not count.
+    2. When the new task's result is stored, `receiver.flows.commit_hook` finds the old key in a label of that result,
+       and gives the row the new task's id.
     """
     labels = dict(event.labels)
     if event.key:
-        # The new task has a new key, and carries the old one in a label, unless it already has too many labels.
         has_room = len(labels.keys() | {successors.RESUBMITTED_KEY_LABEL}) <= LABELS_MAX
         if has_room:
             labels.setdefault(successors.RESUBMITTED_KEY_LABEL, event.key)
         identifiers = {"key": event.key, "task_id": event.task_id, "queue_id": event.queue_id, "handler": event.handler}
-        # Write into the old key's outbox row that its stored success is not the real outcome. With RESUBMITTED, tasks
-        # that wait for the key go on waiting. UNFOLLOWED tells them that the new task cannot be traced without the
-        # label. With `is_final` false, the UPDATE leaves the row alone if it already points to a newer task.
+        # With RESUBMITTED, the waiting tasks go on waiting. Without room for the label, step 2 cannot happen, and
+        # UNFOLLOWED makes them count the key as missing.
         reason = successors.RESUBMITTED if has_room else successors.UNFOLLOWED
+        # This is the UPDATE of step 1. With `is_final` false, it skips a row that has the id of a newer task by now.
         await tx.execute(
             build_companion_statement((POINT_TO_TASK_TEXT, {**identifiers, "reason": reason, "is_final": False}))
         )

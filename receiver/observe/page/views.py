@@ -195,19 +195,19 @@ class ReceiverPages:
             problems=problems,
             now=time.time(),
             asked_every_s=ORBIT_EVERY_S,
-            counts=data.monitor.consumer.counts,
-            tally=tally,
+            counts=data.monitor.consumer.counts,  # of the deliveries to this process, by state, such as running
+            tally=tally,  # the events that it has handled since its start
             checks=checks,
             backlog=None if isinstance(backlog, Unanswered) else backlog,
             stored=snapshot,
             reviews=reviews,
             failed_chords=describe_failed_chords(flows) if (flows := symptoms.get("flows")) else [],
             waiting=waiting,
-            counted=COUNTED,
+            counted=COUNTED,  # the number at which Orbit stops counting the `waiting` tasks
             charts=_charts(tally, None if snapshot is None else snapshot.day),
             refused=refused,
             events=None if events is None else [_event_row(event) for event in events],
-            index=CREATE_TIME_INDEX,
+            index=CREATE_TIME_INDEX,  # SQL that the page suggests if there are too many events to find the newest
             ids={
                 "Receiver": data.settings.consumer_name,
                 "Queue": data.settings.credentials.queue_id,
@@ -260,20 +260,25 @@ class ReceiverPages:
         queries = self._data.queries
         id_or_key = as_id or key
         async with asyncio.timeout(SEARCH_TIMEOUT_S):
-            # `view` is not a web view, but the row of `receiver_task_views` with a task's latest stored state.
+            # Try the text as a task's id, and as an event's. `view` is not a web view, but the row of
+            # `receiver_task_views` with the task's latest stored state.
             view, event = await queries.view(id_or_key), await queries.event(id_or_key)
-            # `refused` are results in the dead-letter table, and `unsent` rows of the outbox. A `flow` is a task that
-            # waits there for other tasks, which can also be found by the id of its chord or callback.
+            # Results that wait in the quarantine.
             refused = await self._data.quarantine.search(as_id, key)
             last_events = [] if view is None else await queries.events([view.last_event_id])
+            # Rows of the outbox with this key. One that waits for other tasks gets a text that names some of them.
             unsent = await add_flow_progress(self._data.flows, await self._data.outbox.find_by_keys(key), members=True)
+            # If the text is no stored id, try it as the key of stored events.
             keyed_events: list[EventRow] = []
             if not (view or event):
                 keyed_events = await self._find_events_with_key(key, optional=bool(as_id or refused or unsent))
+            # Last, try it as the id of a chord or its callback. A `flow` is a task that waits for other tasks.
             flow = None if view or event or keyed_events or unsent else await self._data.flows.find(key)
         summary = summarize_event(last_events[0]) if last_events else EventSummary()
-        # Ask Orbit three things, but each only if the receiver's tables have left it open: whether a delivered result
-        # has failed to be stored, whether Orbit has the task, and the history of the Celery id in the label "id".
+        # Ask Orbit for what is still unknown. `_resolved` takes the place of a question that need not be asked.
+        # - `failed`: results that could not be stored. Orbit knows them all, while the quarantine has a limited size.
+        # - `has_task`: whether the embedded Orbit has the task, if none of its results was found above.
+        # - `history`: the retries of a Celery task that was found by Orbit's id. Its label "id" has the Celery id.
         no_failures: list[FailedResult] = []
         failed, has_task, history = await asyncio.gather(
             _resolved(no_failures) if refused or event else self._find_failed_results(as_id, key),
