@@ -75,8 +75,7 @@ def doctor() -> None:
 
 
 # What the help of `status` says only briefly:
-# - `failing` counts results that the receiver could not store. `tasks_failed` counts tasks that have themselves failed,
-#   and `tasks_not_started` those that failed before any worker began them, as when their deadline passed.
+# - `failing` counts results that the receiver could not store. `tasks_failed` counts tasks that have themselves failed.
 # - To find events that a restore has lost, the command looks for Orbit's acknowledged events in the inbox. Orbit has
 #   deleted those up to the time `not_compared_until`, and keeps only the ids of the newest deleted ones. So of that
 #   period, only these "last ones" can be looked for.

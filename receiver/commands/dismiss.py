@@ -7,7 +7,7 @@ all reports of these five kinds:
 - *Mistakes* of the user's result handler, such as a write that did not commit together with the result.
 - Tasks that a *replay* (which passes old results to that handler again) has submitted with other arguments than the
   first time. They did not run again, so their results are for the first arguments.
-- Celery chords whose callbacks will never run.
+- Celery chords whose callbacks will never run, because the chord was lost or its internal task was cancelled.
 - A schedule of periodic tasks that workers have run with `--beat`, but that none runs now.
 """
 
@@ -35,19 +35,15 @@ if TYPE_CHECKING:
 
 @with_settings(load_consume_settings)
 async def dismiss(settings: ConsumeSettings) -> None:
-    """Dismiss the reports, and print each.
-
-    They are about results that are lost for good, misuse by the handler, tasks whose arguments changed in a replay,
-    Celery chords whose callbacks will never run, and a Celery beat schedule that no worker runs any more.
-    """
+    """Dismiss the reports, and print each."""
     configure_logging("WARNING")
     async with connect_orbit_and_database(settings, "receiver-dismiss") as (client, lane):
         # `client` talks to Orbit, and `lane` is a MySQL connection. `settings.scope` selects this receiver's rows.
         lost_results = await PermanentLosses(client, lane, settings.scope, settings.subscription_id).dismiss()
         handler_mistakes = await mistakes.dismiss(lane, settings)
         changed_keys = await Outbox(lane, settings.credentials.queue_id).dismiss_changed()
-        # A chord's callback never runs in two cases. Both are dismissed by closing the chord's *join*, the row that
-        # counts its finished members. First, members have finished, but the chord itself was never written.
+        # Two kinds of chord are dismissed, both by closing the chord's *join*, the row that counts its finished
+        # members. First, members have finished, but the chord itself was never written.
         lost_chords = await dismiss_lost(lane, settings.credentials.queue_id)
         # Second, the join has released the internal task that sends the callback, but that task was cancelled in Orbit.
         cancelled = await find_cancelled_chords(client, lane, settings.subscription_id)

@@ -103,8 +103,8 @@ def _set_up_django(variables: Mapping[str, str], *, stores_results: bool, requir
         if is_installed:
             import_module("django").setup()
     except Exception as error:  # noqa: BLE001 - the project's modules can do anything
-        # `is_installed` is true here if `django.setup` has failed. If already the import of the settings has failed, a
-        # command that has a DSN of its own can go on without Django.
+        # `is_installed` is true here if `django.setup` has failed. If the settings could not even be imported, a
+        # command that has a DSN of its own can go on without Django, unless they are `required`.
         if is_installed or required or Environment(variables).optional_secret(DSN_VARIABLE) is None:
             problem = f"Django cannot be set up: {class_name(error)} at {line_of(error)}; run: manage.py check"
             raise SettingsError(MODULE_VARIABLE, str(NotFound(problem, error))) from None

@@ -41,7 +41,8 @@ class DjangoApp(App):
         """Write a task into the outbox, as part of the caller's `atomic` block.
 
         If the outbox already has this key, the INSERT fails unless both rows are the same task. For that, their
-        payloads must agree, but not their options, because a deploy may change those.
+        payloads must agree, but not their options, because a deploy may change those. With a key that was derived from
+        another task's result, even the payloads may differ; see `with_payload_comparison`.
         """
         outbox.write(with_payload_comparison(outbox.build_project_row(name, payload, key, options), key))
 
