@@ -1,7 +1,8 @@
 """Poll the tasks that were submitted with `after=[keys]`, and release those that need not wait any longer.
 
 Such a task is a `blocked` row of the outbox, the table from which tasks are sent to Orbit. To *release* it means to
-unblock that row. The keys name the tasks that it waits for, its *members*, and its *join* is a row that counts them.
+unblock that row. The keys are the idempotency keys of the tasks that it waits for, its *members*, and its *join* is a
+row that counts them.
 
 A member is normally counted by the transaction that stores its result. That misses it if the join is created later or
 at the same moment, if the receiver is of release 0.6.0, or if the member is never sent and so has no result. So the
@@ -13,8 +14,8 @@ Two kinds of row are *urgent*, and are checked in every round: one that was canc
 released because the application had locked it.
 
 A member's state is PENDING until its task ends, and then that of its result, such as SUCCEEDED or FAILED. Three more
-states come from the outbox: MISSING (no task has this key), REFUSED (it is not sent until an operator decides) and
-DISCARDED (it was given up). The join's own state is one of:
+states come from the outbox: MISSING (there is no task to wait for), REFUSED (it is not sent until an operator decides)
+and DISCARDED (it was given up). The join's own state is one of:
 
 UNKNOWN          only just created, and without members yet
 WAITING, HELD    its row is blocked; HELD means that a member has failed or is missing
@@ -253,7 +254,7 @@ def _member_state(in_outbox: str | None, reason: str | None, in_view: str | None
     None if there is none. If the receiver could not store the member's result, `reason` says what was done about it:
 
     - RESUBMITTED: an operator has submitted its work as a new task, so the member is pending again.
-    - UNFOLLOWED: the same, but the new task's labels had no room for the member's key, so it will never be counted.
+    - UNFOLLOWED: the same, but the new task's labels had no room for the member's key, so the member is MISSING.
     - RESULT_DISCARDED: the result was given up.
 
     Without a view or such a reason, the member is pending, unless its row is refused or discarded (`is_set_aside`).

@@ -3,7 +3,7 @@
 A task with `after`, or the body of a Celery chord, waits as a `blocked` row of the outbox. Its *join* is the row that
 counts the tasks it waits for, its *members*. To *release* the task is to unblock its row, so that the relay submits it
 to Orbit. `decision` has the rules. The main callers are `commit_hook`, in the transaction that stores the members'
-results, and `checks`, which looks at open joins periodically.
+results, and `checks`, which polls the joins of tasks with `after`, but not those of chords.
 
 A chord's *header* is the group of its members, and its *body* is the callback that waits for them. After each update,
 the join gets one of these states:

@@ -212,7 +212,7 @@ class FlowReader:
     async def find(self, text: str) -> Flow | None:
         """Return a flow with its members, by its task's key, or by the id of a chord's group or of its callback."""
         flows = await self.of_keys([text]) if text.isascii() else []
-        ids = spellings_of(text)  # a person may type a UUID in capitals, or without its hyphens
+        ids = spellings_of(text)  # an operator may type a UUID in capitals, or without its hyphens
         if not flows:
             join_ids = [chord_join_id(stored_id(spelling)) for spelling in ids]
             chords = await if_migrated(lookups.fetch_by_ids(self._rows, join_ids)) or ()

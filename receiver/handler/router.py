@@ -7,7 +7,8 @@ An event reaches its function in one of two ways:
 
 - The router is the configured handler. The receiver then does not call the router. It looks the function up with
   `route`, runs it itself, and ends each transaction with the router's `FollowUpWriter`, if there is one.
-- The user's own handler wraps the router, and calls it. `Router.__call__` then takes these steps for one event.
+- The user's own handler wraps the router, and calls it. `Router.__call__` then looks up and runs the function for one
+  event, and calls `_schedule_follow_ups` instead of using a `FollowUpWriter`.
 
 `App`, the class with which users define tasks, is a subclass, and overrides the methods that do nothing here. It needs
 them for *follow-up rows*, which commit with a result: a Celery task's result can carry the state for Celery's result

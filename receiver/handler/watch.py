@@ -100,9 +100,9 @@ def _check_outside_write(cursor: Any, sql: str) -> None:
     A reported `Mistake` is logged and shown by `receiver status`, but the write and the event go ahead. The user can
     switch these reports off with RECEIVER_ACCEPT_OUTSIDE_WRITES.
 
-    A call is `strict` if the configured handler is not a single function, but a Router (a table of functions by task
-    type) or an App. The write then raises NotAllowed and fails the event, whatever that setting says, unless it is too
-    late to keep the event from being stored.
+    A call is `strict` if it goes through a Router (a table of functions by task type) or an App, also one that the
+    user's own handler calls. The write then raises NotAllowed and fails the event, whatever that setting says, unless
+    it is too late to keep the event from being stored.
     """
     # `work` stays None in the handler's own context. It is set in a thread to which the handler has passed work.
     call, work = CURRENT_CALL.get(), None

@@ -110,7 +110,8 @@ class RetryState:
     """What the tries for an event have shown so far."""
 
     deadline: float
-    """When the event's lease ends or, without a lease, when the caller stops waiting. Compare `Conditions.now`."""
+    """When the event's lease ends or, without a lease, when the caller stops waiting. Like `Conditions.now`, this is a
+    time of `lease_clock`."""
     attempt: int = 0
     epoch: int = 0
     """Orbit sends both numbers with a delivery. `epoch` grows with every lease of the event, but `attempt` does not
@@ -239,7 +240,7 @@ def _is_blocked(state: RetryState, result: TryResult) -> bool:
     # blocked by its own earlier COMMIT. And if a later event of the task waits, a release would let it overtake.
     if not state.epoch or state.in_doubt or result.has_later_event:
         return False
-    # BUDGET_SPENT means that the time limit was reached. A short try ends that way, before MySQL reports a lock.
+    # BUDGET_SPENT means that the time limit was reached. A short try normally ends so, before any lock timeout.
     short_try_timed_out = state.short_try and failure.reason == BUDGET_SPENT
     return failure.errno in {LOCK_WAIT_TIMEOUT, _LOCK_NOWAIT} or short_try_timed_out
 

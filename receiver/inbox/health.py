@@ -116,6 +116,7 @@ class Health:
         """Record that these events are no longer in doubt, and nothing about the database.
 
         The queue calls this directly when a later try has refused an event, as after an error of the user's handler.
+        The monitor calls it for the events that it finds in the inbox.
         """
         for event_id in event_ids if self.in_doubt else ():
             self.in_doubt.pop(event_id, None)

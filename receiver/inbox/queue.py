@@ -3,6 +3,7 @@
 The consumer receives an *event*, a task's result, from Orbit, the task server, and puts it here. It has a *lease* on
 the event: for that time, Orbit gives it to no other consumer. The *store* writes a *group* of events to the database in
 one transaction, in which it calls the application's *handler* for each. That is one *try* for each of these events.
+The store does not repeat a try that has failed; only this queue does.
 
 `put` adds an `Entry` for each event to `_waiting`, and `_start_transactions` moves a group from there to `_running`.
 The try gives each event a *verdict*: `Applied`, or an exception. `decide` turns that into one of four decisions. All
@@ -32,8 +33,9 @@ A failed try has one of these exceptions as its verdict:
 
 - `EventRefused`: the event itself is the cause, as when the handler raises for it, or it conflicts with a stored one.
 - `CommitUnconfirmed`: the COMMIT got no answer. The event is then *in doubt*: it may or may not be stored.
-- `NotCommitted`: any other failure of the database. The queue also creates one for a try that was cancelled or never
-  began, with `Kind.RETRY` (temporary) and `Stage.OPENING` (before the first statement), so that no event is blamed.
+- `NotCommitted`: any other failure of the database. This try has certainly not stored the event. The queue also
+  creates one for a try that was cancelled before its COMMIT or never began, with `Kind.RETRY` (temporary) and
+  `Stage.OPENING` (before the first statement), so that no event is blamed.
 
 Times are those of `lease_clock`, a monotonic clock that also runs while the machine is suspended.
 """

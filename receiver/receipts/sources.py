@@ -49,7 +49,7 @@ class SessionSource:
     ) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
         """Return the session that the caller has passed, or None, and the other arguments.
 
-        A session that the caller passes counts as the caller's own open transaction, which `once` must not commit.
+        A passed session counts as the caller's own open transaction, so a call that needs a receipt refuses it.
         """
         if self.is_scoped:
             return None, args, kwargs
