@@ -1,4 +1,4 @@
-"""The hooks through which `receiver.App` supports Celery.
+"""The hooks through which `receiver.App` supports Celery; `receiver.app.extension` says when each is called.
 
 An `App` is our own registry of the tasks that `receiver work` runs. To support other frameworks, the App, the
 discovery of a Django project's tasks, and `receiver work` call the hooks of each registered `Extension`. This one

@@ -195,8 +195,9 @@ def build_submission(celery: Any, message: Message) -> Submission:
         # The worker only hands the message back, which has no side effect. So it is idempotent, with many attempts.
         options |= exactly_once.DEFAULT_OPTIONS
     # `tracker` is None unless a running task sends this message. If the message is a step, a retry or a replacement
-    # (`Task.replace`) of that task, the tracker gives it a derived key, `step_key`. Any other message gets a new key.
-    # A retry or a replacement also inherits the fields of the message from which such keys are derived.
+    # (`Task.replace`) of that task, the tracker gives it a derived key, `step_key`. A retry or a replacement also
+    # inherits the fields of the message from which such keys are derived. Any other message gets its key from
+    # `generate_key`: a random one, unless a result function or an announcement sends it.
     tracker = steps.CURRENT_TRACKER.get()
     if tracker:
         message = message | tracker.inherited_fields(headers)

@@ -76,7 +76,8 @@ class Lineage(NamedTuple):
     - For a retry, it is the retry's own key, and not the inherited `key`. The links that the retry has taken over
       already have ids from the first run's seed. With that seed, a link that the retry adds could repeat one of them.
     - For a requeued message, it is the inherited `key`. That message is a copy of the original as it was stored, before
-      its links had ids. So it needs the first run's seed to give them the same ids again.
+      its links had ids. So it needs the first run's seed to give them the same ids again. A requeued retry also gets
+      this seed, so a link that the retry has added gets another id than before, and can repeat that of a first link.
     """
 
     def as_message_fields(self) -> dict[str, object]:

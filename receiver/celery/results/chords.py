@@ -9,9 +9,10 @@ A chord is a group of *members* (its *header*, not to be confused with a message
    code, and the members' values can be large.
 3. A worker runs the chord task with `finish_chord`, which reads those values and sends the callback.
 
-If a member fails, or the chord is cancelled, `receiver.flows.joins` sends a *copy* of the chord task under another
-idempotency key. For the copy, `finish_chord` only tells Celery that the callback has failed or is revoked. After a
-failure, the original stays blocked, so that an operator who retries the member can still complete the chord.
+If all members have ended and one has failed, or if the chord is cancelled, `joins.send_failure` sends a *copy* of the
+chord task under another idempotency key. For the copy, `finish_chord` only tells Celery that the callback has failed or
+is revoked. After a failure, the original stays blocked, so that an operator who retries the member can still complete
+the chord. The original's key belongs to the chord, and does not depend on which member ends last.
 
 Orbit runs only one task for each key. A *step* is what a task's message names to run after it, such as the rest of its
 chain. Its key is derived from that task's key and its own id, so a task that runs twice sends no step twice; see

@@ -67,7 +67,7 @@ def defer_successors(headers: Mapping[str, Any]) -> Iterator[Sequence[Submission
 
     `self.retry()` and `self.replace()` send a message, and then raise an exception. If the task calls them inside its
     own transaction, that exception would roll the message back. If an exception leaves this block itself, the
-    successors are dropped. With our result backend, an ordinary task's successors go to its collector instead.
+    successors are dropped. With our result backend, they go to the task's collector instead.
     """
     successors: list[Submission] = []
     token = _DEFERRED_SUCCESSORS.set((headers, successors))

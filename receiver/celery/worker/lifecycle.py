@@ -10,7 +10,8 @@ them. `lanes` is the pool of connections to the application's database.
 
 The signals come in this order:
 
-1. In the constructor: `celeryd_init`, those for logging, and `celeryd_after_setup`.
+1. In the constructor: `celeryd_init`, `worker_init`, those for logging, and `celeryd_after_setup`. With child
+   processes, `worker_before_create_process` follows.
 2. On entering `serving`, after the bootsteps have started: `worker_ready`.
 3. When the drain begins: `worker_shutting_down`.
 4. On leaving `serving`, after the bootsteps have stopped: `worker_shutdown`.

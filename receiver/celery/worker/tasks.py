@@ -11,7 +11,8 @@ A task with the option `exactly_once=True` (which is not the decorator `@once`) 
 the message as the result, and the task's own function, its *body*, runs in the transaction that stores this result.
 
 Orbit, the task server, gives a task only to a worker that has registered the task's handler name and *version*. So we
-use versions for routing. For a task `shop.charge` and a Celery queue "mail", these handlers are registered:
+use versions for routing: `version_for_queue` encodes the name of a Celery queue in one. For a task `shop.charge` and a
+Celery queue "mail", these handlers are registered:
 
 | for                                            | handler name        | version      | in workers of   |
 | ---------------------------------------------- | ------------------- | ------------ | --------------- |
