@@ -3,8 +3,8 @@
 A task's definition gives it a `queue_name`, and `App.queues` has the names that a process serves. These are not the
 queues of the task server Orbit, which has no field for them.
 
-Orbit routes a task by its *handler*, which here means the task's name in Orbit, and by its *handler version*, a free
-text. A worker tells Orbit which pairs of them it can run. So to serve only "mail", a worker registers only the handlers
+Orbit routes a task by its *handler*, which here means the task's name in Orbit, and by its *handler version*, a short
+name. A worker tells Orbit which pairs of them it can run. So to serve only "mail", a worker registers only the handlers
 of the tasks whose `queue_name` is "mail".
 """
 

@@ -11,9 +11,9 @@ On the connection that holds the lock, the leader also runs the *commit watch* (
 the server's next COMMIT. This module and the relay's loop are two asyncio tasks, which take turns through `PollTimer`:
 
 1. `watch.wait` returns, because somebody has committed.
-2. `PollTimer.notify_commit` wakes the relay, and blocks while that polls and sends rows. The watch is then *held*
-   (`holds_watch`): it is still switched on (`is_watching`), but no statement is running.
-3. When the relay goes back to sleep, `release_watch` lets `notify_commit` return, and the next wait begins.
+2. `PollTimer.notify_commit` wakes the relay, and blocks while that polls. The watch is then *held* (`holds_watch`): it
+   is still switched on (`is_watching`), but no statement is running.
+3. Usually once a poll has found no rows, `release_watch` lets `notify_commit` return, and the next wait begins.
 
 A *lane* is a MySQL connection, and the *allowance* limits how many of them this process keeps open. `allowance.crowded`
 means that the server has run out of them.

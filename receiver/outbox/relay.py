@@ -271,8 +271,9 @@ class Relay:
     async def _queues_with_one_sender(self) -> set[str]:
         """Return the values of `queue_id` whose rows need no claim, because only one RECEIVER_NAME can send them.
 
-        The list of receivers is cached for GROUP_S. That is safe, because a newly started receiver leaves the leader's
-        rows alone for longer than that.
+        The list of receivers is cached for GROUP_S. A newly started receiver usually leaves the leader's rows alone for
+        longer than that. But if it has work of its own (`has_own_work`), it claims the due rows at once, and these can
+        include one that the leader has sent without a claim and not yet marked.
         """
         if (now := time.monotonic()) >= self._receiver_queues_expire_at:
             self._receiver_queues = await self._outbox.receiver_queues()

@@ -6,8 +6,8 @@ deleted, because a receiver's account need not have the privilege DELETE. The mo
 name and its encoding.
 
 The calls run in the caller's transaction, so a value commits together with the rows that it describes, and the caller
-decides what to lock, and in which order. Two functions take a `lane` instead, which is a managed MySQL connection, and
-run a transaction of their own on it.
+decides what to lock, and in which order. A transaction that stores events reads its values without a lock. Two
+functions take a `lane` (a managed MySQL connection) instead of a transaction, and only read on it.
 
 This module also defines a few values itself. Two are times that explain why an old *event*, a task's result from Orbit,
 is missing from the inbox table, so that it is not taken for lost:

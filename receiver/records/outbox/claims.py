@@ -9,8 +9,8 @@ runs a relay, which repeats these steps:
    so it cannot miss a row that commits late.
 3. After that request, `record_outcomes` stores each row's next state.
 
-Sending a row twice does no harm, because Orbit recognises its idempotency key. So if a claim or its outcome is lost,
-the rows simply become due again. There are two variations:
+If a claim or its outcome is lost, the rows become due again. Orbit recognises their idempotency keys, as long as the
+same application in Orbit sends them again. There are two variations:
 
 - To spare the database, the relays of a queue elect a *leader*, and only that one polls eagerly. It can skip step 2 for
   the few rows that its poll has read, which saves a COMMIT; see `receiver.outbox.unclaimed`.

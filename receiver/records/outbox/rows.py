@@ -240,8 +240,8 @@ class Outbox:
         """Return by how many seconds the most overdue of these waiting rows is late.
 
         A row is late by its age, less its task's delay (up to an hour), because the relay sends undelayed tasks first.
-        A row that a relay is sending, which may take LEASE_S, is not late. Both only hold while the relay works: if it
-        has submitted nothing for five minutes (since `sent_at`), every row of that age is at least five minutes late.
+        A row that a relay is sending, which may take LEASE_S, is not late. But any row is at least as late as the
+        time since the last submission (`sent_at`), up to its age, so that a relay that has stopped is noticed.
         """
         sent_at = await self._nth_latest_submission(queue_id, skipped=0) or datetime.min  # noqa: DTZ901 - the columns have no zone
         now = await self.now()
