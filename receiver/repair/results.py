@@ -49,15 +49,16 @@ async def retry_results(
 ) -> set[str]:
     """Have a worker try each of these results once more, also a discarded one. Safe to repeat.
 
-    Return the deliveries whose results will be tried, or are stored. A delivery that is only *counting down*, because
-    its task's function has asked to be called again after a delay, is left alone.
+    Return the deliveries whose results will be tried, or are stored. One that is only counting down is left alone.
 
     Who makes the try depends on the delivery:
 
     - PENDING: Orbit sends it again anyway. It is not hurried, because Orbit can only hurry all with the same cause.
     - EXPIRED: Orbit is asked for one more attempt.
     - Any other that is not stored: a retry is requested in its quarantine entry, and a receiver tries the copy there.
-      The same goes for any result whose entry is DISCARDED, because a receiver only stores such an event on request.
+      Orbit cannot make this try, because it never sends a discarded or acknowledged delivery again.
+
+    A result whose entry is DISCARDED always gets that request, because a receiver does not store its event otherwise.
     """
     deliveries = await find_deliveries(client, subscription_id, delivery_ids)
     states = await quarantine.read_states(delivery_ids)

@@ -160,10 +160,11 @@ class ReplayHandler(Handler):
     async def invoke(
         self, transaction: Transaction, events: Sequence[Event], waiting: list[CallScope], *, undoable: bool = False
     ) -> None:
-        """Call the function. If it has had this result before, the tasks that it submits are not sent to Orbit.
+        """Call the function. If it has had this result before, the tasks that it submits without a key are held back.
 
-        Orbit may have run them already. `REPLAYED_TASK` makes the outbox hold their rows back, and after the replay,
-        `compare_derived_tasks` looks for each in Orbit, and leaves those that it does not find to an operator.
+        Their keys are derived from the event, and Orbit may have run the same work already. `REPLAYED_TASK` keeps the
+        outbox from sending their rows. After the replay, `compare_derived_tasks` looks for each in Orbit, and leaves
+        those that it does not find to an operator. A task with an explicit key is sent as usual.
         """
         token = REPLAYED_TASK.set(events[0].task_id if events[0].event_id in self._acknowledged else None)
         try:
@@ -285,7 +286,7 @@ class Replay:
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None  # the first error has ended the other task
         if not dry_run:
-            # The tasks that the handler has submitted again were held back; see `ReplayHandler.invoke`.
+            # The tasks that the handler has submitted again without a key were held back; see `ReplayHandler.invoke`.
             held, changed = await compare_derived_tasks(self._client, self._side_lanes)
             self.counts.held_tasks += held
             self.counts.changed_tasks += changed

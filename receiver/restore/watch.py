@@ -45,7 +45,8 @@ class LossWatch:
     - `before` runs first. It can end the round by raising an exception, as when a restore forbids storing.
     - `on_complete` runs if the check has compared all acknowledged events, and none is missing. A check can also stop
       before the newest ones, which it leaves to the next round. Then neither this nor `on_loss` runs.
-    - `on_loss` runs if some are missing. It pauses the receiver if a restore is the cause, and can end the round too.
+    - `on_loss` runs if some are missing. If the receiver has a handler, and a restore is the cause, it pauses the
+      receiver, and ends the round.
     - `repair` replays the missing events. It gets a callback, with which it can let `start` return early. It is None if
       automatic replays are switched off, and the loss is then only reported.
 

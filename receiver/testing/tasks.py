@@ -262,7 +262,7 @@ async def _run_attempt(
         await ended.wait()
     finally:
         threads.close()
-    # `judge` turns the way in which the function has ended into a worker's report. `Withdrew` means that
-    # it has raised WorkerCancelled, and `asks` that the worker would then ask Orbit to cancel the task. Here, that
-    # request counts as granted. The None says that nobody has told the attempt to stop.
+    # `judge` turns the way in which the function has ended into a worker's report. `Withdrew` means that it has raised
+    # WorkerCancelled, and `asks` that the worker would then ask Orbit to cancel the task. Here, that request counts as
+    # granted. The None says that nobody has told the attempt to stop.
     return judge(call.outcome, None, asked=isinstance(call.outcome, Withdrew) and call.outcome.asks), errors

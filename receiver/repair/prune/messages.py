@@ -3,7 +3,7 @@
 Their age is measured by the database's clock. This works without Orbit.
 
 The rows are deleted in batches. A batch skips locked rows (SKIP LOCKED), so it cannot be part of a deadlock. An open
-transaction can have locked a row, for example after a late duplicate of its message. The next pruning deletes that row.
+transaction can have locked a row, for example after a late duplicate of its message. That row stays until a later pass.
 """
 
 from __future__ import annotations

@@ -73,8 +73,9 @@ class _Run(NamedTuple):
 def may_write_receipts() -> bool:
     """Whether the application uses `once` or `first_time`, judged by whether this process has imported their modules.
 
-    Both write receipts when a task calls them. The receiver never imports them by itself, so only the application's
-    code can have done that. If it has, and the account may not read the receipts, the retention job deletes no tasks.
+    In a task, `once` writes receipts, and so does `first_time` without a `source`. The receiver never imports these
+    modules by itself, so only the application's code can have done that. If it has, and the account may not read the
+    receipts, the retention job deletes no task's rows.
     """
     return "receiver.receipts.decorator" in sys.modules or "receiver.dedup.function" in sys.modules
 

@@ -6,8 +6,8 @@ the event has no key, its subject is the task itself. MySQL's table has no index
 temporary SQLite file, which needs little memory.
 
 An event is *due* if it was stored before the run began. Subjects are processed in the order in which their last due
-events were stored. A subject's *turn* is the text by which it sorts in this order. An event that a
-receiver stores during the run is added as not due, so that its subject is processed with its newest result.
+events were stored. A subject's *turn* is the text by which it sorts in this order. An event that a receiver stores
+during the run is added as not due, so that its subject is processed with its newest result.
 """
 
 from __future__ import annotations

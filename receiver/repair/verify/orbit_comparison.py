@@ -53,8 +53,8 @@ async def compare_inbox(
     """Find events that are not stored, then views that disagree with Orbit. Yield the faults page by page.
 
     Events that an operator has discarded or pruned need not be stored. A page of deliveries is read before the inbox,
-    so an event that is stored meanwhile causes no fault. `check` knows which absent events are not
-    lost, and which are lost for good. Raises OrbitError and NotCommitted.
+    so an event that is stored meanwhile causes no fault. `check` knows which absent events are not lost, and which are
+    lost for good. Raises OrbitError and NotCommitted.
     """
     # This request only tests whether Orbit can list its old events. If it is too old for that, the answer is None.
     old_events_page = await none_if_unsupported(client.list_replay(subscription_id))

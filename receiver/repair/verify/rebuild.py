@@ -10,7 +10,7 @@ differs from its event or has a wrong count, or an event is wrongly marked as no
 One page takes up to two transactions: one writes its views, and one corrects its counts. Like a receiver's transaction,
 they lock rows of the inbox before rows of the views, each in the order of their keys, so they do not deadlock with it.
 If a receiver has changed one of the rows since they were read, the transaction changes nothing. The next *pass* over
-the tables then reads them again. Passes repeat until one finds nothing to repair.
+the tables then reads them again. Passes repeat until one finds nothing to repair, at most MAX_PASSES times.
 
 The inbox is not trusted blindly, and no row is deleted:
 
