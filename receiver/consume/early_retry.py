@@ -253,7 +253,7 @@ class EarlyRetry:
         return decision_by_event
 
     async def _is_paused(self) -> bool:
-        """Whether the subscription is paused. Nothing may be stored then, so this is checked before each try."""
+        """Whether the subscription is paused. Nothing may be stored then, so each kind of retry checks this first."""
         return not (await self._client.get_subscription(self._subscription_id)).enabled
 
     async def _make_due(self, cause: str | None) -> None:

@@ -212,7 +212,7 @@ async def consume(
         recovery = Recovery(client, lanes, settings, admission, fence, queue.health, check_tables)
         # In each round, the watch first lets `before_check` pause the receiver if storing is forbidden, and then looks
         # for acknowledged events that the database lacks. If there are some, `check_loss` pauses the receiver if a
-        # restore is running, and otherwise `replay_missing` fetches them from Orbit again.
+        # restore is running. Otherwise, `replay_missing` fetches them from Orbit again, if the settings allow that.
         loss_watch = LossWatch(
             loss_check,
             lanes,

@@ -18,6 +18,9 @@ such as a redirect. The forms of `change_tasks` have these fields, besides the c
     all                 instead of refs, asks for a bulk change of all tasks that meet the conditions
     first, last         the range of time of a bulk change, which the confirmation page fixes
     total               the number of tasks on the confirmation page, if it could count them all
+    back, of            the page to return to
+    confirmed           says that the operator has confirmed the action
+    outcome, value      for resolve, the declared outcome and its value, with a `note`
     from                the cursors at which a bulk change continues
     changed, stopping   how many tasks it has affected so far
 """

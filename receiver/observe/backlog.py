@@ -9,7 +9,8 @@ the text with which a receiver has reported its last failure. The cause RETRYING
 later retry itself. So such deliveries do not count as failing or as behind.
 
 The receiver also copies an event that it refuses into its *quarantine*, a dead-letter table in its own database. An
-operator can *discard* the event there, which means to give it up. Orbit does not know that until the next attempt.
+operator can *discard* the event there, which means to give it up. Its delivery is normally discarded in Orbit too, but
+stays in the backlog if that has failed, as it does while a receiver is trying the event.
 """
 
 from __future__ import annotations

@@ -77,7 +77,7 @@ class Monitor:
     lanes           the pool of MySQL connections
     database        knows whether storing has an outage, and which events are in doubt; kept as `self.health`
     tally           counts the events by their outcomes, and knows whether the user's handler keeps failing
-    mistakes        counts the handler's writes outside of their event's transaction
+    mistakes        counts the handler's misuses, such as a write outside of its event's transaction
     draining        is set when the receiver has been told to stop
     count_waiting   counts the due tasks of each queue name
     """

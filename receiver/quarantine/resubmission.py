@@ -83,6 +83,7 @@ async def _submit(tx: Transaction, event: Event, task: Task[Any, Any, Any], payl
     """
     labels = dict(event.labels)
     if event.key:
+        # The new task has a new key, and carries the old one in a label, unless it already has too many labels.
         has_room = len(labels.keys() | {successors.RESUBMITTED_KEY_LABEL}) <= LABELS_MAX
         if has_room:
             labels.setdefault(successors.RESUBMITTED_KEY_LABEL, event.key)

@@ -14,6 +14,7 @@ tasks that were submitted during the scan. Thus a task that was live at the star
 is, or it has ended without any.
 
 The scan only collects idempotency keys. `read_messages` gets each message from the outbox row with that key.
+`receiver.repair.prune.chords` says why the messages must be searched, and not the chord's own rows.
 """
 
 from __future__ import annotations
