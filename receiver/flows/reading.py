@@ -12,9 +12,15 @@ matter here:
 Nothing here writes. However many joins there are, a statement reads a bounded number of rows: flows are counted up to
 MAX_ROWS, and a report normally gives details for only the first MAX_NAMED.
 
-The join of a task with `after` does not exist from the start. The receiver *checks* blocked rows periodically, and the
-first check creates it. A lost chord has a join, but no blocked row. A row or join with the queue `NO_QUEUE` names none,
-and belongs to the only queue that has a receiver in the database.
+The join of a task with `after` does not exist from the start. The receiver *checks* blocked rows periodically (in
+`receiver.flows.checks`), and the first check creates it. A lost chord has a join, but no blocked row.
+
+An *announcement* is an internal task, with a handler in ANNOUNCEMENTS, that we send on Celery's behalf. There are two
+kinds. A chord's blocked row is one: once released, it sends the chord's body, also called its callback. The other kind
+tells Celery of a task's end that Celery has not seen itself, such as a crash.
+
+Several of Orbit's queues can share the database, so rows and joins have a `queue_id`. It is NO_QUEUE, the empty string,
+if the sender did not say which queue it meant. This module treats those as belonging to the reader's own queue.
 """
 
 from __future__ import annotations
@@ -125,8 +131,9 @@ class FlowOverview(NamedTuple):
     """The flows that have not finished. Each kind is counted up to a limit, and the newest are first.
 
     `held` are the tasks with `after` that need an operator, `failed` the chords with a failed member, and `lost` those
-    whose members have finished without a chord. `unchecked_s` says for how long the check of a blocked row is overdue;
-    see `checks`. `has_tables` is False if the tables for joins are missing, so that no row can be checked.
+    whose members have finished without a chord. `unchecked_s` says by how many seconds the receiver is late with
+    its periodic check of a blocked row. `has_tables` is False if the tables for joins are missing, so that no row can
+    be checked.
     """
 
     waiting: int = 0
@@ -138,7 +145,10 @@ class FlowOverview(NamedTuple):
 
 
 class FlowReader:
-    """Reads flows for the commands and pages of one queue's receiver. It reports the flows of all queues.
+    """Reads flows for the commands and pages of the receiver of the queue `queue_id`.
+
+    Only `lost`, and `find` when it searches by a callback's id, are limited to that queue. All else covers every queue
+    in the database. So `overview` has the waiting, held and failed flows of all queues, but only this one's lost ones.
 
     The methods raise NotCommitted, and are safe to cancel. Without the tables, they find no join.
     """
@@ -200,9 +210,9 @@ class FlowReader:
         """Return the flows of the blocked rows with these keys, with their names, but without their members."""
         rows = (await self._fetch_names(keys)).values()
         ids = [row.join_id for row in rows]
-        # A chord's blocked row is an internal task that sends the callback, so its handler is one of ANNOUNCEMENTS. Its
-        # message normally has the chord's id, which gives `join_id`. But a large message is stored outside of the row.
-        # `row.chord` is then None, and the join must be searched by the row's key.
+        # A blocked row that is an announcement is a chord's. Its message normally has the chord's id, which gives
+        # `join_id`. But a large message is stored outside of the row. `row.chord` is then None, and the join must be
+        # searched by the row's key.
         large_chord_keys = [row.key for row in rows if row.handler in ANNOUNCEMENTS and row.chord is None]
         states = (JoinState.WAITING, JoinState.HELD, JoinState.FAILED)
         joins = await if_migrated(lookups.fetch_by_ids_or_keys(self._rows, ids, large_chord_keys, *states))
@@ -268,9 +278,8 @@ class FlowReader:
         `FAILED_STEPS` finds the task whose outcome has written the member's state. It returns the member's id and
         Celery state, and that task's id, key and error code.
 
-        That task can be an *announcement*: an internal task that tells Celery of an end that Celery has not seen
-        itself, such as a crash, or that sends the callback of an inner chord. The error code that matters is then the
-        one that it has announced. The member's state becomes
+        That task can be an announcement of either kind: of a step's end, or of an inner chord's callback. The error
+        code that matters is then the one that it has announced. The member's state becomes
 
         - DISCARDED if the task's function has raised an exception while its result was being stored, and was given up;
         - CANCELLED if the task was revoked or has expired, or if the member is a cancelled inner chord;

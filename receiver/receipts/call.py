@@ -19,10 +19,24 @@ An attempt is one execution of the task by a worker. It must stop if the task is
 example. `Run`, the state that the attempt's calls of `once` share, checks that before each call of the function and
 before each COMMIT.
 
-A task with several calls of `once` gives each a `key`, and each is then a *step* with a receipt of its own. Calls
-without a key normally share one receipt, so that a deploy can rename the function. The user can also pass `content`,
-the data that the call works on. A receipt's *note* is a second row, with the digest of that data and, without a key,
-the function's name. By it, a later attempt checks that it is skipping the same work.
+A task with several calls of `once` gives each a `key`, and each is then a *step* with a receipt of its own. The user
+can also pass `content`, the data that the call works on. A receipt's *note* is a second row, with the digest of that
+data and, without a key, the function's name. By it, a later attempt checks that it is skipping the same work.
+
+A task has just one receipt for calls WITHOUT a key, whatever their function, so that a deploy can rename the function.
+Suppose that `charge()` is called without a key, and an earlier attempt has committed that receipt. The first row that
+fits applies:
+
+| the receipt is that of | and                                                                   | `charge()` |
+| ---------------------- | --------------------------------------------------------------------- | ---------- |
+| `charge()`             |                                                                       | is skipped |
+| `record_failure()`     | that was called in an `except` block, or after `charge()` rolled back | runs       |
+| `reserve()`            | `charge()` is in an `except` block, or follows another one's rollback | runs       |
+| `reserve()`            | the task or an operator asked for a retry; `reserve` is still defined | runs       |
+| `bill()`               | anything else, as when a deploy has renamed `bill` to `charge`        | is skipped |
+
+Where it runs, it gets a key made from its name, and so a receipt of its own, by which later attempts skip it. The last
+row logs a warning, because the rename is only assumed: it also applies after a crash, even if `bill` is still defined.
 """
 
 from __future__ import annotations
@@ -96,7 +110,8 @@ class OnceCall:
     exists. Around it, `_commit_with_retries` calls the function whenever none exists, at most MAX_CALLS times. Both end
     with a committed receipt, and `call_or_skip` then asks who has written it. The first case that fits applies:
 
-    - A function that does other work, if neither call has a key: this call starts again, with a generated key.
+    - Another function, in a row of the module's second table that says "runs": this call starts again, with a key made
+      from its function's name. The two rows about a failure also apply to a receipt of this same attempt.
     - Another attempt: the function is skipped, and the stored value is returned. Other `content` is an error.
     - This call, even if the answer to its COMMIT was lost: the function's own value is returned.
     - An earlier call in this attempt: the task has used one key twice, or made two calls without one. That is an error.
@@ -107,6 +122,8 @@ class OnceCall:
     ) -> None:
         self._run, self._transaction, self._function = run, transaction, function
         self._key, self._note = key, note
+        # `step` is the receipt's id within its task. `run.scope` is hashed into it to tell apart two tasks with the
+        # same idempotency key. Outside of Celery, it is the task's name and the digest of its payload.
         self._step = receipts.step_of(run.scope, key)
         self._parameters = run.columns | {"step": self._step, "value": None} | note.columns(self._step)
         """The parameters of the statements about this call's receipt."""
@@ -125,6 +142,8 @@ class OnceCall:
 
     def call_or_skip(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Return the function's value, from a call that has committed now or in an earlier attempt."""
+        # This raises if Orbit is too old to send the task's idempotency key, under which receipts are stored, or if we
+        # are in a hook of a failed Celery task, whose receipt would make a retry skip the task's work.
         self._run.check_can_have_receipt()
         if self._transaction.is_open:
             raise self._usage_error(
@@ -153,11 +172,8 @@ class OnceCall:
                 " can be neither skipped nor repeated; check its rows, move that statement out, and send a new task"
             )
 
-        # If the receipt without a key names another function, that may be this one before a rename, or other work. Say
-        # that `charge()` was rolled back, and the task then committed `record_failure()`: a retry must still charge.
-        # `separate_key` takes it for other work, and returns a key, in two cases:
-        # - one of the two calls has followed a failure (it was in an `except` block, or after another one's rollback);
-        # - the task or an operator has asked for this retry, and the other function still exists.
+        # `separate_key` implements the module's second table. It returns the generated key for the rows that say
+        # "runs", and otherwise None, as it does for every call that has a key.
         is_from_this_attempt = receipt.attempt_id == self._run.context.attempt_id
         is_retry = self._run.is_retry and not is_from_this_attempt
         if separate_key := self._note.separate_key(self._stored_note, is_retry=is_retry):
@@ -190,7 +206,7 @@ class OnceCall:
                     return self._commit_with_retries(args, kwargs)
                 except BaseException as error:
                     if not self._key:
-                        # The next function without a key then counts as following a failure; see `call_or_skip`.
+                        # The note of the next function without a key then says that it follows a rollback.
                         self._run.failed_without_key.add(identity_of(self._function))
                     self._handle_stop(error)
                     raise
@@ -388,7 +404,10 @@ class OnceCall:
         return receipts.Receipt(*row)
 
     def _receipts_of_other_attempts(self) -> Iterator[list[tuple[str, str]]]:
-        """Yield pages of steps with their stored values, for the cache that lets later steps skip without a query."""
+        """Yield pages of steps with their stored values, for the cache that lets later steps skip without a query.
+
+        The query SHORT_VALUES leaves out values of more than 1 KiB. Such a step finds its receipt by its own INSERT.
+        """
         after = ""
         while True:
             rows = self._transaction.fetch(receipts.SHORT_VALUES, self._parameters | {"after": after})

@@ -1,8 +1,14 @@
 """Ask Orbit which events it can still deliver.
 
-An event is a task's result. Orbit, the task server, tracks its sending to each subscriber in a *delivery*. The inbox,
-the receiver's table of events, recognises a repeated delivery by the stored event. So pruning, the deletion of old
-rows, must not delete an event that can still arrive again. The *horizon* is this boundary.
+An event is a task's result. Orbit, the task server, tracks its sending to each subscriber in a *delivery*, which is
+PENDING (waiting to be sent), LEASED (being processed), EXPIRED (given up until an operator has it sent again),
+acknowledged or discarded. The inbox is the receiver's table of events. The *horizon* limits two ways of pruning it:
+
+- `receiver prune` only cuts the return values out of old events. Their ids and digests stay, so the inbox still
+  recognises a duplicate. It only spares the events whose deliveries are unfinished: PENDING, LEASED or EXPIRED.
+- `receiver prune --tasks` deletes whole events, after which the inbox cannot recognise a duplicate. So it spares every
+  event for which Orbit still has a delivery, in any state. Orbit does not resend an acknowledged event by itself, but
+  `receiver replay` can fetch it, and a restore of Orbit from a backup can undo the acknowledgement.
 
 *Retention* is the periodic pruning that also deletes the tasks in Orbit. A *handler* is the application's function that
 is called for each new event.
@@ -28,14 +34,11 @@ CLOCK_MARGIN: Final = timedelta(hours=1)
 
 
 class Horizon(NamedTuple):
-    """What Orbit can still deliver to any subscription of the queue.
+    """What Orbit can still deliver to the client's subscriptions.
 
-    `pending` is the time of the oldest PENDING delivery, and limits `receiver prune`, which cuts the return values out
-    of old events. `oldest` is that of the oldest delivery in any state, and limits `receiver prune --tasks`, which
-    deletes whole events. Each is None if there is no such delivery.
-
-    `leased_or_expired` has the event ids of LEASED deliveries, which a consumer is processing now, and of EXPIRED ones,
-    which an operator can have sent again.
+    `receiver prune` stops at `pending`, the time of the oldest PENDING delivery, and also skips the event ids in
+    `leased_or_expired`. `receiver prune --tasks` stops at `oldest`, the time of the oldest delivery in any state. Each
+    time is None if there is no such delivery.
     """
 
     pending: datetime | None
@@ -44,10 +47,11 @@ class Horizon(NamedTuple):
 
 
 async def read_horizon(client: OrbitClient) -> Horizon:
-    """Read the horizon of all subscriptions that the application has on its queue. Safe to cancel.
+    """Read the horizon of all subscriptions that the client can see. Raises OrbitError. Safe to cancel.
 
-    Raises OrbitError, and RepairRefused if the application has no subscription. The stored events then came through
-    another application's subscription, which these credentials cannot see.
+    Credentials belong to one *application*, an account in Orbit, and only see its subscriptions on their queue. If they
+    see none, they are not those that the inbox was filled with. An empty horizon would then let pruning delete events
+    that Orbit can still deliver, so this raises RepairRefused.
     """
     subscriptions = (await client.list_subscriptions()).subscriptions
     if not subscriptions:
