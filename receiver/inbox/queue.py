@@ -23,15 +23,19 @@ The rules for groups are:
 2. The events of one task are stored one after the other, in the order in which they arrived.
 3. An event has a low priority if it was delivered before, must run alone, or is of a task whose name (its *type*) the
    handler does not know. Such events share no transaction with the others, and get at most half of the transactions.
-4. If a call of the handler is stuck, as on a row that a batch job has locked, other events may need locked rows too,
-   and each would hold up a transaction. So the other events of normal priority in the queue get a *short try*: a call
-   that takes unusually long is interrupted, and its event is normally released, to wait in Orbit.
-5. After a deadlock, there is one transaction at a time for a while.
-6. A queue that is `in_order` runs one transaction at a time, and no event overtakes another that is still undecided.
+4. After a deadlock, there is one transaction at a time for a while.
+5. A queue that is `in_order` runs one transaction at a time, and no event overtakes another that is still undecided.
+
+A handler can get stuck, as on a row that a batch job has locked. Its event is then *blocked*: when the lock's timeout
+ends the try, the event is released, so that it waits in Orbit and holds up nothing here. Other events may need locked
+rows too, and each would wait for that timeout. So those in the queue at that moment get a *short try*: their calls are
+interrupted as soon as they take unusually long, and they count as blocked too. A blocked event only stays in the queue
+if it has no lease, may be stored already, or would be overtaken by a later event of its task.
 
 A failed try has one of these exceptions as its verdict:
 
-- `EventRefused`: the event itself is the cause, as when the handler raises for it, or it conflicts with a stored one.
+- `EventRefused`: the event itself is the cause, and gets `Release`. The handler has raised for it, it conflicts with a
+  stored event, or an operator has discarded it (`Discarded`).
 - `CommitUnconfirmed`: the COMMIT got no answer. The event is then *in doubt*: it may or may not be stored.
 - `NotCommitted`: any other failure of the database. This try has certainly not stored the event. The queue also
   creates one for a try that was cancelled before its COMMIT or never began, with `Kind.RETRY` (temporary) and
@@ -104,12 +108,12 @@ class Entry(RetryState):
     These fields of `RetryState` matter here:
 
     - `deadline` is the end of the lease.
-    - `epoch` counts how often Orbit has leased the event: 1 at its first delivery. It is 0 for an event that has not
-      come with a delivery, as in `InboxQueue.apply`, and so has no lease.
-    - `attempt` counts the deliveries too, but Orbit limits it, and a `Release` can leave it unchanged.
+    - `epoch` counts all deliveries of the event. It is 0 for an event without a lease, as in `InboxQueue.apply`.
+    - `attempt` only counts those that Orbit charges to the event's limit. A blocked event is not charged, so after two
+      such releases, it arrives with epoch 3 and attempt 1.
     - `tries` counts the event's own database failures since it was put into this queue.
     - `largest_group` limits the size of its next group, where 1 means alone.
-    - `short_try` (rule 4) and `in_doubt` are explained in the module's docstring.
+    - `short_try` and `in_doubt` are explained in the module's docstring.
     """
 
     event: Event
@@ -354,8 +358,8 @@ class InboxQueue:
         """Return the object that calls the handler for this group and times the calls, or None without a handler."""
         if self._store.on_result is None:
             return None
-        # `short_try_s` returns the time after which an event's call is unusually long (rule 4). It comes from the sizer
-        # for the normal priority.
+        # `short_try_s` returns the time after which an event's call is unusually long. It comes from the sizer for the
+        # normal priority.
         short_s = self._sizers[False].short_try_s if all(entry.short_try for entry in group) else None
         return HandlerCalls(self._store.on_result, deadline, grouped=len(group) > 1, short_s=short_s)
 
@@ -409,19 +413,11 @@ class InboxQueue:
         waiting_task_ids = {entry.event.task_id for entry in self._waiting}
         if calls is not None and calls.was_stuck(error):
             for entry in (*group, *self._waiting):
-                # Rule 4. A sole suspect is the stuck event itself, and not one of those behind it.
+                # A sole suspect is the stuck event itself, and not one of those behind it.
                 entry.short_try = not entry.low_priority and suspects != {entry.event.event_id}
         results = []
         for entry in group:
-            # From `suspect`, `decide` chooses the size of the entry's next group, until the failing event is alone.
-            suspect: int | None
-            if not suspects:
-                suspect = None  # no call of the handler was running, so any event of the group can be the cause
-            elif entry.event.event_id in suspects:
-                suspect = len(suspects)  # the event was one of so many in the failed call, and these are split in half
-            else:
-                suspect = 0  # the failed call was for other events, so this one keeps its group size
-            # `decide` keeps a blocked event here if a later one of its task waits, which would overtake it (rule 2).
+            suspect = _count_fellow_suspects(entry, suspects)
             has_later_event = entry.event.task_id in waiting_task_ids
             results.append(TryResult(error, group_size=len(group), suspect=suspect, has_later_event=has_later_event))
         self._decide(group, results)
@@ -494,6 +490,18 @@ class InboxQueue:
             # This event itself was refused, so its outcome is known, and `health` stops listing it as in doubt.
             self.health.record_settled([entry.event.event_id])
         return failure
+
+
+def _count_fellow_suspects(entry: Entry, suspects: set[str]) -> int | None:
+    """Return among how many events the cause of a failure is to be sought, as far as this entry is concerned.
+
+    `decide` uses it to shrink the next groups until the failing event is alone. If the handler was called for events 1
+    to 4 of a group of ten, these get 4, and are tried in pairs. The other six get 0: they are innocent, and stay
+    together. If no call was running, all ten get None, because any of them can be the cause.
+    """
+    if not suspects:
+        return None
+    return len(suspects) if entry.event.event_id in suspects else 0
 
 
 def _log_retry(entry: Entry, failure: CommitUnconfirmed | NotCommitted, delay_s: float) -> None:
