@@ -89,7 +89,7 @@ async def load_under_receiver(receiver, variables, results, monkeypatch):
     return run
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_it_pauses_although_the_fence_was_not_raised_since_the_dump(load_under_receiver):
     await load_under_receiver(0, "as in the dump")
 

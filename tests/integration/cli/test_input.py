@@ -100,6 +100,7 @@ def test_a_payload_is_read_like_the_other_files() -> None:
         given('{\n  "a": [1, 2,]\n}', None, "payload")
 
 
+@pytest.mark.long
 async def test_commands_take_upper_case_ids_and_warn_of_one_attempt(orbit: Shell, credentials: dict[str, Any]) -> None:
     [queue] = (await orbit("queue", "show", credentials["queue_id"].upper())).lines()
     assert queue["queue_id"] == credentials["queue_id"]

@@ -64,6 +64,7 @@ async def run(environ: dict[str, str], name: str, *arguments: str) -> tuple[int 
         return process.returncode, out.decode(), err.decode()
 
 
+@pytest.mark.long
 async def test_the_retry_prints_the_two_lines_and_the_platform_says_the_same(
     environ: dict[str, str],
 ) -> None:

@@ -57,7 +57,7 @@ def site(dsn):
     return {"SITE_DATABASE": dsn.render(), **chosen}
 
 
-@pytest.mark.long
+@pytest.mark.medium
 async def test_the_sites_own_tests_pass(site):
     _, report = await manage("test", f"{SITE}.jobs.checks", variables=site)
     assert "Ran 29 tests" in report

@@ -117,7 +117,7 @@ def secret(): ...
 """
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_the_start_doctor_and_check_name_near_misses(site, tmp_path):  # noqa: F811
     (tmp_path / "careless").mkdir()
     (tmp_path / "careless/__init__.py").touch()
@@ -157,6 +157,7 @@ assert (encrypts_all(), len(configured_keys()), project_variables()["RECEIVER_RE
 """
 
 
+@pytest.mark.long
 async def test_a_blank_variable_overrides_no_setting_of_django(site):  # noqa: F811
     site.settings = {"RECEIVER_ENCRYPT_ALL": True, "RECEIVER_ENCRYPTION_KEYS": [OLD_KEY], "RECEIVER_RETENTION": "off"}
     await site.run(READ_SETTINGS)

@@ -237,7 +237,7 @@ async def test_a_late_migration_is_noticed_unless_the_subscription_is_paused(sho
     assert ({row["attempts"] for row in rows}, await shop.counted()) == ({8}, dict.fromkeys(tasks, 1))
 
 
-@pytest.mark.long
+@pytest.mark.medium
 async def test_a_receiver_copies_a_discard_in_orbit_to_the_quarantine(shop, monkeypatch):
     monkeypatch.setattr("receiver.consume.early_retry.PROBE_INTERVAL_S", 500)
     await shop.failed_for_hours(2)

@@ -8,6 +8,7 @@ from tests.support.receiver.fixtures.process import cancelled_task, receiver_var
 from tests.support.receiver.handlers import shop_handler
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("errno", [8001, 4013, 6005])  # there: starting, no memory, and a locked row
 async def test_only_the_refused_result_fails(receiver, tmp_path, node, credentials, api, platform_dsn, errno):
     subscription_id = await subscribe(api)

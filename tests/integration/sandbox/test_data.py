@@ -77,7 +77,7 @@ def test_databases_stay_on_the_server_of_the_variable(runs):
             mysql_server(runs.environ, data=data)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_half_a_copy_is_replaced_but_files_of_another_series_are_refused(runs):
     with open_data(runs.folder / "data") as data:
         (data.path / "mysql").mkdir()

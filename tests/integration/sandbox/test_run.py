@@ -113,6 +113,7 @@ def test_without_a_command_the_end_of_the_node_is_an_error_that_says_so(runs: Ru
     runs.nothing_is_left()
 
 
+@pytest.mark.medium
 def test_a_signal_before_everything_is_up_ends_the_start_and_leaves_nothing(runs: Runs) -> None:
     process = runs.start("echo", "never")
     wait_until(lambda: len(runs.processes()) > 1, "the sandbox to start its first process")

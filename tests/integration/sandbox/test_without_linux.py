@@ -30,6 +30,7 @@ sys.exit(run_command(sys.argv[1:], types.SimpleNamespace(environ=dict), signals)
 """
 
 
+@pytest.mark.medium
 def test_a_server_ends_with_its_killed_owner(runs: Runs) -> None:
     runs.take_linux_away()
     owner = runs.launch(sys.executable, "-c", OWNER)
@@ -42,6 +43,7 @@ def test_a_server_ends_with_its_killed_owner(runs: Runs) -> None:
     assert "prctl" in runs.missed()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGHUP, 129), (signal.SIGKILL, -9)])
 def test_all_that_a_command_started_ends_with_the_sandbox(runs: Runs, number: int, status: int) -> None:
     runs.take_linux_away()

@@ -18,7 +18,9 @@ from tabulate import tabulate
 
 from tests.support.checkout import ROOT
 
-SOURCES = sorted([*ROOT.glob("orbit/**/*.py"), *ROOT.glob("receiver/**/*.py")])
+# The sandbox starts these two with `python -S`, which reads no .pth file.
+UNRECORDED = {ROOT / "orbit/sandbox/processes/guard.py", ROOT / "orbit/sandbox/processes/tether.py"}
+SOURCES = sorted({*ROOT.glob("orbit/**/*.py"), *ROOT.glob("receiver/**/*.py")} - UNRECORDED)
 RECORDING = Path(sys.prefix, "recording")
 BASELINE = ROOT / ".cache/coverage"
 

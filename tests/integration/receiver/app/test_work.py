@@ -143,6 +143,7 @@ async def test_the_start_goes_on_after_a_node_has_died(variables, node):
     assert [line["message"] for line in process.log if line["message"] in steps] == steps
 
 
+@pytest.mark.long
 async def test_run_tasks_ends_a_failing_task_as_orbit_does(variables, shop):
     ways = ["raise", "fail", "junk", "raise ok", "retry ok", "retry fail", "raise fail", "retry retry", "raise retry"]
 

@@ -106,6 +106,7 @@ async def test_progress_is_visible_at_once(site, exactly_once, length):
     assert await site.value(site.task(work, bind=True, exactly_once=exactly_once).s()) is True
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("settings", "value"),
     [

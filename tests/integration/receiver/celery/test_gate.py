@@ -117,6 +117,7 @@ async def test_all_that_follows_from_an_id_that_is_used_again_runs(jobs, shop):
     assert set(jobs.lines("ran")) - {"-"} == uses.keys()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("release", ["this", "0.6.0"])
 async def test_all_that_follows_from_revoked_work_is_dropped_next_week(jobs, shop, release):
     await send_all(uses_of(jobs, "reminder-7"))

@@ -22,6 +22,7 @@ async def line_with(process, text):
     return (await process.logged(lambda line: text in line["message"]))[0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("pool", ["--processes", pytest.param("--threads", marks=pytest.mark.long)])
 async def test_logs_are_whole_and_have_celerys_id_and_name(variables, pool):
     report, body = await to_thread(habits.report.delay), await to_thread(habits.body.delay)
@@ -70,6 +71,7 @@ async def test_a_task_can_use_the_event_loop_of_the_import(variables):
         await process.logged(message("the loops work"))
 
 
+@pytest.mark.long
 async def test_the_program_of_a_finished_task_outlives_its_child_and_the_worker(variables):
     await to_thread(habits.starts_program.delay, waits=False)
     async with ReceiverProcess("work", "--max-tasks-per-child", "1", variables=variables) as process:

@@ -39,6 +39,7 @@ async def stdout_of(process):
     return sorted(out.splitlines())
 
 
+@pytest.mark.long
 async def test_a_consumers_probe_runs_and_signals_and_children_are_as_in_celery(work, journal):
     await to_thread(hooked.forks.apply_async, queue="of-this-host")
     async with work("-Q", "celery", CELERY_WORKER_MAX_TASKS_PER_CHILD=1) as process:

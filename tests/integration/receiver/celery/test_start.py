@@ -35,14 +35,14 @@ def test_the_newest_tested_version_is_the_locked_one():
     assert f"\ncelery=={MAJOR}.{MINOR}." in (ROOT / "requirements.lock").read_text()
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize(("minor", "warned"), [(MINOR, []), (MINOR + 10, [f"{MAJOR}.{MINOR + 10}.9"])])
 async def test_only_a_newer_series_of_celery_gets_a_warning(variables, tmp_path, minor, warned):
     async with working(variables | extended_app(tmp_path, OTHER_VERSION.format(MAJOR, minor))) as process:
         assert [line["version"] for line in filter(message("untested version of Celery"), process.log)] == warned
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_a_call_can_name_a_queue_that_only_a_task_of_the_app_declares(variables, shop, tmp_path):
     await to_thread(jobs.add.apply_async, (1, 2), queue="letters")
     async with working(variables | extended_app(tmp_path, TASK_OF_THE_APP), "--queues", "letters"):

@@ -34,6 +34,7 @@ async def ends(shop):
     return sorted((row["name"], row["state"]) for row in rows)
 
 
+@pytest.mark.long
 async def test_only_real_failures_are_open_and_celerys_settings_are_followed_or_named(variables, shop):
     await to_thread(jobs.moody.delay)
     await to_thread(jobs.crash.delay)

@@ -185,7 +185,7 @@ async def test_a_retry_makes_its_deliveries_due_so_that_they_are_acknowledged(sh
     assert await shop.orders() == dict.fromkeys(failed, 1)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 async def test_no_command_applies_a_discarded_result(shop: Shop) -> None:
     failed = await shop.fail("order-1", "order-2", "order-3", "order-4", "order-5", "order-6", "other-1")
     both, without_row, denied, away, in_orbit, wanted, _ = failed.values()
@@ -280,7 +280,12 @@ async def test_1500_failing_results_are_counted_and_can_be_discarded_at_once(sho
         # This makes 2,000 transactions, and gets a sixth of its usual CPU time beside the tests with many workers.
         discard = ("quarantine", "discard", "--cause", cause, "--delivery")
         answer = await shop.ran.one(*discard, variables=shop.variables, within_s=240)
-        assert answer[:3] == (0, "discarded=1500\n", []), answer.said
+        assert (answer[0], answer[2]) == (0, []), answer.said
+        # The receiver goes on trying them, so a delivery can change its state whenever the command lists that state.
+        if missed := 1500 - int(answer[1].removeprefix("discarded=")):
+            assert 0 < missed < 15
+            answer = await shop.ran.one(*discard, variables=shop.variables, within_s=240)
+            assert answer[:3] == (0, f"discarded={missed}\n", []), answer.said
         await shop.tables.sql("DELETE FROM broken")
         (good,) = await shop.results("order-good")
         await shop.until_finished()

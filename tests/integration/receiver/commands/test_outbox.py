@@ -94,6 +94,7 @@ async def test_a_restored_row_is_not_submitted_unasked_if_orbit_may_have_forgott
     assert await application.tasks() == ["kept", "removed"]
 
 
+@pytest.mark.long
 async def test_after_a_restore_of_orbit_only_tasks_without_a_result_come_back(application, ran, api):
     await application.commit("answered", "lost", "known")
     async with application.receiver():
@@ -133,6 +134,7 @@ async def test_retention_explains_an_old_task_with_a_new_row_but_no_new_task(app
     assert (status.objects[0]["outbox_lost_at_least"], "new (charge)" in problem) == (1, True)
 
 
+@pytest.mark.long
 async def test_status_names_the_tasks_that_orbit_has_lost_until_they_are_sent_again(application, ran, api):
     await application.commit("answered", "lost", "known")
     await application.commit("lost-with-queue", queue_id=application.queue_id)

@@ -103,6 +103,7 @@ async def test_a_receiver_added_later_gets_old_results_once_also_after_a_prune(
     assert await orders(receiver) == once | {new: 1}
 
 
+@pytest.mark.long
 async def test_a_time_is_understood_or_refused_and_the_understood_one_is_printed(ran, join):
     in_the_east = datetime.now(UTC) + timedelta(hours=7)
     understood = {
@@ -123,7 +124,7 @@ async def test_an_age_can_be_written_as_people_say_it(ran, join):
     assert answer.said[0].endswith("2 h ago")
 
 
-@pytest.mark.long
+@pytest.mark.medium
 async def test_missing_results_come_back_around_a_failing_handler(ran, join, api, credentials, receiver, platform_dsn):
     earlier = await cancelled_task(api)
     variables = await join()

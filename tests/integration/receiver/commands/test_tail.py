@@ -77,7 +77,7 @@ async def test_it_ends_with_a_signal(receiver: Bench) -> None:
     assert f" outcome=applied event_type=task.succeeded task_id={'c' * 32} task_version=1 event_id={an_id(1)} " in line
 
 
-@pytest.mark.long
+@pytest.mark.medium
 async def test_a_wrong_password_ends_it(ran: Commands, receiver: Bench) -> None:
     variables = variables_without_orbit(receiver.dsns.run)
     variables["ORBIT_RECEIVER_DSN"] = variables["ORBIT_RECEIVER_DSN"].replace("@", "wrong@")

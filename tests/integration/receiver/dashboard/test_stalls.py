@@ -72,7 +72,7 @@ async def test_a_chord_with_an_ignored_member_is_named_until_it_is_repaired_or_g
         await eventually(lambda: status(desk), lambda found: found.get("verdict") == WORKS)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_a_chord_whose_inner_chord_was_given_up_is_named_with_a_command_that_works(desk, ran):
     async def follow(advice):
         command = advice.rpartition("run: receiver ")[2]

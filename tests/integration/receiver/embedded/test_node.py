@@ -59,7 +59,7 @@ async def test_the_node_outlasts_the_drain_if_it_gets_the_signal_too(embedded, t
     assert await embedded.sql("SELECT state FROM orbit_tasks") == [{"state": "SUCCEEDED"}]
 
 
-@pytest.mark.long
+@pytest.mark.medium
 async def test_the_token_is_needed_and_is_left_nowhere(embedded, tmp_path):
     app, report = "tests.support.receiver.apps.node_token_jobs:app", tmp_path / "report"
     for _ in range(2):

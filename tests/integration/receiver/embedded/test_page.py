@@ -108,6 +108,7 @@ async def test_receiver_consume_keeps_its_two_overviews(embedded):
         assert (await client.get("/list")).status_code == 404
 
 
+@pytest.mark.medium
 async def test_every_path_has_the_rules_of_access_of_the_receiver(embedded):
     async with embedded.working("--page", ANY_PORT) as worker:
         await charged(embedded, "paid")
@@ -137,6 +138,7 @@ async def test_the_node_gives_its_pages_only_to_its_parent_and_loads_them_late(e
             await eventually(lambda: imported("jinja2"))
 
 
+@pytest.mark.medium
 async def test_many_visitors_add_one_connection_to_the_node(embedded):
     async with embedded.working("--page", ANY_PORT) as worker, visitor(worker) as client:
         await charged(embedded, "paid")

@@ -143,6 +143,7 @@ async def test_a_row_that_another_receiver_could_send_is_claimed_first(applicati
     assert seen == ([(True, own)] if other == "name" else [])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("answer", ["an id", "no id", "none"])
 async def test_a_task_goes_by_http_unless_the_own_worker_has_submitted_it(application, gate, monkeypatch, answer):
     def offer(*_):

@@ -124,6 +124,7 @@ def test_a_paused_server_can_be_ended(own_mysql: MySQLServer) -> None:
     wait_until_gone(pid)
 
 
+@pytest.mark.medium
 def test_a_package_that_the_archive_did_not_sign_is_refused(tmp_path: Path) -> None:
     nobodys_keys = tmp_path / "keyring.gpg"
     nobodys_keys.touch()
@@ -282,6 +283,7 @@ def fake_mysqld(folder: Path, banner: str) -> Path:
     return folder
 
 
+@pytest.mark.medium
 def test_where_no_way_works_the_error_names_each_and_refuses_mariadb_by_name(tmp_path: Path) -> None:
     folder = fake_mysqld(
         tmp_path / "bin", "mysqld  Ver 10.11.6-MariaDB-0+deb12u1 for debian-linux-gnu on x86_64 (Debian 12)"
@@ -303,6 +305,7 @@ def test_where_no_way_works_the_error_names_each_and_refuses_mariadb_by_name(tmp
     )
 
 
+@pytest.mark.medium
 def test_a_failed_conda_client_is_quoted_and_nothing_is_kept(tmp_path: Path) -> None:
     conda = tmp_path / "conda"
     conda.write_text("#!/bin/sh\necho no network >&2\nexit 3\n")
@@ -324,6 +327,7 @@ def test_mysql_8_0_is_the_oldest_supported_release_from_conda_forge(tmp_path: Pa
         mysql_server({**only_path(tmp_path / "bin", tmp_path / "cache"), **wanted})
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("wanted", ["5.7", "99.1", "latest"])
 def test_another_version_than_the_wanted_one_is_refused(mysql: MySQLServer, wanted: str) -> None:
     with pytest.raises(SandboxError, match=f"ORBIT_SANDBOX_MYSQL_VERSION .*{wanted}"):

@@ -37,6 +37,7 @@ printf 'Suite: resolute\nComponents: main\nDate: %s\nSHA256:\n %s %s %s\n' "$(da
 """
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(not (os.environ.get("CI") or all(map(shutil.which, ("apt-get", "gpg")))), reason="needs apt, gpg")
 def test_mysql_comes_from_a_newer_release_on_the_same_mirror(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     subprocess.run(["sh", "-ec", ARCHIVE], cwd=tmp_path, check=True)

@@ -56,6 +56,7 @@ def pausing(limits):
         return f"{type(error).__name__} {stage}"
 
 
+@pytest.mark.long
 async def test_a_limit_stands_still_in_a_pause_and_holds_again_after_it():
     runner = quick(processes=True, concurrency=2)
     runner.handler("pausing")(pausing)

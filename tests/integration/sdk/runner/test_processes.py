@@ -267,6 +267,7 @@ async def test_a_pipe_and_a_manager_of_multiprocessing_work_in_a_child():
         assert ours.recv() == 7
 
 
+@pytest.mark.long
 async def test_the_programs_of_a_child_end_when_it_is_replaced():
     runner = worker(max_tasks_per_child=1)
     runner.handler("starts")(lambda _: os.posix_spawnp("sleep", ["sleep", "120"], os.environ))

@@ -65,6 +65,7 @@ def fresh_dsn(mysql: MySQLServer) -> Iterator[DSN]:
     mysql.drop_database(made)
 
 
+@pytest.mark.long
 def test_an_empty_database_becomes_a_platform_in_two_commands(fresh_dsn: DSN, tmp_path: Path) -> None:
     dsn_file = tmp_path / "dsn"
     dsn_file.write_text(fresh_dsn.render() + "\n")

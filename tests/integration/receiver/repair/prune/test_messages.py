@@ -153,6 +153,7 @@ async def test_an_open_batch_holds_up_no_new_message_and_no_copy_of_a_young_one(
     assert (removing.result(), await left(receiver)) == (2, {"a", "c", "e", "young"})
 
 
+@pytest.mark.long
 async def test_the_work_follows_the_old_rows_in_small_transactions(receiver, monkeypatch):
     monkeypatch.setattr(messages, "COUNTED_AT_ONCE", 100)
     old, dsn, reads = 3 * BATCH_SIZE + 1, receiver.dsns.admin, {}

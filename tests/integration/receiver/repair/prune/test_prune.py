@@ -219,6 +219,7 @@ async def test_pruning_while_events_arrive_again_and_again(
     assert await problems(receiver) == set()
 
 
+@pytest.mark.long
 async def test_killed_in_the_middle_it_leaves_whole_events_and_the_next_run_does_the_rest(receiver: Bench) -> None:
     for number in range(1, 7):
         await receiver.store().apply(an_event(number, task_id=an_id(number, kind="c"), result="x" * 99))

@@ -151,6 +151,7 @@ async def test_finished_tasks_go_first_then_failed_ones_and_a_review_stays(site,
     assert [key for key, _ in await site.shop.notes()].count("a") == 2, "the key was free again"
 
 
+@pytest.mark.long
 async def test_a_failure_and_a_review_go_with_their_successful_retry(site, monkeypatch):
     monkeypatch.setattr(sweep, "OVERLAP", timedelta(0))
     await site.run(mended="fail", broken="raise")
@@ -166,6 +167,7 @@ async def test_a_failure_and_a_review_go_with_their_successful_retry(site, monke
     await site.assert_no_loss()
 
 
+@pytest.mark.long
 async def test_a_history_whose_row_the_application_has_locked_stays_until_the_next_pass(site, receiver, monkeypatch):
     monkeypatch.setattr(sweep, "OVERLAP", timedelta(0))
     monkeypatch.setattr(removal, "BATCH_SIZE", 1)

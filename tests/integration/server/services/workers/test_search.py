@@ -222,6 +222,7 @@ def statements(monkeypatch):
     return sent
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [ONE_KIND, SPREAD, IN_BURSTS])
 async def test_one_search_serves_many_claims_while_tasks_of_the_same_priority_arrive(shop, statements, number):
     await fill(shop, 500, number, priority="4")
