@@ -67,10 +67,11 @@ __all__ = ["HANDLER_VARIABLE", "Handler", "OnResult", "Transaction", "load_handl
 HANDLER_VARIABLE: Final = "RECEIVER_HANDLER"
 
 _MAX_MOVES: Final = 3
-"""How often `Handler.invoke` repeats a call at most because a function has run in the wrong place.
+"""How often `Handler.invoke` repeats a call at most in order to *move* a function between a thread and the event loop.
 
-An async function runs on the event loop, and any other in a thread. For a wrapper such as a lambda, that choice can
-turn out to be wrong, and the function is then *moved* to the other place; see `running`. Each function moves only once.
+An async function runs on the event loop, and any other in a thread. For a wrapper, that can be the wrong place, which
+only shows in how it fails. For example, `lambda tx, e: gather(...)` raises in a thread, which has no running loop.
+`running.run` recognises such failures, and names the function in `call.misplaced`. Each function moves only once.
 The limit is for a handler that builds a new router in each call, and so has new functions every time.
 """
 
@@ -114,8 +115,9 @@ class Handler:
     def __init__(self, handler: OnResult, mistakes: Mistakes | None = None, reader: str = "") -> None:
         """`mistakes` collects the handler's misuses that are only reported, and do not fail its event.
 
-        `reader` names the consumer. If the handler submits a task without an idempotency key, its key is derived from
-        this name and the event; see `Origin`.
+        `reader` tells apart the consumers that get the same event, and is usually the id of the subscription. If the
+        handler submits a task without an idempotency key, one is derived from `reader` and the event's id, which make
+        up the call's `Origin`. So if the event is replayed after a restore, that task is not created a second time.
         """
         self._reader = reader
         self._target = handler if isinstance(handler, Router) else UserFunction(handler)
@@ -152,8 +154,8 @@ class Handler:
         caller then starts the transaction again with `undoable`, so that a savepoint can undo the call. Raises
         HandlerFailed for everything else. Safe to cancel.
 
-        A call that has registered callbacks for the end of the transaction, as with `on_commit`, is added to `waiting`,
-        also after an exception. The caller passes that list to `finish`.
+        `waiting` is the caller's list of the calls that wait for the transaction to end, because they have registered
+        callbacks, as with `on_commit`. This appends to it, also after an exception. The caller passes it to `finish`.
         """
         function = self.function_for(events[0])
         assert function is not None
@@ -166,14 +168,16 @@ class Handler:
             except ValueError as error:  # the result is encrypted, and waits for a process that has its key
                 raise _to_handler_failed(function, events[0], error) from None
         install_hooks()  # they detect mistakes, such as a write through another connection or a forgotten `await`
-        # The functions that must run in the other place. If one has returned an awaitable that then failed, its value
-        # is that error, which `running` reports as the true one if the move does not help. Otherwise, it is None.
+        # The keys are the functions that earlier rounds of this loop have moved; see `_MAX_MOVES`. The value is the
+        # error of the awaitable that the function returned before its move, or None if the function itself raised.
+        # If the move does not help, `running` reports that earlier error.
         moved: dict[UserFunction, Exception | None] = {}
         while True:
             call = await begin_call(transaction, events[0], self._mistakes)
             call.origin = Origin(self._reader, None if function.batch else events[0].event_id)
             call.context.run(ENCRYPTION_SCOPE.set, encryption)
-            # In a strict call, a write through another connection is refused. Otherwise, it is only reported.
+            # A write to our database through another connection would not commit with the event. In a strict call, it
+            # is refused. A single function may intend it, as for a log of attempts, so there it is only reported.
             call.strict = isinstance(self._target, Router)
             call.moved = moved
             # `dbapi` is the guarded connection that the function gets. It calls this if it is used after the call.
@@ -189,7 +193,8 @@ class Handler:
         # A call can fail in three ways: the function has `raised`, we have recorded a failure that it may have caught,
         # such as a forbidden statement, or the database has failed. If several apply, the loop below reports the first.
         database_failure = transaction.failure
-        # A temporary failure of the database is not the function's fault, unless a statement of it was cancelled.
+        # A temporary failure of the database is not the function's fault. CANCELLED is marked as temporary too, but it
+        # means that the function has interrupted its own statement, as with `asyncio.wait_for`, so it fails the event.
         if database_failure is not None and database_failure.kind.is_transient and database_failure.reason != CANCELLED:
             raise database_failure
         for failure in (raised, recorded_failure, database_failure):
@@ -218,8 +223,9 @@ class Handler:
         try:
             if ending is not None:
                 for call in waiting:
-                    # After a rollback, the event is handled again, and that call derives the same keys for its tasks.
-                    # So a callback that submits a task now must not use them. An ended origin gives it a random key.
+                    # After a rollback, the event is handled again, and that call derives the same idempotency keys for
+                    # its tasks. A task that a callback submits now must not use one of them, so `has_ended` makes
+                    # its key random instead of derived.
                     call.origin.has_ended = ending.committed is False
                 await run_outcome_callbacks(waiting, ending)
         finally:

@@ -21,13 +21,16 @@ watch is *held*, and reports no further COMMIT. For one new task, that goes like
 
 If the poll in step 2 finds nothing, `pause` sleeps for the debounce time, and then releases the watch as in step 4.
 
-Each worker process has a relay, and they elect a *leader*, which sends most rows. Any other relay is on *standby*. It
-only polls for rows that the leader has left, and for those that its own process has written.
+Two situations make the pauses longer:
 
-While the worker of this process has a backlog, a new task would only wait in Orbit, so it is cheaper to send more rows
-at a time. Each pause then has a minimum length, which grows with the time that the backlog has lasted (`Load` computes
-it). No COMMIT shortens that minimum, because an Orbit in the same database commits all the time. This does not starve
-an idle worker in another process, which has a relay of its own.
+- *Standby*. Each worker process has a relay, and they elect a *leader*, which sends most rows. To spare the database,
+  the others are on standby, and poll only every STANDBY_PAUSE_S. If a row is still due after that time, the leader
+  seems stuck, and they send it (`receiver.outbox.dispatch`). For an exception, see `has_just_written`.
+- *Backlog*. While tasks wait for the worker of this process, a new task would only wait in Orbit too, so it is cheaper
+  to send more rows at a time. Each pause then has a minimum length, which grows with the time that the backlog has
+  lasted (`Load` computes it). No COMMIT shortens it, because an Orbit in the same database commits all the time.
+  An idle worker in another process need not wait for these pauses: a leader that finds rows and cannot start a task
+  resigns, so that the idle worker's relay can lead.
 """
 
 from __future__ import annotations
@@ -52,7 +55,8 @@ DEBOUNCE_S: Final = 0.03
 BACKLOG_PAUSE_S: Final = 0.25
 """The upper limit of the minimum pause while the worker of this process has a backlog."""
 STANDBY_PAUSE_S: Final = 2 * GROUP_S
-"""The pause on standby. The leader marks its rows as submitted in batches, every GROUP_S, and this leaves it the time.
+"""The pause on standby. The leader marks the rows that it has sent in batches, every GROUP_S (half a second), and until
+then they can still look due. After twice that time, a working leader has marked them.
 """
 WATCHING_PAUSE_S: Final = 5.0
 """The pause while the commit watch works. The timer is still needed, because a row can become due without a COMMIT:
@@ -107,7 +111,10 @@ class PollTimer:
 
     @property
     def has_just_written(self) -> bool:
-        """Whether this process may have a new row, which its own worker could start sooner than the leader's."""
+        """Whether this process may have a new row. Its relay then polls and sends even on standby.
+
+        A task starts soonest if the process that submits it can also run it, so the row is not left to the leader.
+        """
         return time.monotonic() - self._written_at < STANDBY_PAUSE_S
 
     def note_rows_found(self) -> None:
@@ -151,16 +158,17 @@ class PollTimer:
     async def pause(self) -> None:
         """Return when the relay should poll again. Safe to cancel.
 
-        If the watch is held, and the relay has already polled for its notification, that last poll decides:
+        After any wait for a backlog, this normally just sleeps for `_pause_s`, which a notification cuts to 0.
 
-        | the last poll                          | debounce | then                                          |
-        | -------------------------------------- | -------- | --------------------------------------------- |
-        | found rows                             | yes      | return for a follow-up, with the watch held   |
-        | found rows, but `_watch_missed_rows`   | yes      | release the watch, and sleep for `_pause_s`   |
-        | found none                             | yes      | release the watch, and sleep for `_pause_s`   |
-        | found none, and was a follow-up        | no       | release the watch, and sleep for `_pause_s`   |
+        But if the watch is still held after the poll for its notification, this must also decide when to release it.
+        That depends on the last poll, and on whether the watch is relied on (it is not while `_watch_missed_rows`):
 
-        In all other cases, this just sleeps for `_pause_s`, which a notification cuts to 0.
+        | found rows | and                        | debounce | then                                        |
+        | ---------- | -------------------------- | -------- | ------------------------------------------- |
+        | yes        | the watch is relied on     | yes      | return for a follow-up, with the watch held |
+        | yes        | the watch is not relied on | yes      | release the watch, and sleep for `_pause_s` |
+        | no         | was not a follow-up        | yes      | release the watch, and sleep for `_pause_s` |
+        | no         | was a follow-up            | no       | release the watch, and sleep for `_pause_s` |
         """
         started_at = time.monotonic()
         await self._wait_during_backlog(started_at)
@@ -176,6 +184,7 @@ class PollTimer:
                 return
             self.release_watch()
         await self._wait(started_at, self._pause_s)
+        # If the timer has ended this pause and the next poll finds rows, `note_rows_found` stops relying on the watch.
         self._woke_by_timer, self._has_new_commit = not self._has_new_commit, False
 
     async def _wait(self, started_at: float, length_s: Callable[[float], float]) -> None:

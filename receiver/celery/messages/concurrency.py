@@ -58,7 +58,8 @@ def with_inherited_option(celery: Any, message: Message) -> Message:
 
 def _option_of_retried_call(headers: Mapping[str, Any]) -> object:
     """Return the option of the running task's call if the message is its retry. Celery's `retry` drops it."""
-    # The tracker has the request of the running task. A retry has the same id and name.
+    # CURRENT_TRACKER is set while a worker runs a task here, to recognise the next steps that the task sends. This only
+    # needs its `request`, the headers and properties of that task's message. A retry has the same id and name.
     tracker = steps.CURRENT_TRACKER.get()
     if tracker is None or any(headers[name] != tracker.request[name] for name in ("id", "task")):
         return None
@@ -125,7 +126,9 @@ def _declared_option(task: Any) -> object:
 
 def _reason_to_ignore(task: Any, value: object) -> IgnoredSetting | None:
     """Return the warning for an option that can never apply to this task, or None."""
-    # Such a task's function runs when its result is stored. By then, the task has ended in Orbit, and freed its key.
+    # With the option `exactly_once`, a task's function runs later, in the transaction that stores the task's result. By
+    # then, the task has ended in Orbit, and freed its key. The warning advises the decorator `@once`, which also makes
+    # a task's writes commit only once, but runs the function during the task, while that still holds its key.
     if getattr(task, "exactly_once", False):
         return _exactly_once_warning(task.name)
     if callable(value) and not _can_be_called(value, task):

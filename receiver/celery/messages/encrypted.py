@@ -1,19 +1,23 @@
 """Decide which of Celery's messages are encrypted, and convert them into their stored form.
 
-In memory, an encrypted message is complete, and is only marked with `"encrypted": true`. What is stored is its
-*outline*: the names, ids and times in plaintext, and the ciphertext of the whole message in the field `encrypted`.
+A new message is encrypted in any of these cases (`needs_encryption`):
 
-A message is encrypted if its task is, if it carries a signature of such a task, or if an encrypted task sends it. A
-*signature* is Celery's description of a later call with its arguments, such as the next step of a chain.
+1. The option `encrypted` is true on the call, or else on the task. If neither has it, RECEIVER_ENCRYPT_ALL decides.
+2. It carries a *signature* for which case 1 holds. That is Celery's description of a later call with its arguments,
+   such as the next step of a chain.
+3. The code that sends it may hold secrets: its own message is encrypted, or it has got decrypted data, such as another
+   task's result (`note_decrypted`).
 
-For the last rule, the context variable ENCRYPTION_SCOPE has an object with the flag `is_encrypted`. The flag is set if
-the running task's message is encrypted, or once the code has got decrypted data, such as another task's result
-(`note_decrypted`). Three kinds of code have such a *scope*:
+For case 3, running code has a *scope*: an object in the context variable ENCRYPTION_SCOPE, whose flag `is_encrypted`
+says whether it may hold secrets. This module deals with three kinds of code that have one:
 
 - A worker's run of a message; see `track_run`.
 - An *eager* call, which Celery runs in the caller instead of sending it; see `track_eager_call`.
 - A *result function*: the application's handler for a task's result, which runs in the transaction that stores that
-  result. CURRENT_CALL is set during its call, and tells it apart from the other two.
+  result. `receiver.handler.call` creates its scope, and sets CURRENT_CALL while it runs.
+
+In memory, an encrypted message is complete, and is only marked with `"encrypted": true`. What is stored is its
+*outline*: the names, ids and times in plaintext, and the ciphertext of the whole message in the field `encrypted`.
 
 An *announcement* is an internal task that runs Celery's hooks for a task that has ended. It has that task's message,
 with the outcome in a further field `end`; see `conversion`. That field is encrypted separately, so that a failure can
@@ -57,17 +61,20 @@ _ENTRY_NAME_HEADER: Final = "periodic_task_name"
 """django-celery-beat names a run's entry in this header, and its older releases in this property."""
 
 _CURRENT_RUN: Final[ContextVar[EncryptionScope | None]] = ContextVar("receiver_celery_encrypted", default=None)
-"""The scope that `track_run` has set. Unlike ENCRYPTION_SCOPE, it tells whether a worker runs a message here."""
+"""Set while a worker runs a message here. Only `is_state_encrypted` reads it, and only to see whether it is set."""
 _RUNS_OF_PROCESS: Final[set[EncryptionScope]] = set()
-"""The runs in all threads, for a thread that a task has started and that so lacks its context."""
+"""The scopes of all messages that this process is running. A thread that a task has started inherits no context
+variables, so `is_encrypted_run` falls back on these there.
+"""
 
 
 @contextmanager
 def track_run(message: Message) -> Iterator[None]:
     """Surround the run of a message. If the message is encrypted, so is all that the task stores and sends."""
-    # A task with the option `exactly_once` runs in place of its result function, so that its writes commit with its
-    # result. It must mark that call's scope instead of a new one, because the call's `on_commit` hooks run after this
-    # block, and may send tasks too.
+    # CURRENT_CALL is set here for a task with the option `exactly_once` (docs/reference/exactly-once.md). Such a
+    # task's own function is called as a result function, so that its writes commit with its result, and so it already
+    # has a scope. Mark that one instead of a new one, because the `on_commit` callbacks that the task registers run in
+    # it after this block, and may send tasks too.
     scope_of_call = ENCRYPTION_SCOPE.get() if CURRENT_CALL.get() is not None else None
     run = scope_of_call or EncryptionScope()
     run.is_encrypted |= ENCRYPTED in message
@@ -98,7 +105,7 @@ def track_eager_call(celery: Any, task_name: str, call_option: object, signature
 
 
 def is_encrypted_run() -> bool:
-    """Whether an encrypted task runs here, or a result function or a hook on its behalf.
+    """Whether the code that runs here may hold secrets, so that what it sends and stores must be encrypted.
 
     A thread that a task has started has no scope, and cannot tell to which task it belongs. To be safe, it counts as
     encrypted while any task of the process is, unless it is running a result function.
@@ -111,8 +118,9 @@ def is_encrypted_run() -> bool:
 def is_state_encrypted() -> bool:
     """Whether a state that goes to the result backend now must be encrypted.
 
-    In a worker's run of a message, only the scope's flag counts, so a plain task stores plain states even with the
-    setting that encrypts all tasks (`encrypts_all`). Elsewhere, as in a view, that setting applies too.
+    In a worker's run of a message, only the scope's flag counts, and RECEIVER_ENCRYPT_ALL (`encrypts_all`) does not.
+    That setting is only a default, which the sender has already applied to the message. So a task that has opted out
+    with `encrypted=False` stores plain states. Elsewhere, as in a web request, the setting applies too.
     """
     return is_encrypted_run() or (_CURRENT_RUN.get() is None and encrypts_all())
 

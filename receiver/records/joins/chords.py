@@ -24,12 +24,17 @@ if TYPE_CHECKING:
 
 _IS_NEW_RUN: Final = "receiver_joins.operation_key <> new.operation_key"
 _IS_NEW_OR_UNKNOWN: Final = f"({_IS_NEW_RUN} OR receiver_joins.state = 'unknown')"
-# BEGIN creates the join, or updates one that already has this id. That happens in three cases. (1) The application has
-# sent the same chord again with the same ids, as after Celery's `freeze()`. The chord's task then has a new idempotency
-# key (`operation_key`), and a new *run* begins, whose counts start at 0. (2) Members have finished before the chord was
-# written, and have created the join in the state 'unknown'. It starts to wait now. (3) The statement is only repeated,
-# with the same key, and changes nothing. MySQL assigns from left to right, so `state` and `operation_key`, which the
-# conditions read, come last. `any_end` is 0 because all members must succeed.
+# BEGIN is the INSERT with which a chord begins, and has nothing to do with SQL's BEGIN. It creates the join, whose
+# columns `succeeded`, `failed` and `missing` count the members by state. A member is missing if the outbox has no task
+# with its key. `any_end` is 0 because all members must succeed, and not just end.
+#
+# If a join already has this id, there are three cases:
+# 1. The application has sent the same chord again with the same ids, as after Celery's `freeze()`. The chord's task
+#    then has a new idempotency key (`operation_key`), and a new *run* begins, with `succeeded` and `failed` at 0.
+# 2. Members have finished before the chord was written, and have created the join as 'unknown'. It starts to wait now.
+# 3. The statement is only repeated, with the same key, and changes nothing.
+#
+# MySQL assigns from left to right, so `state` and `operation_key`, which the conditions read, come last.
 BEGIN: Final = (
     "INSERT INTO receiver_joins (join_id, operation_key, queue_id, any_end, run, size, succeeded, failed, missing,"
     " state, changed_at) VALUES (%(join_id)s, %(key)s, %(queue_id)s, 0, 1, %(size)s, 0, 0, 0, 'waiting',"
@@ -87,7 +92,8 @@ def set_size(group_id: str, size: int) -> CompanionWrite:
 def add_member(group_id: str, member_id: str, run: int) -> CompanionWrite:
     """Return the statement for Celery's `add_to_chord`, by which a running member adds another one to its chord.
 
-    The new member is marked as `added`, and is not in the join's counts. So the statement does not lock the join's row,
-    which would make the results of other members wait.
+    The new member only gets a row that is marked as `added`. Counting it in the join would lock the join's row, and
+    make the results of other members wait. The chord still waits for it: once all counted members have ended,
+    `receiver.flows.joins` looks for an added one that is pending or has failed, and only releases the chord if none is.
     """
     return _ADD_MEMBER, {"join_id": chord_join_id(group_id), "member_id": member_id, "run": run}
