@@ -7,8 +7,12 @@ row that counts them.
 A member is normally counted by the transaction that stores its result. That misses it if the join is created later or
 at the same moment, if the receiver is of release 0.6.0, or if the member is never sent and so has no result. So the
 receiver regularly calls `JoinChecker.check_due`. It creates the join of a new row, and looks the members up in the
-outbox and in the *views* (the table `receiver_task_views`, with each task's last stored state). No lock could cover all
-these cases, so none is taken on the members' rows. Instead, `_claim_due_rows` schedules another check, with a backoff.
+outbox and in the *views* (the table `receiver_task_views`, with each task's last stored state). It reads them without
+locks, so it can miss a result that is just being stored. The next check finds that one: a row is checked again and
+again, with a backoff, for as long as it is blocked.
+
+A row is *new* until its keys have been moved into its join. `DueRow.new_bytes` is the size of the keys that are still
+in the row, so it is above 0 only for a new row.
 
 Two kinds of row are *urgent*, and are checked in every round: one that was cancelled, and one that could not be
 released because the application had locked it.
@@ -55,10 +59,7 @@ _CALL_TIMEOUT_S: Final = 10.0
 _MAX_MEMBERS_PER_BATCH: Final = 1000
 """About so many members are checked in one transaction, unless one row has more."""
 _TYPICAL_KEY_BYTES: Final = 35
-"""The assumed length of a key, to estimate how many members a row has before its join exists.
-
-`DueRow.new_bytes` is the length of the row's list of keys. It is 0 once the join exists, so it also marks a row as new.
-"""
+"""The assumed length of a key, to estimate how many members a row has before its join exists."""
 
 
 class JoinChecker:
@@ -66,9 +67,14 @@ class JoinChecker:
 
     `names` returns the receiver's consumer names, whose views are read.
 
-    `compare` matters after a restore from a backup, when a *replay* processes old results again, and so writes the rows
-    of their follow-up tasks again. Such a task may have run before. So its release only moves it from `blocked` to
-    `refused`, and `compare`, which is called after every release by members, asks Orbit whether it has that task.
+    `compare` matters after a restore from a backup. A *replay* then processes old results again, and so writes the rows
+    of their follow-up tasks again, although these tasks may have run before. Such a row must not simply be sent:
+
+    1. When its members have ended, its release moves it to `refused`, a state in which nothing sends it.
+    2. `compare` (`restore.derived_tasks.compare_derived_tasks`) looks its key up in Orbit. If Orbit has the task, the
+       row is marked as submitted, without being sent. Otherwise, it stays refused until an operator decides.
+
+    `compare` finds these rows itself, so it is called whenever a check may have released a row whose members had ended.
     """
 
     def __init__(
@@ -122,7 +128,7 @@ class JoinChecker:
             raise failure
 
     async def _check_batch(self, rows: Sequence[blocked.DueRow], tx: Transaction) -> bool:
-        """Check one batch of `_split_into_batches`, and return whether its members' states have released a task.
+        """Check one batch of `_split_into_batches`. Return whether a row was released because its members have ended.
 
         1. If the rows are new, create their joins. A batch has either only new rows, or none.
         2. Read, without locks, what is known of the members, which rows were cancelled, and the joins themselves.
@@ -153,7 +159,7 @@ class JoinChecker:
             if is_cancelled and await joins.release(tx, join, may_be_replay=False):
                 await changes.close(tx, join)
         uncancelled = [join for join in locked if join.id not in cancelled]
-        # With `may_be_replay`, a row that a replay has written is not sent until `compare` has asked Orbit.
+        # With `may_be_replay`, a row that a replay has written becomes `refused`, and is left to `compare`.
         released = await joins.count_members(tx, uncancelled, updates, may_be_replay=True)
         if released or cancelled:
             # Wake the relay, which sends the outbox's rows, as soon as this transaction has ended.
@@ -253,8 +259,10 @@ def _member_state(in_outbox: str | None, reason: str | None, in_view: str | None
     `in_outbox` and `reason` are the row's columns `state` and `reason`, and `in_view` is the state in the view. Each is
     None if there is none. If the receiver could not store the member's result, `reason` says what was done about it:
 
-    - RESUBMITTED: an operator has submitted its work as a new task, so the member is pending again.
-    - UNFOLLOWED: the same, but the new task's labels had no room for the member's key, so the member is MISSING.
+    - RESUBMITTED: an operator has submitted its work as a new task. That task carries the member's key in a label, so
+      its result will count for the member, which is pending again.
+    - UNFOLLOWED: it was resubmitted too, but the new task had too many labels to add that one. Its result cannot be
+      traced back to the member, which is therefore MISSING.
     - RESULT_DISCARDED: the result was given up.
 
     Without a view or such a reason, the member is pending, unless its row is refused or discarded (`is_set_aside`).

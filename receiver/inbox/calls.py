@@ -7,7 +7,8 @@ name of its task, which is in the field `event.handler`, and has nothing to do w
 A *lane* is a MySQL connection that runs transactions.
 
 After a call was stuck, as on a locked row, the events behind it may be stuck too. So the module `queue` first gives
-each a *short try*, in which its call is interrupted as soon as it takes unusually long.
+each a *short try*, in which its call is interrupted as soon as it takes unusually long. The transaction is then rolled
+back, and `queue` normally hands the event back to Orbit, which delivers it again later.
 
 When the time is up, the running statement is cancelled, but that only drops its connection. MySQL goes on with it and
 keeps the transaction's locks, so the session is killed. An account may kill its own sessions. But an id only means the
@@ -73,7 +74,8 @@ class TransactionOutcome(NamedTuple):
     """How a transaction has ended. `committed` is None if its COMMIT got no answer.
 
     Without an answer, the session that got the COMMIT may still commit. `wait_sql`, unless it is empty, is a query that
-    blocks until that session has committed or rolled back.
+    blocks until that session has committed or rolled back. `receiver.django.lending` runs it, so that a cache is not
+    invalidated before the COMMIT takes effect.
     """
 
     committed: bool | None
@@ -83,8 +85,10 @@ class TransactionOutcome(NamedTuple):
 class NeedsSavepoint(Exception):
     """A call of the handler must be repeated, but has already written, and there is no savepoint to undo that.
 
-    A call is repeated if its function has run on the event loop but belongs in a thread, or the reverse. The
-    transaction then starts again with savepoints. This is too rare to begin every call with one.
+    An async function is called on the event loop, and any other in a thread. For a wrapper, that can be wrong:
+    `lambda tx, event: asyncio.gather(...)` is not async, but fails in a thread. The dispatcher undoes the call, and
+    repeats it in the other place. This is too rare to begin every call with a savepoint. So if there is SQL to undo,
+    the dispatcher raises this, and `HandlerCalls.transact` runs the whole transaction again, now with savepoints.
     """
 
 
@@ -112,7 +116,7 @@ class Dispatcher(Protocol):
     async def conclude(self, transaction: Transaction, events: Sequence[Event]) -> None:
         """Write the rows that follow from the events, such as a chain's next steps, after all the handler's calls.
 
-        `events` includes those that needed no call.
+        The module `store` calls this after `HandlerCalls.handle`. `events` includes those that needed no call.
         """
 
     async def finish(self, waiting: Sequence[Any], outcome: TransactionOutcome | None) -> None:
@@ -187,6 +191,7 @@ class HandlerCalls:
         """
         with suppress(NeedsSavepoint):
             return await self._try_transaction(lane, work, wait_sql)
+        # The first try was rolled back. In the second, each call begins with a savepoint, so that it can be undone.
         self._undoable, self._transaction, self.current = True, None, ()
         return await self._try_transaction(lane, work, wait_sql)
 

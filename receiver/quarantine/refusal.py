@@ -125,7 +125,8 @@ def delivery_cause(reason: Outcome, detail: str) -> str:
     """
     if reason is not Outcome.HANDLER_FAILED:
         return reason.value
-    # A row that was made later for a failed delivery (`add_missing_rows`) has Orbit's whole cause as its `detail`.
+    # If the quarantine lacks the row of a failed delivery, `receiver.repair.results.add_missing_rows` makes it later.
+    # Its `detail` is then Orbit's whole cause, which already begins with the outcome.
     signature = detail.removeprefix(f"{reason}: ")
     return f"{reason}: {signature.partition(': ')[0]}"
 
@@ -145,8 +146,9 @@ def _exception_message(event: Event, error: Exception) -> str | None:
     # exception is ours.
     if not isinstance(error, HandlerFailed) or error.error is None or error.unknown_type:
         return None
-    # A result that was handed back has a tag, its "versions", which tells the receiver what kind of body to call.
-    # CELERY_BODIES are the tags of Celery's tasks, whose payload is a Celery message.
+    # A result that was handed back says which body to call. For a task of our own API, it does so by the versions of
+    # the task's function and payload, hence the name "versions". A Celery task has one of the fixed tags CELERY_BODIES
+    # in their place, and its payload is a Celery message.
     if handed_back_versions(event) not in CELERY_BODIES:
         return None
     if msgspec.json.decode(handed_back_payload(event), type=_CeleryMessage).encrypted is not None:

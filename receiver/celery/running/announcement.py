@@ -16,8 +16,11 @@ The base class rebuilds from the message what a Celery worker would have. `_requ
 
 Three methods of the base class do the reporting. `_trace` runs the tracer with a stand-in for the task's function,
 which returns the known value or raises the known error. `_fail` and `_time_out` do what Celery's worker does for a
-failure outside of the tracer. In the contexts `_tracking_steps` and `_propagating_first_sent`, next steps get
-repeatable idempotency keys, and inherit when the work was first sent, for revocations.
+failure outside of the tracer.
+
+Two of its contexts prepare the next steps. In `_tracking_steps`, they get the same idempotency keys in every attempt,
+so each is sent once. In `_propagating_first_sent`, they count as sent when the application sent the first task of their
+chain. Celery's `revoke` only applies to what was sent before it, so a step would otherwise escape an earlier `revoke`.
 """
 
 from __future__ import annotations
@@ -61,16 +64,22 @@ class AnnouncementRun(TracedRun):
             self._announce(outcome, final_states={states.SUCCESS, states.FAILURE})
 
     def announce_with_backend(self, outcome: Mapping[str, Any], key: str, collector: OutcomeCollector) -> None:
-        """Like `announce`, but with our result backend, for which `collector` gathers the state and the next steps.
+        """Like `announce`, but with our result backend, which does not write the state and the next steps at once.
 
-        `key` is the idempotency key of the task that has ended. If its `exactly_once` transaction has already committed
-        the state and the next steps, only the hooks and signals are left to do.
+        They are added to `collector` instead, and later commit together with this announcement's own result.
+
+        The next steps' keys are derived from `key`. That is `outcome["key"]`, the key of the ended task, if the outcome
+        has it. Otherwise it is the announcement's own key or id, which is also the same in each of its attempts.
         """
-        if outcome.get(COMMITTED):  # the next steps are already sent, so hide them from the tracer
+        if outcome.get(COMMITTED):  # only hooks and signals are left to do, so hide the next steps from the tracer
             self._request_dict.update(callbacks=None, chain=None, chord=None)
-        # Give nested callbacks and errbacks, such as chords, Celery ids that are derived from the task's key (through
-        # `link_id_seed`). They are then the same whether this announcement sends them or an operator's retry does.
-        steps.freeze_nested_links(self._task.app, self._request_dict, steps.lineage_of(self._message, key).link_id_seed)
+        # Celery would give random ids to nested callbacks and errbacks, such as chords. Compute the ids from a seed, so
+        # that they are the same whether this announcement sends them or an operator's retry does. The seed is `key`,
+        # or for a requeued copy of a message, the key that the copy has inherited.
+        link_id_seed = steps.lineage_of(self._message, key).link_id_seed
+        steps.freeze_nested_links(self._task.app, self._request_dict, link_id_seed)
+        # `_propagating_first_sent` must not get the announcement's own key. Its key finds the outbox row that says when
+        # the work was sent, and the announcement's row is newer than the task's.
         with self._tracking_steps(key, collector.task_id), self._propagating_first_sent(outcome.get("key")):
             self._announce(outcome, final_states={states.SUCCESS})
         # The task's state is already committed, so drop the copy that the tracer has just stored. With `ignore_result`,
@@ -82,8 +91,9 @@ class AnnouncementRun(TracedRun):
         """Call the code of Celery that fits the outcome.
 
         A failure is not announced if the result backend already has one of `final_states` for the task. With another
-        backend, a stored failure means that Celery has already reported it. With ours, in which a task's final state
-        only commits together with its result, only a stored success counts.
+        backend, these include FAILURE, which means that Celery has already reported the failure. With ours, FAILURE
+        does not prove that: it may come from `update_state`, or from an `exactly_once` transaction whose hooks have yet
+        to run. So there, only a stored SUCCESS prevents the announcement.
         """
         task, request = self._task, self._request
         if outcome["state"] == "SUCCEEDED":

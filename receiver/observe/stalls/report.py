@@ -2,10 +2,13 @@
 
 A *flow* is a task that waits in the outbox table until other tasks, its *members*, have ended: the callback of a Celery
 chord, or a task with the option `after=[keys]`. Its *join* is the row that counts the members, and `join.key` is the
-waiting task's key in the outbox. A flow is stalled if no unfinished ("live") task can still bring it forward.
+waiting task's key in the outbox. A task is *live* until it has finished and its result is stored. It *leads to* a flow
+if it is a member, or will send one. So the title "No live task leads to ..." says that the flow is *stalled*: nothing
+that it waits for is still on its way.
 
-An *internal task* is one that we run on Celery's behalf, for example to send a chord's callback. The other modules of
-this package find both kinds of trouble, and `receiver.observe.survey` calls this one.
+An *internal task* is one that we run on behalf of one of the application's Celery tasks. It either records how that
+task has ended, or, if that task is a chord's callback, sends it. The other modules of this package find both kinds of
+trouble, and `receiver.observe.survey` calls this one.
 
 A stall that the database proves is `urgent`, and makes `receiver status` exit with 1. Any other is a warning, which
 only changes the *verdict*, the sentence that sums up the status.
@@ -117,7 +120,10 @@ def cancelled_chord_problem(chord: CancelledChord) -> Problem:
 
 
 def internal_task_problem(failing: FailingInternalTask) -> Problem:
-    """Describe an internal task that is still being retried."""
+    """Describe an internal task that is still being retried.
+
+    In the advice, "It" is the internal task, and "that task" is the application's Celery task that the title names.
+    """
     reason = explain_cause(failing.cause) or "The worker's log has the details."
     return Problem(
         source="Orbit",
