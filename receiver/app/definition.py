@@ -31,8 +31,8 @@ Methods that say "Not for applications" have public names only because other mod
 private methods are called from other modules too:
 
 - `_function_for`, `_prepare_event`, `_follow_up_writer` and `_schedule_follow_ups` override those of `Router`. While a
-  result is stored, the first chooses its function, the second makes the event that this function gets, and the last two
-  arrange for the outcome and the next tasks to be written before the COMMIT.
+  result is stored, the first chooses its function, the second makes the event that this function gets, and one of the
+  last two arranges for the outcome and the next tasks to be written before the COMMIT.
 - `Task` calls `_cancel_task`, `_read_task`, their async forms, and `_receiver_name`. Django's App overrides the methods
   that raise TypeError here.
 """
@@ -132,8 +132,8 @@ class App(Router, WorkerRunner):
         """The queue of each handler. None means that the workers of all queues run it."""
         self._defined_tasks: set[tuple[str, str]] = set()
         """The name and the queue name of each task that the application has defined."""
-        # `_registry` is WorkerRunner's table of handlers. With these callbacks, it finds out which handlers this
-        # process takes tasks for, which of them take turns, and what their queues are called.
+        # `_registry` is WorkerRunner's table of handlers. It declares to Orbit only those for which its callback
+        # `wanted` is true. The other two callbacks tell it which handlers take turns, and what their queues are called.
         self._registry.wanted = self._serves_capability
         self._registry.group_of = self._group_of
         self._registry.queue_names = self.queues_by_capability
@@ -170,8 +170,10 @@ class App(Router, WorkerRunner):
         self._queues = None if names is None else parse_queue_names(names)
 
     def taken(self) -> Mapping[Capability, RegisteredHandler]:
-        """Return the `handlers` in this process's `queues`. Raises InvalidConfiguration for a queue without a task."""
-        # `offered` has the handlers that the worker declares to Orbit: those for which `_serves_capability` is true.
+        """Return the handlers that this process takes tasks for: those of `handlers` that are in its `queues`.
+
+        The registry calls the same handlers `offered`. Raises InvalidConfiguration for a queue without a task.
+        """
         if self.handlers:
             check_queues_exist(self._queues or (), self.queue_names)
         return self._registry.offered
@@ -194,14 +196,17 @@ class App(Router, WorkerRunner):
             self._per_key_handlers.add_missing()
 
     def _serves_capability(self, capability: Capability) -> bool:
+        """Whether a handler is in this process's `queues`, and so belongs in `taken`."""
         name = self._queue_by_capability.get(capability, DEFAULT_QUEUE)
         return self._queues is None or name is None or name in self._queues
 
     def _group_of(self, capability: Capability) -> str | None:
         """Return the group of a handler. When tasks of several groups wait, the groups get free slots in turn.
 
-        Each of Celery's queues is a group. So is each queue of `exactly_once` tasks: while the receiver has a backlog
-        of bodies, the worker delays handing back more, and these tasks keep their slots (see `back_pressure`).
+        A worker has `concurrency` slots, and each running task occupies one. Each of Celery's queues is a group. So is
+        each queue of `exactly_once` tasks, because these compete for slots too: while the receiver has a backlog of
+        bodies, such a task waits in its slot before it hands back its payload (see `back_pressure`).
+
         All other tasks are in the one group None, because their `queue_name` only says which workers take them.
         """
         has_body = (capability.handler, exactly_once.versions_of(self._registry.handlers[capability])) in self._bodies
@@ -284,8 +289,8 @@ class App(Router, WorkerRunner):
     def served_tasks(self) -> set[str]:
         """Return the names of the application's tasks in this process's `queues`. Not for applications.
 
-        The handlers in `taken` cannot answer this. A framework such as Celery adds handlers for its own use, and can
-        run many of the application's tasks with one handler.
+        This lists tasks, whereas `taken` lists handlers. The two differ because a framework such as Celery adds
+        handlers for its own use, and can run many of the application's tasks with one handler.
         """
         return {name for name, queue in self._defined_tasks.copy() if self._queues is None or queue in self._queues}
 
@@ -335,11 +340,13 @@ class App(Router, WorkerRunner):
         return self._routes.get(name, self._routes.get(OTHER_TYPES, {})).get("SUCCEEDED") is not None
 
     def needs_row_at_once(self, name: str) -> bool:
-        """Whether the outbox row of such a task must get its task id before the result is stored. Not for applications.
+        """Whether Orbit's id for a task of this name must be written to its row without delay. Not for applications.
 
-        The relay, which submits the outbox's rows to Orbit, may wait to record the ids that Orbit returns in one batch.
-        Until then, `task.result` cannot find the result. That matters if the task has a result function or a body: the
-        application may see that function's writes, conclude that the task is over, and call `task.result` at once.
+        A task is sent as a row in the outbox table. The relay submits that row to Orbit, and writes the id that Orbit
+        returns into it. `task.result` needs this id to find the result, but the relay may delay the write for a batch.
+
+        It must not if the task has a result function or a body: the application may see that function's writes,
+        conclude that the task is over, and call `task.result` at once.
         """
         if name in self._celery_names:
             return False
@@ -367,7 +374,9 @@ class App(Router, WorkerRunner):
         return strip_outcome(event)
 
     def _follow_up_writer(self) -> FollowUpWriter:
-        """Return the hook that writes follow-up work in the transaction that stores results.
+        """Return the hook that writes the outcomes of a batch of results, and releases the tasks that wait for them.
+
+        The receiver uses it if this App itself is its result handler, and calls it in the transaction of each batch.
 
         An application cannot wait for a Celery task with `after`, because it has no key for it. So for Celery's
         results, the hook need not query which tasks wait for them.
@@ -378,7 +387,12 @@ class App(Router, WorkerRunner):
         return FlowCommitHook(lambda event: event.handler not in self._celery_names)
 
     def _schedule_follow_ups(self, transaction: mysql.Transaction, event: Event) -> None:
-        """Have an event's outcome written before the COMMIT, if other code has called this App with the event."""
+        """Have one event's outcome written before the COMMIT.
+
+        This is for an application whose own result handler wraps the App, and calls `await app(tx, event)`. The
+        receiver then only sees the wrapper, and does not use `_follow_up_writer`. Unlike that hook, this method does
+        not look for tasks that wait with `after`.
+        """
         from receiver.flows.commit_hook import add_outcome
 
         if has_outcome(event):

@@ -11,6 +11,10 @@ A state, such as STARTED or SUCCESS, is written in one of two ways:
 `current_collector` returns the running task's collector in both phases, and `collector_if_task_ended` only in the
 second. Reads use a separate connection too, so they see what is committed, whatever the caller's transaction has seen.
 
+A collector is `secondhand` if it reports on a task from outside of that task's run. It then belongs to an internal task
+that reports a crash, a cancellation or the end of a chord, or to a caller such as a web process that completes a
+chord's member with `mark_as_done`.
+
 A state is a row of `receiver_results`, under its `stored_id`: the task's id, or a digest if that is long or not ASCII.
 Its *content* is Celery's serialized `meta` dictionary as text, which may be encrypted, or split into several rows.
 
@@ -115,9 +119,11 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         The tracer sends a task's next steps before it stores the success, and can still fail the task then. So a
         failure (`failed=True` below) drops the states and steps that were collected so far, except in two cases:
 
-        - The call has no `request`. It then only stores a state.
-        - A hook makes the call after the task has succeeded. As with Redis, it cannot take that success back. The
-          worker still can, as for a time limit.
+        - The caller passes no `request`, as in `backend.mark_as_failure(task_id, error)`. Celery then only stores the
+          state, and neither calls errbacks nor fails the task's chain or chord, so the collected steps stay too.
+        - A hook makes the call after the task has succeeded. As with Redis, a hook cannot take that success back.
+
+        But if the worker reports a failure after the success, as for a time limit, that success is dropped.
         """
         collector = collecting.current_collector()
         # Celery has a `current_task` during a hook, but not when the worker reports a failure afterwards.
@@ -368,9 +374,10 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         member_id, succeeded = stored_id(request.id), state == states.SUCCESS
         with members.collector_for(self.app, request) as collector:
             stored = collector.states.get(member_id)
-            # A report from outside of a task's outcome, as from a web process, gets a new collector. That is empty even
-            # if Celery has stored the member's state, because the state was committed at once. An expired row would
-            # then replace a stored failure, so a failure only counts as missing in the running task's own collector.
+            # In the running task's collector, a missing state means that Celery has stored none. A caller such as a web
+            # process gets a new, empty collector instead, although Celery may just have committed the member's state.
+            # Writing a failure again there, as expired, would overwrite the committed one and hide it from
+            # `AsyncResult`. Writing a success again is harmless, because a secondhand state never replaces a success.
             lacks_state = stored is None and collector is collecting.current_collector()
             lacks_value = stored is None or stored.state != states.SUCCESS
             if (succeeded and lacks_value) or lacks_state:

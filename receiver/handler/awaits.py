@@ -63,8 +63,9 @@ def install_unawaited_hook() -> None:
         if call is None:
             warn(coroutine)
             return
-        # `misplaced` means that the handler has failed, perhaps because it ran in a thread but needs the event loop, or
-        # the reverse, and may be repeated in the other place. No coroutine counts as harmless then.
+        # `misplaced` means that the handler has failed, and may be repeated elsewhere: on the event loop if it needed
+        # one in its thread, or in a thread if it is a wrapper that only looked async, as one that calls `asyncio.run`.
+        # No coroutine counts as harmless then.
         is_harmless = coroutine.__qualname__ in _HARMLESS and not call.misplaced
         # Only Python's usual warning is given if nothing is lost, or if the handler has ended and the coroutine has no
         # transaction among its arguments, so that nothing shows that it was meant to write.

@@ -70,7 +70,8 @@ _MAX_MOVES: Final = 3
 """How often `Handler.invoke` repeats a call at most in order to *move* a function between a thread and the event loop.
 
 An async function runs on the event loop, and any other in a thread. For a wrapper, that can be the wrong place, which
-only shows in how it fails. For example, `lambda tx, e: gather(...)` raises in a thread, which has no running loop.
+only shows in how it fails. `lambda tx, e: gather(...)` raises in a thread, which has no running loop, so it moves to
+the loop. A wrapper that looks async but calls `asyncio.run` raises on the loop, so it moves to a thread.
 `running.run` recognises such failures, and names the function in `call.misplaced`. Each function moves only once.
 The limit is for a handler that builds a new router in each call, and so has new functions every time.
 """
@@ -187,7 +188,7 @@ class Handler:
             # `misplaced` is set if a function has failed because it ran in the wrong place; see `_MAX_MOVES`.
             if call.misplaced is None or transaction.failure is not None or len(moved) == _MAX_MOVES:
                 break
-            # Repeat the call with that function on the event loop instead of in a thread, or the reverse.
+            # Repeat the call with that function on the event loop if it ran in a thread, and in a thread otherwise.
             await call.dbapi.undo()  # raises NeedsSavepoint if the call has sent SQL, and is not `undoable`
             moved[call.misplaced.function] = call.misplaced.awaitable_error
         # A call can fail in three ways: the function has `raised`, we have recorded a failure that it may have caught,

@@ -90,7 +90,8 @@ class GuardedConnection(PoolProxiedConnection):
     - `is_used_by_thread` is set when a plain function, in its thread, uses its argument `transaction`.
     - If `undoable` is true, a savepoint precedes the first statement, so that the call can be undone and repeated. That
       is needed if the receiver has guessed wrong whether a function is async, as for a lambda that wraps another one.
-      It then repeats the call on the event loop instead of in a thread, or the reverse.
+      It then repeats the call on the event loop if the function needed one in its thread, or in a thread if a wrapper
+      that looked async has raised on the loop, as one that calls `asyncio.run` does.
     - `is_reporting_outcome` is true once the real transaction has ended, and SQLAlchemy and Django are being told so.
       `commit` is then accepted.
     """

@@ -19,13 +19,20 @@ SQLAlchemy's objects believe that they have a transaction of their own, but neve
 5. `_mirror_outcome` tells SQLAlchemy's objects which of the two has happened, so that listeners such as `after_commit`
    run. Then `close` releases the call's thread. A call without `outcome_callbacks` is closed right after step 3.
 
-A wrapper can hide that a handler is async. Take `lambda tx, event: book(tx.session, event)`, where `book` is async:
+A wrapper can hide whether a handler needs the event loop or a thread. If it fails in a way that suggests this, it is
+*misplaced*: the call is undone and repeated, with the function *moved* to the other place. There are two directions:
+
+- To a thread, if a plain wrapper looks async because of `functools.wraps`, but raises on the event loop instead of
+  returning a coroutine, as when it calls `asyncio.run`.
+- To the event loop, if a plain function needs a running loop, or passes its blocking session to async code.
+
+For the latter, take `lambda tx, event: book(tx.session, event)`, where `book` is async:
 
 1. The lambda looks plain, so it runs in a thread. There, `tx.session` is the blocking session, and reading it sets
    `dbapi.is_used_by_thread`.
 2. The coroutine that it returns is awaited on the event loop, where it cannot use that session, and fails.
-3. `running.py` marks the lambda as *misplaced*. `call.py` undoes the call, and repeats it in a new scope, with the
-   lambda *moved* to the event loop. It gets a `SyncTransaction` again, but there, `tx.session` is the async session.
+3. `running.py` marks the lambda as misplaced. `call.py` undoes the call, and repeats it in a new scope, with the
+   lambda moved to the event loop. It gets a `SyncTransaction` again, but there, `tx.session` is the async session.
 """
 
 from __future__ import annotations
@@ -85,7 +92,8 @@ _MAX_ENGINES: Final = 32
 _engines: Final[dict[Application, AsyncEngine]] = {}
 """A cache of engines. An engine has no connections, only a dialect for its server and the compiled statements.
 
-The key, `Application`, describes the MySQL session: its server, its database and its SQL mode.
+The key, `Application`, is not an app. It has the settings that the application's SQL expects of a MySQL session, such
+as the server, the database and the SQL mode.
 """
 
 
@@ -140,9 +148,9 @@ class SyncTransaction:
             dbapi.is_used_by_thread = True
             return None
         if self._call.moved and isinstance(dbapi.failure, NotAllowed):
-            # A function was moved, and something that it did has been refused, so the event has already failed. Stop
-            # it here, because it may be written for blocking calls after all. On the loop it gets coroutines, which
-            # are always true, so `while transaction.fetch(...)` would never end.
+            # A function that was moved to the event loop may be blocking code after all. Here `fetch` gives it a
+            # coroutine, which is always true, so `while transaction.fetch(...)` would never end. But dropping that
+            # coroutine without an `await` fails the event with NotAllowed, and raising that error ends such a loop.
             raise dbapi.failure
         return self._call.transaction
 
@@ -198,11 +206,15 @@ def count_gc_promotions() -> int:
 
 
 class Misplaced(NamedTuple):
-    """A function that may have failed because it needs the event loop instead of a thread, or the reverse."""
+    """A function whose failure suggests one of the two moves in the module's docstring."""
 
     function: UserFunction
     awaitable_error: Exception | None
-    """The error of the awaitable that the function has returned, or None if it failed before it returned."""
+    """The error of the awaitable that the function has returned, or None if it failed before it returned.
+
+    It is kept because the move is a guess. If the function turns out to be blocking code, which fails on the event loop
+    before it returns an awaitable, this first error is the one that is reported.
+    """
 
 
 class CallScope:
@@ -212,13 +224,14 @@ class CallScope:
     the handler has used its session.
 
     - `task` is the asyncio task that runs the handler, and is None before and afterwards.
-    - `strict` is set if the call goes through a `Router` or an `App`. A write to our database through another
-      connection is then refused, and not only reported.
+    - `strict` decides what happens if the handler writes to our database through another connection, which would not
+      commit with the event. That is refused if `strict` is set, and otherwise only reported. It is set for calls
+      through a `Router` or an `App`.
     - `end_callbacks` run when the handler has ended, and can fail the event.
     - `outcome_callbacks` run in a copy of `context` when the transaction has ended. Each is paired with a flag: true
       for the call's thread, false for the event loop.
-    - `misplaced` is the function to move before the call is repeated, as in the module's example. `moved` has those
-      that earlier tries have moved, each with its `Misplaced.awaitable_error`.
+    - `misplaced` is the function that has failed in this call, and is to be moved before the call is repeated. `moved`
+      has the functions that were misplaced in earlier calls for this event, each with its `Misplaced.awaitable_error`.
     - `returned` says that the handler has raised no exception, and `succeeded` that nothing else has failed the event.
     - `mistakes` collects faults of the handler that are only reported, such as a write after it has ended.
     - `origin` identifies the call, so that the tasks that it submits get the same idempotency keys if the event is
@@ -516,14 +529,16 @@ class _Session(_RefusesToEnd, Session):
     def unflushed(self) -> frozenset[int] | None:
         """Return the ids of the objects with unwritten changes, or None while `begin` sets its savepoint.
 
-        If the handler sets a savepoint past the session, as with SQL, a rollback to it would not undo the session's
-        unwritten changes. So `dbapi.guard`, which checks each statement, refuses that rollback if these ids have
-        changed since the SAVEPOINT. None turns that check off, because the session undoes its own savepoints.
+        The session does not know of a savepoint that the handler sets by other means, such as the SQL `SAVEPOINT a`. A
+        rollback to it would not undo the session's unwritten changes. So `dbapi.guard`, which checks each statement,
+        refuses that rollback if these ids have changed since the SAVEPOINT. None turns that check off, because the
+        session undoes its own savepoints.
         """
         return None if self._beginning else frozenset(map(id, (*self.new, *self.dirty, *self.deleted)))
 
     def add(self, instance: object, *arguments: Any, **options: Any) -> None:
         if self.dbapi.ended:
-            # The handler has ended, so nothing will flush this object. Report it like a statement that comes too late.
+            # The handler has ended, so nothing will flush this object. `on_late` reports this as a mistake of the
+            # handler, as it does for a statement that is sent after the end.
             self.dbapi.on_late()
         super().add(instance, *arguments, **options)

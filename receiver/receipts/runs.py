@@ -1,9 +1,11 @@
 """`Run`, the state that all calls of `once` and `first_time` share during one attempt of a task.
 
 `once` and `first_time` make a piece of work commit only once, although its task can be attempted several times. A call
-to which the application gives a key of its own is a *step*, of which a task can have many. `Run` says under which name
-their receipts are stored, and when the attempt must stop instead of committing more. A receipt is the row by which a
-later attempt knows that a call has committed.
+commits a *receipt*, a row in the application's database, and a call that finds its receipt there skips the work. `Run`
+says under which name the receipts are stored, and when the attempt must stop instead of committing more.
+
+Here, only a call to which the application gives a key of its own is a *step*, and each key has its own receipt. Calls
+without a key share one receipt, so once one has committed, later ones are skipped; `notes` has the exceptions.
 
 Receipts belong to a history: a task together with all its retries. A history is named by the operation key (the
 idempotency key) of its first task, which is `task_key` here, and is not the key of a step. An operator's retry keeps
@@ -79,16 +81,16 @@ class Run:
         """Whether the task or an operator has asked for a retry. It is false for a new attempt after a crash or a
         deploy."""
         self.is_wholly_in_once = False
-        """Whether `@once` is known to wrap the task's whole function, so that the task makes no other call without a
-        key. Only Celery's subclass sets this."""
+        """Whether `@once` is known to wrap the task's whole function. No other function can then claim the receipt
+        without a key, so `once` need not store the function's name with it. Only Celery's subclass sets this."""
         self.places_without_key: dict[str, object] = {}
-        """The line of code that has called `first_time` without a key, under this run's `scope`. A call from a second
-        line is refused, because both would share the task's one receipt without a key."""
+        """Maps `scope` to the first place that has called `first_time` without a key, as (code object, line number).
+        A call from another place is refused, because it would find the first one's receipt and skip its own work."""
         self.failed_without_key: set[str] = set()
-        """The functions whose calls without a key were rolled back.
+        """The names of the `once` functions whose calls without a key were rolled back.
 
-        Calls without a key normally share one receipt. But if `charge()` fails and the task then commits
-        `record_failure()`, a retry must not skip `charge()`. So after a failure, another function gets its own receipt.
+        If `charge()` fails and the task then commits `record_failure()`, a retry finds the shared receipt, but must not
+        skip `charge()`. So that receipt is marked as following a failure, and the retry gives `charge()` its own.
         """
 
     @cached_property
@@ -166,8 +168,10 @@ class Run:
         """
         if (stop := self.reason_to_stop()) is not None:
             raise self.attempt.record_stop(stop)
+        # `is_aborted` means that the task has already failed, while this call was still running, as in another thread.
+        # The stop is not recorded, so that the failure remains the attempt's outcome.
         if self.attempt.transactions.is_aborted:
-            raise Stopped  # the task has failed in another thread, and keeps that outcome
+            raise Stopped
 
     def reason_to_stop(self) -> type[BaseException] | None:
         """Return the class of the exception that must end the attempt, if any.

@@ -64,6 +64,7 @@ class _DjangoWriter:
             return list(cursor.fetchall())
 
     def write_task(self, row: dict[str, Any] | None, companion_writes: Sequence[CompanionWrite]) -> None:
+        """Execute `companion_writes`, the SQL that must commit with a task, and insert its outbox `row`, if any."""
         outbox.insert(row, self._connection, companion_writes)
 
 

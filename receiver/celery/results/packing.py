@@ -17,7 +17,8 @@ has started), `members` (reports that a member of a chord has finished), `closed
 the time `at`, which orders the states of one task. An `OutcomeCollector` has gathered all this while the task ran.
 
 A message is sent by writing a row into the outbox table. `writing.build_rows` returns that row, and the statements that
-store the message separately if it is large or `by_reference`. Such a statement is a `CompanionWrite`.
+store the message separately if it is large or `by_reference`. Such a statement is a `CompanionWrite`, because it
+accompanies that row.
 """
 
 from __future__ import annotations

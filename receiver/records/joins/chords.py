@@ -4,7 +4,8 @@ A chord is a group of tasks (its *header*) with a callback (its *body*). The *jo
 the header, its *members*. It belongs to the *chord's task*, an internal task that waits as a blocked row in the outbox,
 the table of tasks to submit. That task is released when the header has finished, and then sends the body.
 
-A `CompanionWrite` is a pair of SQL and parameters, which the caller executes.
+A `CompanionWrite` is a pair of SQL and parameters, which the caller executes. It accompanies the INSERT of a task's row
+into the outbox, in the same transaction, or runs alone if no task is sent.
 
 The statements run in the application's transactions, which can have REPEATABLE READ. So each names its one row by the
 whole key, and locks no gap in which a receiver must write.

@@ -25,8 +25,9 @@ from typing import Any, Final, TypeAlias
 from receiver.records.outbox.states import RowState
 
 CompanionWrite: TypeAlias = tuple[str, Mapping[str, Any]]
-"""A statement that runs before a task's INSERT, in the same transaction: SQL with `%(name)s`, and its parameters.
+"""A statement that accompanies a task's INSERT into the outbox: SQL with `%(name)s`, and its parameters.
 
+It runs before that INSERT in the same transaction, as to store a large message, or alone if no task is sent.
 It must be idempotent, because it is repeated after a lost connection.
 """
 

@@ -39,8 +39,10 @@ AWAITED_AMONG: Final = (
 def write_awaited(result_ids: Collection[str]) -> CompanionWrite:
     """Return the INSERT of hints for these ids, as a `CompanionWrite`: a pair of SQL text and parameters.
 
-    The caller runs it. A hint that already exists stays as it is. The rows are inserted in sorted order, so that two
-    callers of `get` cannot deadlock.
+    Such a write usually accompanies the INSERT of a task into the outbox, but the caller runs this one alone.
+
+    A hint that already exists stays as it is. The rows are inserted in sorted order, so that two callers of `get`
+    cannot deadlock.
     """
     values = {f"id_{number}": result_id for number, result_id in enumerate(sorted(result_ids))}
     rows = ", ".join(f"(%({name})s, '{AWAITED}', '', '', {_EXPIRY}, {_EXPIRY})" for name in values)

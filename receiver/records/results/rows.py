@@ -1,7 +1,8 @@
 """The row formats of our Celery result backend (the table `receiver_results`), and the statements for them.
 
 This module only builds SQL and parameters. It does no I/O, and does not import Celery. A `CompanionWrite` is such a
-pair of SQL and parameters, which the caller executes.
+pair of SQL and parameters, which the caller executes. It is named for accompanying the INSERT of a task into the
+outbox, but those of this module can also commit without a task.
 
 The key of a row is Celery's id and a `part`, which says what the row has:
 
