@@ -197,8 +197,8 @@ class App(Router, WorkerRunner):
 
     def _serves_capability(self, capability: Capability) -> bool:
         """Whether a handler is in this process's `queues`, and so belongs in `taken`."""
-        name = self._queue_by_capability.get(capability, DEFAULT_QUEUE)
-        return self._queues is None or name is None or name in self._queues
+        queue_name = self._queue_by_capability.get(capability, DEFAULT_QUEUE)
+        return self._queues is None or queue_name is None or queue_name in self._queues
 
     def _group_of(self, capability: Capability) -> str | None:
         """Return the group of a handler. When tasks of several groups wait, the groups get free slots in turn.

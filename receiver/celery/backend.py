@@ -378,9 +378,9 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
             # process gets a new, empty collector instead, although Celery may just have committed the member's state.
             # Writing a failure again there, as expired, would overwrite the committed one and hide it from
             # `AsyncResult`. Writing a success again is harmless, because a secondhand state never replaces a success.
-            lacks_state = stored is None and collector is collecting.current_collector()
-            lacks_value = stored is None or stored.state != states.SUCCESS
-            if (succeeded and lacks_value) or lacks_state:
+            is_known_unstored = stored is None and collector is collecting.current_collector()
+            has_no_collected_success = stored is None or stored.state != states.SUCCESS
+            if (succeeded and has_no_collected_success) or is_known_unstored:
                 row = self._build_state(request.id, self.encode_result(result, state), state, None, request)
                 collector.states[member_id] = msgspec.structs.replace(row, expires_s=0)
             members.report_member(collector, request, succeeded=succeeded)
