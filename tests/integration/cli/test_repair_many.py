@@ -1,12 +1,12 @@
-"""Thousands of tasks are retried by a command that is killed and repeated, beside a real worker and receiver."""
+"""Several pages of tasks are retried by a command that is killed and repeated, beside a real worker and receiver."""
 
 import asyncio
 import signal
-import time
 from collections import Counter
 
 import pytest
 
+from orbit.cli.pages import PAGE
 from orbit.sdk import RESULT_EVENT_TYPES, Credentials, OrbitClient, WorkerRunner
 from tests.support.database.admin import named_rows
 from tests.support.processes.shell import Shell
@@ -15,12 +15,13 @@ from tests.support.receiver.fixtures.process import ReceiverProcess, message, re
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
-EACH = 2_500
+EACH = 4 * PAGE
+"""The tasks of each cause. The first command is killed after a quarter, so it is far from its end."""
 WITHIN_S = 300
 
 
 async def test_a_killed_and_repeated_command_retries_each_task_of_one_cause_once(
-    tmp_path, node, api, credentials, platform_dsn, receiver, record_property
+    tmp_path, node, api, credentials, platform_dsn, receiver
 ):
     repaired = False
 
@@ -49,21 +50,19 @@ async def test_a_killed_and_repeated_command_retries_each_task_of_one_cause_once
         await process.logged(message("consuming"))
         working = asyncio.create_task(runner.run(client))
         try:
-            for start in range(0, 2 * EACH, 500):
-                await api.submit_many(*((f"n-{one}", api.task(payload=one)) for one in range(start, start + 500)))
+            for start in (0, EACH):
+                await api.submit_many(*((f"n-{one}", api.task(payload=one)) for one in range(start, start + EACH)))
             await until_tasks("state = 'NEEDS_REVIEW'", 2 * EACH)
             repaired = True
 
-            began = time.monotonic()
             async with orbit.open(*command) as killed:
-                await until_tasks("retry_of IS NOT NULL", EACH // 2)
-                await until_tasks("retry_of IS NOT NULL AND state = 'NEEDS_REVIEW'", 1)
+                await until_tasks("retry_of IS NOT NULL", EACH // 4)
                 killed.kill()
                 assert await killed.wait() == -signal.SIGKILL
             assert await count("retry_of IS NOT NULL") < EACH
+            await until_tasks("retry_of IS NOT NULL AND state = 'NEEDS_REVIEW'", 1)
             async with orbit.open(*command) as repeated, asyncio.timeout(WITHIN_S):
                 _, said = await repeated.communicate()
-            record_property("both_commands_s", round(time.monotonic() - began, 1))
             assert (repeated.returncode, b"add --again" in said) == (0, True), said
 
             await until_tasks("state IN ('NEEDS_REVIEW', 'SUCCEEDED')", 3 * EACH)
