@@ -21,8 +21,9 @@ from tests.support.celery_compared.workers import APP, WITH_DJANGO, worker
 BEFORE_THE_OTHERS = {
     # Any worker's child can get the task that announces a revocation, and that would change the count.
     "max_tasks_per_child",
-    # Orbit raises the priority of a task that waits, so this worker must not wait for the starts of others.
+    # Orbit raises the priority of a task that waits, so these workers must not wait for the starts of others.
     "priorities",
+    "queues_take_turns",
     # Each step of another scenario would wait behind its hundred members.
     "huge_chord",
 }
