@@ -97,7 +97,7 @@ INDEXES: Final = sql(
     " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'receiver_inbox' AND IS_VISIBLE = 'YES' GROUP BY INDEX_NAME"
 )
 """List the inbox's indexes with their columns. A table of an older release may lack some. Our messages then suggest the
-CREATE_..._INDEX statements below to the operator.
+statements below that create them to the operator.
 """
 CREATE_TIME_INDEX: Final = "CREATE INDEX by_time ON receiver_inbox (consumer_name, queue_id, accepted_at)"
 CREATE_TASK_INDEX: Final = f"CREATE INDEX by_task ON receiver_inbox (({TASK_OF_EVENT}))"
