@@ -96,8 +96,8 @@ INDEXES: Final = sql(
     "SELECT INDEX_NAME, GROUP_CONCAT(COLUMN_NAME ORDER BY SEQ_IN_INDEX) FROM information_schema.STATISTICS"
     " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'receiver_inbox' AND IS_VISIBLE = 'YES' GROUP BY INDEX_NAME"
 )
-"""List the inbox's indexes with their columns. A table of an older release may lack some. Our messages then suggest the
-statements below that create them to the operator.
+"""List the inbox's indexes with their columns. A table of an older release may lack some. Our messages then show the
+operator the statements below, which create them.
 """
 CREATE_TIME_INDEX: Final = "CREATE INDEX by_time ON receiver_inbox (consumer_name, queue_id, accepted_at)"
 CREATE_TASK_INDEX: Final = f"CREATE INDEX by_task ON receiver_inbox (({TASK_OF_EVENT}))"

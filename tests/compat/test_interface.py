@@ -3,6 +3,7 @@
 import functools
 import json
 import subprocess
+from contextlib import suppress
 
 import griffe
 import pytest
@@ -68,12 +69,24 @@ def modules(tree):
     return found
 
 
+def default_of(parameter, module):
+    """Return the source text of a default. For a constant, that is the text of its value, so that it can be renamed."""
+    if isinstance(parameter.default, griffe.ExprName):
+        with suppress(KeyError, AttributeError):  # a name of a library, or of a function or class
+            return str(module.modules_collection[parameter.default.canonical_path].value)
+    return str(parameter.default)
+
+
 def broken_names(old, new):
     for name, module in modules(old).items():
         if name not in modules(new):
             yield f"{name} was removed"
             continue
         for change in griffe.find_breaking_changes(module, modules(new)[name]):
+            if change.kind is griffe.BreakageKind.PARAMETER_CHANGED_DEFAULT and (
+                default_of(change.old_value, module) == default_of(change.new_value, modules(new)[name])
+            ):
+                continue
             # griffe compares the source text of values, which changes with every renamed local variable.
             if change.kind is not griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE:
                 detail = getattr(change.old_value or change.new_value, "name", "")
