@@ -119,7 +119,8 @@ def docs(session: nox.Session) -> None:
     session.run("mkdocs", command, env={"NO_MKDOCS_2_WARNING": "1"})
 
 
-@nox.session(python=NEWEST_PYTHON, requires=["python({python})"], allow_parallel=True)
+# It runs alone, because beside a second long session, its programs can miss their time limits.
+@nox.session(python=NEWEST_PYTHON, requires=["python({python})"])
 def compat(session: nox.Session) -> None:
     """Check that the programs and the data of each release work with this tree."""
     check_releases(session)
@@ -171,6 +172,7 @@ def oldest_django(session: nox.Session, driver: str) -> None:
 def newest_django(session: nox.Session, driver: str) -> None:
     """Run the tests marked `django_site` or `django_tasks` with the newest Django."""
     session.install("--editable", ".", "--upgrade-package=Django", "Django", "django-tasks", driver)
+    # pytest takes the files of both, and the last `-m`.
     selection = [*marked("django_site"), *marked("django_tasks", "django_site or django_tasks")]
     site = {"SITE_PYTHON": python_of(session), "SITE_DRIVER": driver, "SITE_TASKS": "django.tasks"}
     pytest(session, *selection, in_venv=True, **site)
