@@ -17,32 +17,45 @@ T = TypeVar("T")
 DEADLINE_S = 30.0
 SANDBOX_START_S = 180.0
 """For a wait that includes the start of a sandbox, whose migrations alone take 15 s on an idle machine."""
-_POLL_S = 0.02
+_SHORTEST_PAUSE_S = 0.02
+
+
+def _pause_s(*, waited_s: float, look_s: float) -> float:
+    """How long to pause before the next look.
+
+    A look often opens a connection or starts a process. Frequent looks would take the CPU from what the test waits for,
+    so the pause grows with the wait, and with the time that the last look took.
+    """
+    return max(_SHORTEST_PAUSE_S, min(waited_s / 10, 0.2), min(look_s, 1.0))
 
 
 def wait_until(condition: Callable[[], bool], what: str, *, deadline_s: float = DEADLINE_S) -> None:
     """Wait until the condition is true. After the deadline, raise AssertionError with `what`."""
-    deadline = time.monotonic() + deadline_s
+    began = look_began = time.monotonic()
     while not condition():
-        assert time.monotonic() < deadline, f"waited {deadline_s:.0f} s for {what}"
-        time.sleep(_POLL_S)
+        now = time.monotonic()
+        assert now - began < deadline_s, f"waited {deadline_s:.0f} s for {what}"
+        time.sleep(_pause_s(waited_s=now - began, look_s=now - look_began))
+        look_began = time.monotonic()
 
 
 async def until(condition: Callable[[], bool]) -> None:
-    """Like `wait_until`, for tests that run in an event loop. After the deadline, raise TimeoutError."""
+    """Wait in an event loop for a condition that is cheap to check. After the deadline, raise TimeoutError."""
     async with asyncio.timeout(DEADLINE_S):
         while not condition():
-            await asyncio.sleep(_POLL_S)
+            await asyncio.sleep(_SHORTEST_PAUSE_S)
 
 
 async def eventually(
     read: Callable[[], Awaitable[T]], holds: Callable[[T], object] = bool, *, within_s: float = DEADLINE_S
 ) -> T:
     """Read a value until it meets the condition, and return it. After the deadline, fail with the last one."""
-    deadline = time.monotonic() + within_s
+    began = look_began = time.monotonic()
     while not holds(value := await read()):
-        assert time.monotonic() < deadline, f"after {within_s:.0f} s it is still {value!r}"
-        await asyncio.sleep(_POLL_S)
+        now = time.monotonic()
+        assert now - began < within_s, f"after {within_s:.0f} s it is still {value!r}"
+        await asyncio.sleep(_pause_s(waited_s=now - began, look_s=now - look_began))
+        look_began = time.monotonic()
     return value
 
 
