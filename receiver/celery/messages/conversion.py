@@ -29,7 +29,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from base64 import b64decode
+from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -38,8 +38,9 @@ from typing import Any, Final, NamedTuple
 from celery.app.routes import MapRoute, Router
 from celery.exceptions import QueueNotFound
 from celery.utils.time import maybe_iso8601, maybe_make_aware
+from kombu import serialization
+from kombu.compression import compress
 from kombu.message import Message as KombuMessage
-from kombu.serialization import prepare_accept_content
 from kombu.utils import json
 from msgspec import Raw
 
@@ -324,6 +325,20 @@ def step_id_of(message: Message) -> str:
     return str(headers["id"])
 
 
+def with_link_ids(celery: Any, message: Message, link_id_seed: str, *, include_nested: bool) -> Message:
+    """Return a message whose callbacks and errbacks have the ids that a run with this seed gives them.
+
+    `include_nested` has the condition of `steps.freeze_nested_links`. The body is only encoded again if it gets an id.
+    """
+    body = _decode_body(message)
+    embed = body[_EMBED] or {}
+    existing_ids = list(steps.task_ids_in(embed))
+    steps.freeze_simple_links(embed, link_id_seed)
+    if include_nested:
+        steps.freeze_nested_links(celery, embed, link_id_seed)
+    return message if list(steps.task_ids_in(embed)) == existing_ids else _with_body(message, body)
+
+
 def build_announcement(message: Message, **end: object) -> Submission:
     """Return the announcement that the task of a message has finished. The keywords become its field `end`."""
     return _build_announcement(message, end, generate_key(ANNOUNCE_HANDLER))
@@ -379,7 +394,7 @@ def to_kombu_message(message: Message, accept: Iterable[str], *, redelivered: bo
         headers=message["headers"],
         properties=properties,
         delivery_info=properties["delivery_info"] | {"redelivered": redelivered},
-        accept=prepare_accept_content(accept),
+        accept=serialization.prepare_accept_content(accept),
     )
 
 
@@ -444,6 +459,15 @@ def _stable_content(message: Message) -> str:
 def _decode_body(message: Message) -> Any:
     """Return the args, kwargs and further steps of a message that is trusted, whatever its content type."""
     return to_kombu_message(message, [message["content-type"]]).payload
+
+
+def _with_body(message: Message, body: object) -> Message:
+    """Return a message with another body, which gets the message's own serializer and compression."""
+    *_, encoded = serialization.dumps(body, serialization.registry.type_to_name[message["content-type"]])
+    if method := message["headers"].get("compression"):
+        encoded, _ = compress(encoded, method)
+    is_binary = message["properties"]["body_encoding"] == "base64"
+    return message | {"body": b64encode(encoded).decode() if is_binary else encoded}
 
 
 def _orbit_priority(celery: Any, properties: Mapping[str, Any]) -> int:

@@ -76,8 +76,8 @@ class Lineage(NamedTuple):
     - For a retry, it is the retry's own key, and not the inherited `key`. The links that the retry has taken over
       already have ids from the first run's seed. With that seed, a link that the retry adds could repeat one of them.
     - For a requeued message, it is the inherited `key`. That message is a copy of the original as it was stored, before
-      its links had ids. So it needs the first run's seed to give them the same ids again. A requeued retry also gets
-      this seed, so a link that the retry has added gets another id than before, and can repeat that of a first link.
+      its links had ids. So it needs the first run's seed to give them the same ids again. A retry's seed is not
+      stored, so the copy of a retry is sent with the ids in its links; see `conversion.with_link_ids`.
     """
 
     def as_message_fields(self) -> dict[str, object]:
@@ -158,17 +158,22 @@ def track_steps(request: Mapping[str, Any], args: object, *, lineage: Lineage, t
 
 def collect_step_ids(request: Mapping[str, Any], args: object, link_id_seed: str) -> frozenset[str]:
     """Return the ids of the steps that can follow a request. Simple links that have no id get one here, in place."""
-    for field_name in _LINK_FIELDS:
-        for number, link in enumerate(request.get(field_name) or ()):
-            _assign_link_ids(link, f"{link_id_seed}/{field_name}/{number}")
+    freeze_simple_links(request, link_id_seed)
     signatures = [request.get(field_name) for field_name in ("chain", "chord", *_LINK_FIELDS)]
     if request["task"] == CHORD_UNLOCK:
         signatures.append(args)
     return frozenset(task_ids_in(signatures))
 
 
+def freeze_simple_links(request: Mapping[str, Any], link_id_seed: str) -> None:
+    """Give ids to the links that are a single task, or a chain or group of single tasks, in place."""
+    for field_name in _LINK_FIELDS:
+        for number, link in enumerate(request.get(field_name) or ()):
+            _assign_link_ids(link, f"{link_id_seed}/{field_name}/{number}")
+
+
 def freeze_nested_links(celery: Any, request: dict[str, Any], link_id_seed: str) -> None:
-    """Give ids to the links that are or contain a chord or a nested canvas, which `collect_step_ids` skips.
+    """Give ids to the links that are or contain a chord or a nested canvas, which `freeze_simple_links` skips.
 
     With ids, they too are recognised as steps when Celery sends them. The ids are deterministic, because the same step
     can be reached in two ways: an operator can retry the task, or resolve it by hand.

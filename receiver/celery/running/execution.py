@@ -47,7 +47,12 @@ from orbit.sdk.runner.processes.limits import TimeLimitReached, time_limits
 from receiver.app.retries import DeclaredFailure
 from receiver.celery import failures
 from receiver.celery.messages import first_sent, steps
-from receiver.celery.messages.conversion import build_submission, concurrency_key_of, find_exactly_once_task
+from receiver.celery.messages.conversion import (
+    build_submission,
+    concurrency_key_of,
+    find_exactly_once_task,
+    with_link_ids,
+)
 from receiver.celery.sending import collecting
 from receiver.celery.sending.writing import build_rows, defer_successors, write
 from receiver.celery.tracer import errbacks, receipts
@@ -206,16 +211,21 @@ class TaskExecution(TracedRun):
 
         Without `has_run`, the task's function was not called, so this does not count as one of its requeues.
         """
-        requeue_count = self._message.get(steps.REQUEUES_FIELD, 0) + (1 if has_run else 0)
-        first_sent_fields = first_sent.fields_for_new_message(self._message["headers"], self._request.id)
+        message, collector = self._message, collecting.current_collector()
+        if lineage.link_id_seed != lineage.key:
+            # This is a retry or a replacement. Its copy will have `lineage.key` as its seed, so a link that was added
+            # here would get another id, and possibly that of a link of the first run.
+            message = with_link_ids(self._task.app, message, lineage.link_id_seed, include_nested=collector is not None)
+        requeue_count = message.get(steps.REQUEUES_FIELD, 0) + (1 if has_run else 0)
+        first_sent_fields = first_sent.fields_for_new_message(message["headers"], self._request.id)
         submission = build_submission(
             self._task.app,
-            self._message | {steps.REQUEUES_FIELD: requeue_count, **first_sent_fields, **lineage.as_message_fields()},
+            message | {steps.REQUEUES_FIELD: requeue_count, **first_sent_fields, **lineage.as_message_fields()},
         )
         pause_s = failures.REQUEUE_PAUSE_S if requeue_count > _REQUEUES_WITHOUT_PAUSE else 0
         submission = submission._replace(options=submission.options | {"not_before": None, "delay_s": pause_s})
         # Write the new task now, or with our result backend, together with the outcome of this one.
-        if (collector := collecting.current_collector()) is None:
+        if collector is None:
             write(submission)
         else:
-            collector.add(submission, build_rows(submission), self._message["headers"])
+            collector.add(submission, build_rows(submission), message["headers"])

@@ -5,10 +5,11 @@ from asyncio import to_thread
 import pytest
 from celery import Task, chain, chord, group
 from celery.app.task import Context
-from celery.exceptions import Ignore
+from celery.exceptions import Ignore, Reject
 
 from orbit.mysql.dsn import DSN
 from orbit.mysql.lane import Lane
+from receiver.celery.messages.steps import task_ids_in
 from receiver.flows import repairs
 from receiver.records.joins.states import COLUMNS, Join
 from receiver.testing import apply, make_event
@@ -46,6 +47,41 @@ async def test_a_task_that_sends_itself_under_its_own_id_sends_each_link(site):
 
     await site.ended(site.task(poll, bind=True).s(3))
     assert sorted(site.calls) == [1, 2, 3]
+
+
+LINKS = {
+    "task": lambda note, name: note.si(name),
+    "chord": lambda note, name: chord([note.si(f"{name} {number}") for number in range(2)], note.si(name)),
+}
+
+
+@pytest.mark.parametrize(
+    ("kind", "options"),
+    [
+        ("task", {}),
+        ("chord", {"compression": "zlib"}),
+        pytest.param("task", {"serializer": "pickle"}, marks=long),
+        pytest.param("chord", {"serializer": "pickle", "compression": "bzip2"}, marks=long),
+    ],
+)
+async def test_a_link_that_a_replacement_adds_keeps_its_id_through_a_requeue(make_site, kind, options):
+    def requeue_once(task, text):
+        runs.append((text, list(task_ids_in(task.request.callbacks))))
+        if len(runs) == 1:
+            raise Reject(requeue=True)
+
+    site, runs, ran = make_site(accept_content=["json", "pickle"]), [], []
+    note = site.task(lambda task, name: ran.append((name, task.request.id)), bind=True)
+    first_link, added_link = (LINKS[kind](note, name) for name in ("first", "added"))
+    # Celery puts the replacement's own link before the one that it takes over.
+    replacement = site.task(requeue_once, bind=True, acks_late=True).si("结果").set(link=[added_link], **options)
+    await site.ended(site.task(lambda task: task.replace(replacement), bind=True).s().set(link=first_link))
+    names, task_ids = zip(*ran, strict=True)
+    assert sorted(name for name in names if " " not in name) == ["added", "first"]
+    assert len(set(task_ids)) == len(set(names)) == len(ran)
+    (text, ids_before_requeue), (requeued_text, _) = runs
+    assert set(task_ids) <= set(ids_before_requeue)
+    assert requeued_text == text == "结果"
 
 
 def watched(site, *header):
