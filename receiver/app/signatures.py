@@ -111,10 +111,9 @@ def check_payload(name: str, handler: RegisteredHandler, payload: object) -> Non
     if handler.ignores_payload:
         change = "the function has no parameter for it" if arrived else None
     else:
-        # `name_keys` lets the text show a dict's keys, which can be user data. The `not` is intended, and follows the
-        # errors of `orbit.sdk.submission.json_of`: the text is meant for the caller, who owns the payload. But that can
-        # be a task, and with ORBIT_LOG_TRACEBACKS (`logs_details`), the texts of its exceptions go to the worker's log.
-        change = first_change(payload, arrived, handler.payload.kind, name_keys=not logs_details())
+        # A warning goes to the log, and a dict's keys can be user data. So it only names them if the operator has
+        # allowed details in the log.
+        change = first_change(payload, arrived, handler.payload.kind, name_keys=logs_details())
     if change:
         warn(f"payload of {name} would arrive changed: {change}")
 
@@ -218,8 +217,7 @@ def _find_result_change(value: object, readers: Callable[[], Iterable[Decoder]])
     with suppress(Exception):
         text = payload_of(value)
         for reader in readers():
-            # The warning goes to the worker's log, and a dict's keys can be user data. So it only names them if the
-            # operator has allowed details in the log.
+            # As in `check_payload`, a dict's keys are only named if the operator has allowed details in the log.
             if change := first_change(value, reader.decode(text), reader.kind, name_keys=logs_details()):
                 return change
     return None

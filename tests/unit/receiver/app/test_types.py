@@ -258,7 +258,8 @@ changes = pytest.mark.parametrize(
 
 
 @changes
-def test_a_payload_that_would_arrive_changed_is_named_at_the_callers_line(kind, payload, part):
+def test_a_payload_that_would_arrive_changed_is_named_at_the_callers_line(kind, payload, part, monkeypatch):
+    monkeypatch.setenv("ORBIT_LOG_TRACEBACKS", "1")  # for the keys
     with pytest.warns(RuntimeWarning, match="changed") as caught:
         request(echo(kind), payload)
     assert (len(caught), caught[0].filename) == (1, __file__)
@@ -302,9 +303,12 @@ def test_the_advice_for_unset_fields_keeps_them_unset():
     assert succeeded(echo(Any, Patch), returning(payload, Patch)).model_fields_set == {"name"}
 
 
-def test_the_warning_about_a_result_has_no_key_because_it_is_logged():
+@pytest.mark.parametrize(
+    "send", [lambda value: request(echo(dict), value), lambda value: returning(value, dict)], ids=["payload", "result"]
+)
+def test_the_warning_about_a_change_has_no_key_because_it_is_logged(send):
     with pytest.warns(RuntimeWarning, match="changed") as caught:
-        returning({"private": NOON}, dict)
+        send({"private": NOON})
     assert "private" not in str(caught[0].message)
 
 
