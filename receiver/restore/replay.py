@@ -144,9 +144,12 @@ class ReplayHandler(Handler):
 
         A batch function takes a list of events. Here it only gets events together that follow each other: if function A
         is for events 1 and 3, and B for event 2, then one call of A would let event 3 overtake event 2.
+
+        Acknowledged events never share a call with others, because `invoke` treats a whole call as one or the other.
         """
+        ordered = sorted(events, key=lambda event: self._positions[event.event_id])
         calls = []
-        for _, run in groupby(sorted(events, key=lambda event: self._positions[event.event_id]), self.function_for):
+        for _, run in groupby(ordered, lambda event: (self.function_for(event), event.event_id in self._acknowledged)):
             calls += super().split(list(run))
         return calls
 

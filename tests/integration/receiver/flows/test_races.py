@@ -10,16 +10,21 @@ from sqlalchemy import text
 
 from orbit.mysql.errors import CommitUnconfirmed
 from orbit.protocol.json.values import new_id
+from orbit.sdk import InvalidRequest
 from receiver import App
 from receiver.flows.decision import failure_key
 from receiver.flows.outcome import MemberReport, NewChord, TaskOutcome, build_result, step_from_row
 from receiver.handler.mistakes import Mistakes
+from receiver.inbox.calls import HandlerCalls
+from receiver.inbox.store import Store
 from receiver.outbox.request import build_row
 from receiver.outbox.revoked import RevocationLookup, RevocationReader
 from receiver.records.revocations.rows import make_target
 from receiver.restore.replay import ReplayHandler
+from receiver.settings import DEFAULT_NAME
 from receiver.testing import make_event
 from receiver.testing.results import QUEUE_ID
+from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.fixtures.joins import HELD, RELEASED, WAITS, flows, step, task  # noqa: F401
 from toxiproxy.common.faults import CutBeforeCommit, DropCommitOk
 from toxiproxy.mysql.proxy import MySQLProxy
@@ -188,6 +193,26 @@ async def test_a_task_that_a_replay_derives_is_only_in_doubt_if_its_last_member_
     handler.expect([second], {second.event_id} if is_replayed else ())
     await flows.store(second, handler=handler)
     assert await flows.state(keys[1]) == (state, "released")
+
+
+@pytest.mark.parametrize("order", [("replayed", "new"), ("new", "replayed")])
+async def test_a_batch_of_a_replay_may_only_wait_for_a_lost_key_on_behalf_of_a_replayed_result(flows, order):
+    def follow(tx, events):
+        for event in events:
+            try:
+                tx.execute(task(f"after-{event.key}", "lost"))
+            except InvalidRequest:
+                refused.append(event.key)
+
+    refused, following = [], App()
+    following.on("parent", batch=True)(follow)
+    events = {key: make_event(handler="parent", key=key) for key in order}
+    handler = ReplayHandler(following, Mistakes(), "reader")
+    handler.expect(list(events.values()), {events["replayed"].event_id})
+    store = Store(flows.lane(), consumer_name=DEFAULT_NAME, queue_id=QUEUE_ID, on_result=handler)
+    deadline = asyncio.get_running_loop().time() + DEADLINE_S
+    await store.apply_group(list(events.values()), deadline, HandlerCalls(handler, deadline))
+    assert (refused, await flows.state("after-replayed")) == (["new"], ("blocked", None))
 
 
 async def test_results_that_begin_each_others_chords_do_not_deadlock(flows):
