@@ -391,7 +391,8 @@ class App(Router, WorkerRunner):
 
         This is for an application whose own result handler wraps the App, and calls `await app(tx, event)`. The
         receiver then only sees the wrapper, and does not use `_follow_up_writer`. Unlike that hook, this method does
-        not look for tasks that wait with `after`.
+        not look for tasks that wait with `after`. Such a receiver never starts them, because the wrapper can also have
+        a result stored without calling the App. So a stored result would not prove that its function has committed.
         """
         from receiver.flows.commit_hook import add_outcome
 
