@@ -64,4 +64,6 @@ def statements_of(cursor) -> Iterator[str]:
         cursor.execute(f"SHOW CREATE TABLE {table}")
         yield cursor.fetchone()[1]
         cursor.execute(f"SELECT * FROM {table}")
-        yield from [cursor.mogrify(f"INSERT INTO {table} VALUES %s", (row,)) for row in cursor.fetchall()]
+        # Each value needs its own placeholder. Inside a tuple, PyMySQL ignores the session's NO_BACKSLASH_ESCAPES.
+        placeholders = ", ".join(["%s"] * len(cursor.description))
+        yield from [cursor.mogrify(f"INSERT INTO {table} VALUES ({placeholders})", row) for row in cursor.fetchall()]
