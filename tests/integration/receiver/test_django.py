@@ -15,6 +15,7 @@ from orbit.sdk import OrbitClient
 from receiver.records.migrate import migrate
 from tests.support.checkout import ROOT
 from tests.support.database.admin import disconnect, named_rows
+from tests.support.database.copies import install_or_copy
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
@@ -61,7 +62,7 @@ def site(dsn):
 @pytest.fixture
 async def variables(site, dsn, tmp_path, node, credentials, api):
     """Those of a migrated site with a subscription. Only Django's settings name the database."""
-    await manage("migrate", "--run-syncdb", variables=site)
+    await install_or_copy(SITE, dsn, lambda: manage("migrate", "--run-syncdb", variables=site))
     await named_rows(dsn, "INSERT INTO orders VALUES ('all', '', 0)")
     made = receiver_variables(
         tmp_path, url=node.base_url, credentials=credentials, dsn=dsn, subscription_id=await subscribe(api)

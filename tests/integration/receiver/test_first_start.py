@@ -90,7 +90,7 @@ async def test_a_wrong_setting_still_ends_it(tmp_path, credentials, receiver, wr
 
 @pytest.mark.long
 async def test_a_worker_of_django_waits_for_mysql_or_for_a_signal(site):  # noqa: F811
-    await site.manage("migrate")
+    await site.install()
     site.settings["RECEIVER_WAIT"] = True
     async with late(*site.dsn.hosts[0]) as mysql:
         site.dsn = dataclasses.replace(site.dsn, hosts=(mysql.address,))

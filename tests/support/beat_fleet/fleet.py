@@ -13,6 +13,7 @@ from typing import NamedTuple
 from receiver.records.beat.lease import LEASE_NAME, parse_lease
 from tests.support.beat_fleet import app
 from tests.support.database.admin import named_rows, session, sql
+from tests.support.database.copies import install_or_copy
 from tests.support.processes.waiting import eventually, until
 from tests.support.receiver.fixtures.embedded import Embedded
 from tests.support.receiver.fixtures.process import ReceiverProcess, message
@@ -61,8 +62,7 @@ class Fleet:
     async def install(self):
         self._folder.mkdir()
         if self._with_django:
-            async with ReceiverProcess("migrate", variables=self._variables, module="django") as process:
-                assert (await process.ended(within_s=300))[0] == 0, process.noise
+            await install_or_copy(__package__, self._dsn, self._migrate)
         else:
             await Embedded(self.admin, self._dsn).install()
         await sql(self.admin, app.SCHEMA)
@@ -77,6 +77,10 @@ class Fleet:
     async def status(self):
         async with self._receiver("status", "--json") as process:
             return json.loads((await process.ended(within_s=PATIENCE_S))[1])
+
+    async def _migrate(self):
+        async with ReceiverProcess("migrate", variables=self._variables, module="django") as process:
+            assert (await process.ended(within_s=300))[0] == 0, process.noise
 
     def _receiver(self, *command, **variables):
         if self._with_django:

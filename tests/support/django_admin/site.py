@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.checkout import ROOT
 from tests.support.database.admin import named_rows
+from tests.support.database.copies import install_or_copy
 from tests.support.processes.waiting import DEADLINE_S, eventually
 from tests.support.receiver.apps import jobs
 from tests.support.receiver.fixtures.dashboard import Shown
@@ -183,7 +184,7 @@ async def installed(mysql, folder, **variables):
     try:
         dsn = await asyncio.to_thread(mysql.create_account, database, ["ALL PRIVILEGES"], for_tests=True)
         site = Site(database.admin, dsn, folder, **variables)
-        await site.install()
+        await install_or_copy(f"{PACKAGE} with {variables}", dsn, site.install)
         yield site
     finally:
         await asyncio.to_thread(mysql.drop_database, database)

@@ -1,9 +1,12 @@
 """The fixture `site`, and the class with which a test operates this site."""
 
 from collections import Counter
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
+from tests.support.database.copies import install_or_copy
 from tests.support.receiver.fixtures.process import ReceiverProcess
 
 PACKAGE = "tests.support.django_celery"
@@ -31,6 +34,10 @@ class Site:
         assert ended == code, said
         return said
 
+    async def install(self):
+        """Make the tables as `migrate` does, for a test that is not about that command."""
+        await install_site(self.dsn, self.settings.get("INSTALLED_APPS"))
+
     async def run(self, source, code=0):
         return await self.manage("shell", "-c", f"from {PACKAGE}.tasks import *\n{source}", code=code)
 
@@ -40,6 +47,18 @@ class Site:
     def let_go(self):
         with self._calls.open("a") as calls:
             calls.write("go ")
+
+
+async def install_site(dsn, apps=None):
+    """Make the tables of the site's usual apps, or of these. No other setting applies, so all tests get the same."""
+
+    async def migrate():
+        with TemporaryDirectory() as folder:
+            original = Site(dsn, Path(folder))
+            original.settings = {} if apps is None else {"INSTALLED_APPS": apps}
+            await original.manage("migrate")
+
+    await install_or_copy(f"{PACKAGE} with {apps}", dsn, migrate)
 
 
 @pytest.fixture

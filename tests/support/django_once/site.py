@@ -12,6 +12,7 @@ import pytest
 
 from tests.support.checkout import ROOT
 from tests.support.database.admin import sql
+from tests.support.database.copies import install_or_copy
 from tests.support.django_once.points import WAIT_S, Points
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.process import ReceiverProcess, message
@@ -40,7 +41,7 @@ class Site:
         }
 
     async def __aenter__(self):
-        await self.manage("migrate")
+        await install_or_copy(__package__, self.dsn, lambda: self.manage("migrate"))
         await sql(self.dsn, TABLE)
         self._sender = await asyncio.create_subprocess_exec(
             sys.executable, "-m", f"{__package__}.sender", env=self.variables, cwd=ROOT, stdin=PIPE, stdout=PIPE

@@ -56,7 +56,7 @@ class Ledger:
 @pytest.fixture
 async def ledger(site):  # noqa: F811
     site.settings = {"CELERY_RESULT_BACKEND": "receiver.celery:Backend", "CELERY_IMPORTS": [f"{PACKAGE}.ledger"]}
-    await site.manage("migrate")
+    await site.install()
     await sql(site.dsn, "CREATE TABLE ledger (number SERIAL PRIMARY KEY, word TEXT, uses_once BOOL)")
     return Ledger(site)
 

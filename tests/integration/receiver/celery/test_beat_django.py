@@ -58,7 +58,7 @@ class Team(Observer):
 @pytest.fixture
 async def team(site, tmp_path):  # noqa: F811
     site.settings = dict(SETTINGS)
-    await site.manage("migrate")
+    await site.install()
     return Team(site, tmp_path)
 
 

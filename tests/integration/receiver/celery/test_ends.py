@@ -44,7 +44,7 @@ async def site(mysql, tmp_path_factory):
     database, folder = await to_thread(mysql.create_database, "ends"), tmp_path_factory.mktemp("ends")
     made = Site(await to_thread(mysql.create_account, database, ["ALL PRIVILEGES"], for_tests=True), folder)
     made.settings = {"RECEIVER_HANDLER": f"{ends.__name__}:app"}
-    await made.manage("migrate")
+    await made.install()
     await sql(made.dsn, "CREATE TABLE kept (id VARCHAR(64), value TEXT)")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("ORBIT_RECEIVER_DSN", made.dsn.render())
