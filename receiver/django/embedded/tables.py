@@ -3,7 +3,7 @@
 Orbit is the task queue. It is *embedded* if its tables are in the application's own database.
 
 Every migration of `receiver.django.embedded` runs the same function, because Orbit's own installer finds out what is
-missing.
+missing. So `apps.py` lets only the first of a command's migrations run it.
 """
 
 from __future__ import annotations
