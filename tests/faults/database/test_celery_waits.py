@@ -87,6 +87,7 @@ async def test_a_result_that_is_larger_than_a_packet_fails_its_task(alone, own_m
     await sql(own_mysql.admin, "SET GLOBAL max_allowed_packet = 4 * 1024 * 1024")
     await alone.run("for length in (10_000_000, 10_000_000, 4_000_000): large.delay(length)")
     async with alone.process("receiver", "work", "-c", "2") as worker:
+        await worker.logged(message("working"))  # on a busy machine, the start takes half of a deadline
         assert await ends(alone, 3) == ["FAILED", "FAILED", "SUCCEEDED"]
     assert not any(map(WAITING, worker.log))
     query = "SELECT status, result LIKE '%%max_allowed_packet%%' FROM django_celery_results_taskresult ORDER BY status"
@@ -96,12 +97,12 @@ async def test_a_result_that_is_larger_than_a_packet_fails_its_task(alone, own_m
 COUNT_A_MEMBER = """
 from celery.app.task import Context
 from django.db import OperationalError
-from receiver.celery.other_backends.django_results import let_wait
-from receiver.outbox.outages import Waiter, waiting
+from receiver.celery.other_backends.django_results import retry_during_outages
+from receiver.outbox.outages import OutageWaiter, waiting_out_outages
 
-let_wait(app.backend)
+retry_during_outages(app.backend)
 try:
-    with waiting(Waiter(lambda seconds: False)):
+    with waiting_out_outages(OutageWaiter(lambda seconds: False)):
         app.backend.on_chord_part_return(Context(id="member", group="chord"), "SUCCESS", None)
 except OperationalError:
     print("unknown")

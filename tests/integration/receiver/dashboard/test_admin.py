@@ -143,7 +143,7 @@ import asyncio
 from django.db import connection
 from receiver.dashboard.connections import connect
 from receiver.django.config import project_variables
-from receiver.records.state import embedded_queue
+from receiver.records.state import read_embedded_queue
 
 def move(old, new):
     connection.cursor().execute(f"RENAME TABLE {{old}} TO {{new}}")
@@ -151,7 +151,7 @@ def move(old, new):
 async def request():
     async with connect(project_variables, "alice") as (settings, client, lanes, _):
         await asyncio.to_thread(move, "{LAST}", "not_yet_loaded")
-        changes = client.pause_queue(settings.credentials.queue_id), lanes.run(embedded_queue, budget_s=5)
+        changes = client.pause_queue(settings.credentials.queue_id), lanes.run(read_embedded_queue, budget_s=5)
         print(*(type(one).__name__ for one in await asyncio.gather(*changes, return_exceptions=True)))
         await asyncio.to_thread(move, "not_yet_loaded", "{LAST}")
 
