@@ -4,10 +4,9 @@ import pytest
 
 from orbit.protocol.embedded import MODULE
 from tests.integration.receiver.test_django import SITE, manage
-from tests.support.django_once.site import DRIVER
 from tests.support.receiver.fixtures.embedded import own_database  # noqa: F401 - a fixture
 
-pytestmark = [pytest.mark.long, pytest.mark.django_site]
+pytestmark = pytest.mark.long
 
 SETTINGS = f"""
 from {SITE}.settings import DATABASES, SECRET_KEY
@@ -36,7 +35,7 @@ print("starts:", installing, reversing, upgrading, count_starts())
 async def test_an_installation_and_an_upgrade_each_start_it_once(own_database, tmp_path):  # noqa: F811
     (tmp_path / "embedded_settings.py").write_text(SETTINGS)
     (tmp_path / "count_starts.py").write_text(COUNT_STARTS)
-    variables = DRIVER | {"SITE_DATABASE": own_database.dsn.render()}
+    variables = {"SITE_DATABASE": own_database.dsn.render()}
     options = ("--settings=embedded_settings", f"--pythonpath={tmp_path}")
     assert "starts: 1 0 1 0" in await manage("shell", "-c", "import count_starts", *options, variables=variables)
     assert await own_database.sql("SELECT name FROM orbit_queues") == [{"name": "embedded"}]
