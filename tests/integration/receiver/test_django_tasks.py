@@ -13,6 +13,7 @@ import pytest
 from orbit.sandbox import RECEIVER_INIT_PRIVILEGES, RECEIVER_RUN_PRIVILEGES
 from orbit.sdk import OrbitClient, TaskState
 from tests.support.database.admin import named_rows
+from tests.support.database.copies import install_or_copy
 from tests.support.database.revealing import OLD_KEY, tables_with
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.process import ReceiverProcess, message, receiver_variables
@@ -34,6 +35,10 @@ async def manage(*command, variables, python=PYTHON):
         code, out = await process.ended(within_s=200)
     assert code == 0, "\n".join([out, *process.noise])
     return out, "\n".join(process.noise)
+
+
+async def install(site, dsn):
+    await install_or_copy(SITE, dsn, lambda: manage("migrate", "--run-syncdb", variables=site))
 
 
 def old_backport(folder):
@@ -67,7 +72,7 @@ async def test_the_sites_own_tests_pass(site):
 @pytest.mark.parametrize("is_encrypted", [False, True], ids=["plain", "encrypted"])
 async def test_receiver_work_runs_what_another_process_enqueues(site, dsn, tmp_path, node, credentials, is_encrypted):
     site |= {"SITE_KEY": OLD_KEY} if is_encrypted else {}
-    await manage("migrate", "--run-syncdb", variables=site)
+    await install(site, dsn)
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=dsn) | site
     del variables["ORBIT_RECEIVER_DSN"]
     async with SiteProcess("receiver", "work", variables=variables) as worker:
@@ -90,7 +95,7 @@ async def test_receiver_work_runs_what_another_process_enqueues(site, dsn, tmp_p
 
 @pytest.mark.long
 async def test_a_process_only_takes_the_tasks_of_its_queues(site, dsn, tmp_path, node, credentials):
-    await manage("migrate", "--run-syncdb", variables=site)
+    await install(site, dsn)
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=dsn) | site
     both = f"from {SITE}.jobs.work import echo; echo.enqueue(); echo.using(queue_name='mail').enqueue()"
     await manage("shell", "-v0", "-c", both, variables=site)
