@@ -4,7 +4,7 @@ import asyncio
 import random
 import signal
 from contextlib import AsyncExitStack, asynccontextmanager
-from itertools import cycle, takewhile
+from itertools import takewhile
 
 import pytest
 
@@ -13,6 +13,7 @@ from orbit.mysql.pool import LanePool
 from orbit.protocol.limits import Limits
 from orbit.sdk import OrbitClient
 from receiver import Receiver
+from receiver.consume.run import MAX_IN_FLIGHT_UNBATCHED
 from receiver.handler.call import Handler
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.store import Store
@@ -64,10 +65,14 @@ class Shop:
         """Results whose eighth attempt has just failed for a missing table, so that the next is four hours away."""
         await self.sql("RENAME TABLE orders TO hidden")
         tasks = await self.results(count)
-        await sql(self.platform, "UPDATE deliveries SET attempts = 7 WHERE subscription_id = %s", self.subscription_id)
+        await self.skip_short_delays()
         async with Receiver(variables=self.variables):
             await self.until(lambda rows: all(row["cause"] for row in rows))
         return tasks
+
+    async def skip_short_delays(self):
+        """Let the next attempt of all results so far be the eighth. If it fails, they wait for four hours."""
+        await sql(self.platform, "UPDATE deliveries SET attempts = 7 WHERE subscription_id = %s", self.subscription_id)
 
     async def results(self, count, mood=None):
         tasks = []
@@ -156,15 +161,21 @@ async def test_a_broken_foreign_key_is_one_events_problem_until_that_is_stored(s
 
 @pytest.mark.long
 @pytest.mark.timeout(480)
-@pytest.mark.parametrize(("bad", "window"), [(20, 4), (300, 1000)], ids=["the window", "the receiver"])
+@pytest.mark.parametrize(
+    ("bad", "window"), [(20, 4), (MAX_IN_FLIGHT_UNBATCHED + 1, 1000)], ids=["the window", "the receiver"]
+)
 async def test_good_events_pass_more_failing_ones_than_fit_into(shop, bad, window):
     await shop.api.http.put(f"/v1/subscriptions/{shop.subscription_id}/window", json={"window": window})
     failing = await shop.results(bad, "raises")
+    await shop.skip_short_delays()
     async with shop.consuming() as process:
         await process.logged(message("handler fails for every event"))
-        # Older events go first, so on a busy machine the last one comes again only after some 1,100 failed calls.
-        await shop.until(lambda rows: all(row["epoch"] > 1 for row in rows), within_s=300)
+        await shop.until(lambda rows: all(row["cause"] for row in rows))
+        # Older events go first, so all failing ones come again in front of the good ones.
+        (redelivered,) = await shop.ran("quarantine redeliver", variables=shop.variables)
+        assert redelivered.out == f"waiting={bad} expired=0\n"
         await shop.stored_at_first_attempt(process, await shop.results(20))
+        await shop.until(lambda rows: sum(row["epoch"] > 1 for row in rows) >= bad)
         await process.logged(message("handler works again"))
         assert {entry["task_id"] for entry in await shop.quarantine(bad)} == set(failing)
 
@@ -276,11 +287,11 @@ async def test_events_that_get_no_turn_within_their_lease_or_before_a_stop_are_g
 
 
 @pytest.mark.long
-async def test_of_a_thousand_results_three_percent_fail_in_mixed_ways(shop):
-    tasks = await shop.results(1000)
-    quick = cycle(["raises", "foreign key", "signal", "refused"])
-    moods = ["hangs", "hangs in SQL"] * 2 + [next(quick) for _ in range(26)]
-    bad = dict(zip(random.Random(1).sample(tasks, 30), moods, strict=True))
+async def test_of_more_results_than_the_receiver_holds_three_percent_fail_in_mixed_ways(shop):
+    tasks = await shop.results(400)
+    assert len(tasks) > MAX_IN_FLIGHT_UNBATCHED
+    moods = list(CAUSES) * 2
+    bad = dict(zip(random.Random(1).sample(tasks, len(moods)), moods, strict=True))
     await shop.set(bad)
     async with shop.consuming() as process:
         await shop.stored_at_first_attempt(process, set(tasks) - bad.keys())

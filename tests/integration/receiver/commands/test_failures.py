@@ -12,6 +12,7 @@ import pytest
 
 from orbit.sdk import OrbitClient
 from receiver.commands.status import collect_status
+from receiver.records.quarantine import MAX_EVENTS
 from receiver.settings import load_consume_settings
 from tests.integration.receiver.test_permissions import CONSUME, narrow
 from tests.support.database.admin import named_rows
@@ -262,33 +263,38 @@ async def test_a_receiver_that_is_frozen_for_six_minutes_is_a_problem(shop: Shop
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
-async def test_1500_failing_results_are_counted_and_can_be_discarded_at_once(shop: Shop) -> None:
-    for start in range(0, 1500, 10):  # httpx's pool gets slow with many requests at once
+async def test_more_failing_results_than_the_quarantine_holds_are_counted_and_discarded_at_once(shop: Shop) -> None:
+    surplus = 100
+    total = MAX_EVENTS + surplus
+    for start in range(0, total, 10):  # httpx's pool gets slow with many requests at once
+        if start == MAX_EVENTS:
+            # These fail once, and then wait for hours. Only the later ones come again within seconds.
+            await shop.change("attempts = 7")
         await shop.results(*(f"order-{number}" for number in range(start, start + 10)))
     async with shop.receiver() as process:
         # Not with `status`: one process after the other would take the CPU from the receiver.
         # Each failure takes a transaction of its own, so on a busy machine, only the progress can have a deadline.
-        for least in range(100, 1501, 100):
+        for least in range(100, total + 1, 100):
             await eventually(shop.failed, lambda count, least=least: count >= least)
         (line, *_) = await process.logged(message("refused event not kept"))
         assert (line["key"][:6], line["handler"]) == ("order-", "text.normalize")
-        found = await eventually(shop.status, lambda found: found["failing"] == 1500)
-        assert found["quarantined"] == 1000
+        found = await eventually(shop.status, lambda found: found["failing"] == total)
+        assert found["quarantined"] == MAX_EVENTS
         (problem,) = found["problems"]
-        assert "1,500 results cannot be stored" in problem
+        assert f"{total:,} results cannot be stored" in problem
         (cause,) = found["failing_by_cause"]
-        # This makes 2,000 transactions, and gets a sixth of its usual CPU time beside the tests with many workers.
+        # This makes several transactions for each result, which takes minutes on a busy machine.
         discard = ("quarantine", "discard", "--cause", cause, "--delivery")
         answer = await shop.ran.one(*discard, variables=shop.variables, within_s=240)
         assert (answer[0], answer[2]) == (0, []), answer.said
-        # The receiver goes on trying them, so a delivery can change its state whenever the command lists that state.
-        if missed := 1500 - int(answer[1].removeprefix("discarded=")):
+        # The receiver goes on trying some, so a delivery can change its state whenever the command lists that state.
+        if missed := total - int(answer[1].removeprefix("discarded=")):
             assert 0 < missed < 15
             answer = await shop.ran.one(*discard, variables=shop.variables, within_s=240)
             assert answer[:3] == (0, f"discarded={missed}\n", []), answer.said
         await shop.tables.sql("DELETE FROM broken")
         (good,) = await shop.results("order-good")
         await shop.until_finished()
-    assert sum(map(message("refused event not kept"), process.log)) < 100
+    assert sum(map(message("refused event not kept"), process.log)) < surplus
     assert await shop.orders() == {good: 1}
     assert (await shop.status())["problems"] == []
