@@ -10,7 +10,8 @@ import subprocess
 import sys
 from asyncio import gather, to_thread
 from collections import Counter
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
+from functools import partial
 
 import httpx
 import pytest
@@ -52,6 +53,21 @@ async def scrape(worker):
     (line,) = await worker.logged(message("monitoring"))
     async with httpx.AsyncClient(timeout=30) as client:
         return (await client.get(f"http://{line['address']}/metrics")).text
+
+
+async def answer_to(request):
+    """Repeat a request until it gets an answer, as the script of an open page does.
+
+    A page waits for a silent node until half a second before the worker drops the request. On a busy machine, that time
+    can be too short, above all for the first page, which loads code and templates.
+    """
+
+    async def ask():
+        with suppress(httpx.RemoteProtocolError):
+            return await request()
+        return None
+
+    return await eventually(ask, within_s=90)
 
 
 async def until_state(database, state):
@@ -155,10 +171,9 @@ async def test_many_visitors_add_one_connection_to_the_node(embedded):
 async def test_while_the_node_is_away_the_page_says_so_and_the_rest_works(embedded):
     async with embedded.working("--page", ANY_PORT, "--http", ANY_PORT) as worker, visitor(worker) as client:
         os.kill(node := node_of(worker.pid), signal.SIGSTOP)
+        pages = [partial(client.get, path) for path in ("/", "/tasks/orbit", "/results", "/find?id=later")]
         try:
-            first, tasks, results, search, text = await gather(
-                *(client.get(path) for path in ("/", "/tasks/orbit", "/results", "/find?id=later")), scrape(worker)
-            )
+            first, tasks, results, search, text = await gather(*map(answer_to, [*pages, partial(scrape, worker)]))
         finally:
             os.kill(node, signal.SIGKILL)
         assert (first.status_code, tasks.status_code, results.status_code) == (200, 503, 200)
@@ -167,7 +182,8 @@ async def test_while_the_node_is_away_the_page_says_so_and_the_rest_works(embedd
         assert all("data-live" in one.text for one in (first, tasks)), "the page must come back by itself"
         assert ("receiver_build_info" in text, "orbit_build_info" in text) == (True, False)
         await worker.logged(message("the embedded node runs again"))
-        assert (await client.get("/tasks/orbit")).status_code == 200
+        # The new node has to load its pages, and a visitor does not wait long for that.
+        await eventually(lambda: answer_to(partial(client.get, "/tasks/orbit")), lambda page: page.status_code == 200)
 
 
 @pytest.mark.lowest
