@@ -10,7 +10,7 @@ import pytest
 
 from orbit.protocol.json.values import new_id
 from tests.faults.database.test_embedded_restore import take
-from tests.integration.receiver.celery.test_operating import Bookshop
+from tests.integration.receiver.embedded.test_mode import orbit
 from tests.integration.receiver.embedded.test_page import ANY_PORT, visitor
 from tests.support.database.revealing import NEW_KEY, OLD_KEY, binary_log, reveals, tables_with
 from tests.support.processes.forked import python
@@ -33,7 +33,13 @@ UNFINISHED = (
 )
 
 
-async def places_with(secret, embedded, client):
+@pytest.fixture
+async def log_start(embedded):
+    """The length of the binary log before the test. All earlier tests have written to it, so it is slow to search."""
+    return len(await binary_log(embedded.sql) or b"")
+
+
+async def places_with(secret, embedded, client, log_start):
     """Return all that reveals a secret, once nothing is left to do."""
     await eventually(lambda: embedded.sql(UNFINISHED), lambda rows: not rows)
     ids = [row["task_id"] for row in await embedded.sql("SELECT task_id FROM orbit_tasks")]
@@ -46,7 +52,7 @@ async def places_with(secret, embedded, client):
         "the dump": await to_thread(take, embedded.admin, "MySQL", "--single-transaction"),
     }
     if (log := await binary_log(embedded.sql)) is not None:
-        searched["the binary log"] = log
+        searched["the binary log"] = log[log_start:]
     return {
         *await tables_with(embedded.sql, secret),
         *(name for name, data in searched.items() if reveals(data, secret)),
@@ -66,12 +72,12 @@ async def after_all_tasks(embedded, secret, *options, **variables):
 
 
 @pytest.mark.parametrize("backend", ["ours", "files"])
-async def test_no_table_binary_log_dump_or_page_reveals_the_secret(embedded, tmp_path, backend):
+async def test_no_table_binary_log_dump_or_page_reveals_the_secret(embedded, log_start, tmp_path, backend):
     secret, variables = f"secret-{new_id()}", {KEYS: OLD_KEY}
     if backend == "files":
         variables["SECRET_JOBS_BACKEND"] = f"file://{tmp_path}"
     async with after_all_tasks(embedded, secret, **variables) as (worker, client):
-        assert await places_with(secret, embedded, client) == set()
+        assert await places_with(secret, embedded, client, log_start) == set()
         assert {said[::-1].rstrip("!") for _, said in await embedded.notes()} == {secret}
         assert ("encryption of results" in str(worker.log)) == (backend == "files")
         (failed,) = await embedded.sql("SELECT task_id FROM orbit_tasks WHERE handler = 'secrets.refuse'")
@@ -81,10 +87,10 @@ async def test_no_table_binary_log_dump_or_page_reveals_the_secret(embedded, tmp
             assert OLD_KEY.encode() not in Path(f"/proc/{node_of(worker.pid)}/environ").read_bytes()
 
 
-async def test_the_search_finds_the_secret_of_plain_tasks(embedded):
+async def test_the_search_finds_the_secret_of_plain_tasks(embedded, log_start):
     secret = f"secret-{new_id()}"
     async with after_all_tasks(embedded, secret, SECRET_JOBS_PLAIN="1") as (_, client):
-        found = await places_with(secret, embedded, client)
+        found = await places_with(secret, embedded, client, log_start)
     tables = {"receiver_outbox", "receiver_bodies", "receiver_results", "receiver_inbox", "receiver_quarantine"}
     assert found >= {*tables, "orbit_tasks", "orbit_attempts", "a page", "the dump"}
     assert "the binary log" in found or await binary_log(embedded.sql) is None
@@ -132,20 +138,28 @@ async def test_a_result_waits_for_a_process_with_its_key(embedded, monkeypatch):
         assert await eventually(embedded.notes, within_s=90) == [("k", "!terces")]
 
 
-async def test_the_tasks_of_a_lost_key_can_be_given_up_as_the_manual_says(embedded, monkeypatch, tmp_path):
+async def test_the_tasks_of_a_lost_key_can_be_given_up_as_the_manual_says(embedded, monkeypatch):
     monkeypatch.setenv("ORBIT_RECEIVER_DSN", embedded.dsn.render())
     monkeypatch.setenv(KEYS, OLD_KEY)
-    sent, shell = await to_thread(jobs.heard.delay, "secret"), Bookshop(embedded.variables, tmp_path)
-    del shell.variables["RECEIVER_HANDLER"]
+    sent = await to_thread(jobs.heard.delay, "secret")
+
+    async def task_command(*words):
+        return await orbit("task", *words, "--json", variables=embedded.variables)
+
+    async def missing_keys():
+        answer = await ran.one("status", "--json", variables=embedded.variables)
+        assert answer.code == 0, answer
+        return answer.objects[0].get("missing_keys")
+
     async with embedded.working(app=APP, **{KEYS: NEW_KEY}):
         await eventually(lambda: embedded.sql("SELECT 1 FROM orbit_tasks"))
-        (key_id,) = json.loads(await shell.run("receiver status --json"))["missing_keys"]
-        await shell.run(f"orbit task cancel {sent.id}")
-        listed = await eventually(lambda: shell.run("orbit task list --state waiting --json"))
-        left = [json.loads(line)["task_id"] for line in listed.splitlines() if f"encrypted-{key_id}" in line]
-        await shell.run(f"orbit task cancel {' '.join(left)}")
+        (key_id,) = await missing_keys()
+        await task_command("cancel", sent.id)
+        await eventually(lambda: embedded.sql("SELECT 1 FROM orbit_tasks WHERE state = 'WAITING'"))
+        listed = await task_command("list", "--state", "waiting")
+        await task_command("cancel", *(task["task_id"] for task in listed if f"encrypted-{key_id}" in str(task)))
         await eventually(lambda: embedded.sql(UNFINISHED), lambda rows: not rows)
-        assert "missing_keys" not in json.loads(await shell.run("receiver status --json"))
+        assert await missing_keys() is None
 
 
 async def test_a_new_key_works_and_a_wrong_one_stops_a_worker(embedded):

@@ -11,7 +11,7 @@ from contextlib import suppress
 import pytest
 
 from tests.support.checkout import ROOT
-from tests.support.processes.waiting import eventually
+from tests.support.processes.waiting import DEADLINE_S, eventually
 from tests.support.receiver.apps import jobs
 from tests.support.receiver.fixtures.commands import ran
 from tests.support.receiver.fixtures.process import message
@@ -38,13 +38,17 @@ async def columns(embedded):
     return {row["name"]: row["columns"] or "''" for row in rows}
 
 
-async def counts(embedded, text=""):
-    """The number of rows that contain a text, for each table that has any."""
+async def counts_when(embedded, holds, *, text="", within_s=DEADLINE_S):
+    """Count the rows that contain a text, for each table that has any, until the counts meet a condition."""
     query = " UNION ALL ".join(
         f"SELECT '{table}' AS name, COUNT(*) AS found FROM `{table}` WHERE LOCATE('{text}', CONCAT_WS('', {names}))"
         for table, names in (await columns(embedded)).items()
     )
-    return {row["name"]: row["found"] for row in await embedded.sql(query) if row["found"]}
+
+    async def counts():
+        return {row["name"]: row["found"] for row in await embedded.sql(query) if row["found"]}
+
+    return await eventually(counts, holds, within_s=within_s)
 
 
 class Load:
@@ -91,7 +95,7 @@ async def test_every_table_stops_growing_and_no_argument_is_left(embedded, load)
             stop = asyncio.Event()
             sending = asyncio.create_task(load.until(stop))
             try:
-                await eventually(lambda: counts(embedded, ARGUMENT), lambda found: "receiver_quarantine" in found)
+                await counts_when(embedded, lambda found: "receiver_quarantine" in found, text=ARGUMENT)
                 await one.logged(message("old tasks removed"), count=2)
                 one.send(signal.SIGTERM)
                 # A body that gives up is a refused event for a moment, until it is discarded.
@@ -102,8 +106,8 @@ async def test_every_table_stops_growing_and_no_argument_is_left(embedded, load)
                 await sending
             assert [answer.code for answer in answers] == [0, 0], answers
             assert answers[1].out.startswith("applied=0 stale=0 refused=0")
-            await eventually(lambda: counts(embedded, ARGUMENT), lambda found: not found, within_s=90)
-            sizes.append(await eventually(lambda: counts(embedded), lambda found: "receiver_outbox" not in found))
+            await counts_when(embedded, lambda found: not found, text=ARGUMENT, within_s=90)
+            sizes.append(await counts_when(embedded, lambda found: "receiver_outbox" not in found))
             (status,) = await ran("status", variables=embedded.variables | variables)
             assert status.code == 0, status
             two.send(signal.SIGTERM)
@@ -139,7 +143,7 @@ async def test_a_chain_that_was_retried_with_success_cannot_be_retried_again(emb
         assert (await retry()).returncode == 0
         await eventually(embedded.notes)
         of_tasks = {"orbit_tasks", "receiver_inbox", "receiver_task_views", "receiver_outbox"}
-        await eventually(lambda: counts(embedded), of_tasks.isdisjoint)
+        await counts_when(embedded, of_tasks.isdisjoint)
         assert "there is no task first" in (await retry()).stderr
     assert await embedded.notes() == [("1", "")]
 
