@@ -1,8 +1,10 @@
 """The file of `orbit dev --app` and its `schema`, as people save and type them."""
 
+import sys
+
 import pytest
 
-from orbit.sandbox.app import check_source, run_schema
+from orbit.sandbox.app import check_source, load_app, run_schema
 from orbit.sandbox.errors import SandboxError
 from orbit.sandbox.sql import run_sql
 
@@ -19,6 +21,22 @@ def dsn(receiver_dsns):
 def test_what_python_imports_passes_the_check_and_does_not_run(tmp_path, source):
     (tmp_path / "app.py").write_bytes(source + b"\nassert x is 1")
     check_source(tmp_path / "app.py")
+
+
+@pytest.mark.parametrize(
+    ("source", "says"),
+    [
+        ("from receiver import App\none, two = App(), App()", r"several Apps \(one, two\)"),
+        ("on_results = 1", "`on_result`"),
+    ],
+)
+def test_a_file_must_make_clear_what_to_run(tmp_path, monkeypatch, source, says):
+    (tmp_path / "unclear_app.py").write_text(source)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(SandboxError, match=says):
+        load_app("unclear_app")
+    del sys.modules["unclear_app"]
 
 
 @pytest.mark.parametrize("schema", [f"\ufeff{CREATE}\r\n{INSERT} -- done\r\n", f"{CREATE} BEGIN; {INSERT} COMMIT"])

@@ -147,8 +147,6 @@ def test_an_app_can_be_corrected_while_it_starts_and_ends_with_a_killed_orbit_de
     ("source", "says"),
     [
         ("import no_such_library", "no_such_library"),
-        ("from receiver import App\none, two = App(), App()", "several Apps (one, two)"),
-        ("on_results = 1", "`on_result`"),
         ("schema = 'CREATE TABEL t'\nasync def on_result(transaction, event): ...", "TABEL"),
         ("on_result = 1", "RECEIVER_HANDLER"),
     ],

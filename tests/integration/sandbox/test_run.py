@@ -16,8 +16,9 @@ import pytest
 
 from orbit.mysql.dsn import DSN
 from orbit.sandbox.mysql.server import admin_cursor
+from tests.integration.sandbox.supervisor import SUPERVISOR
 from tests.support.checkout import ROOT
-from tests.support.processes.sandbox_runs import ORBIT_SANDBOX, line, rest
+from tests.support.processes.sandbox_runs import line, rest
 from tests.support.processes.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -160,7 +161,7 @@ def test_a_signal_is_passed_on_and_a_command_that_takes_its_time_ends_itself(
 def test_a_signal_reaches_the_command_once_whoever_sent_it(runs: Runs) -> None:
     master, slave = os.openpty()
     try:
-        process = runs.start(sys.executable, "-c", COUNTING, terminal=slave)
+        process = runs.launch(*SUPERVISOR, sys.executable, "-c", COUNTING, terminal=slave)
         assert line(process) == "ready"
 
         process.send_signal(signal.SIGINT)  # not with Ctrl-C, although there is a terminal
@@ -175,7 +176,7 @@ def test_a_signal_reaches_the_command_once_whoever_sent_it(runs: Runs) -> None:
 
 def test_a_signal_to_the_sandbox_and_its_group_is_one(runs: Runs) -> None:
     # timeout(1) sends both, also when it gets a signal itself.
-    process = runs.launch("timeout", "600", *ORBIT_SANDBOX, "run", "--", sys.executable, "-c", COUNTING)
+    process = runs.launch("timeout", "600", *SUPERVISOR, sys.executable, "-c", COUNTING)
     assert line(process) == "ready"
 
     process.send_signal(signal.SIGTERM)
@@ -220,7 +221,7 @@ def test_ctrl_c_on_a_terminal_reaches_the_command_once(runs: Runs) -> None:
 
 def test_a_grandchild_whose_shell_is_ended_by_the_signal_may_still_finish(runs: Runs) -> None:
     # `; true` keeps the shell from becoming its last command.
-    process = runs.start("sh", "-c", f"{shlex.quote(sys.executable)} -c '{COUNTING}'; true")
+    process = runs.launch(*SUPERVISOR, "sh", "-c", f"{shlex.quote(sys.executable)} -c '{COUNTING}'; true")
     assert line(process) == "ready"
 
     process.send_signal(signal.SIGTERM)
@@ -236,7 +237,7 @@ def test_what_a_command_leaves_running_is_ended_also_when_it_ran_away_and_ignore
     runaway = "trap '' TERM; echo up; exec sleep 600"
     gate = runs.folder / "here" / "gate"
     os.mkfifo(gate)
-    process = runs.start("sh", "-c", f'setsid sh -c "{runaway}" & read word < gate; exit 0')
+    process = runs.launch(*SUPERVISOR, "sh", "-c", f'setsid sh -c "{runaway}" & read word < gate; exit 0')
     assert line(process) == "up"
     gate.write_text("go\n")
 
@@ -258,7 +259,7 @@ def test_a_killed_sandbox_takes_its_servers_with_it(runs: Runs) -> None:
 
 def test_a_killed_sandbox_takes_everything_that_its_command_started_with_it(runs: Runs) -> None:
     deaf = "trap '' TERM INT HUP; echo up; sleep 600"
-    process = runs.start("sh", "-c", f'sh -c "{deaf}" & setsid sh -c "{deaf}" & wait')
+    process = runs.launch(*SUPERVISOR, "sh", "-c", f'sh -c "{deaf}" & setsid sh -c "{deaf}" & wait')
     assert [line(process), line(process)] == ["up", "up"]
 
     process.kill()

@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from tests.integration.sandbox.supervisor import SUPERVISOR
 from tests.support.checkout import ROOT
 from tests.support.processes.linux import NEEDS
 from tests.support.processes.sandbox_runs import Runs, line, rest
@@ -19,14 +20,6 @@ import signal
 from orbit.sandbox.processes.child import spawn
 print(spawn(["sh", "-c", "trap '' TERM; echo $$; exec sleep 600"]).pid, flush=True)
 signal.pause()
-"""
-SANDBOX = """
-import sys, types
-from orbit.sandbox.supervise import Signals, run_command
-signals = Signals()
-signals.install()
-signals.running()
-sys.exit(run_command(sys.argv[1:], types.SimpleNamespace(environ=dict), signals))
 """
 
 
@@ -47,7 +40,7 @@ def test_a_server_ends_with_its_killed_owner(runs: Runs) -> None:
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGHUP, 129), (signal.SIGKILL, -9)])
 def test_all_that_a_command_started_ends_with_the_sandbox(runs: Runs, number: int, status: int) -> None:
     runs.take_linux_away()
-    sandbox = runs.launch(sys.executable, "-c", SANDBOX, "sh", "-c", "setsid sh -c 'sleep 600 & echo $!; wait' & wait")
+    sandbox = runs.launch(*SUPERVISOR, "sh", "-c", "setsid sh -c 'sleep 600 & echo $!; wait' & wait")
     detached = int(line(sandbox))
     wait_until(lambda: detached in runs.processes(), "the detached process to run")
 
