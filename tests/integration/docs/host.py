@@ -90,6 +90,20 @@ class Host:
         assert "example.com" not in text
         return _PATHS.sub(lambda found: f"{self.root}{found[0]}", text)
 
+    def lend_installation(self) -> None:
+        """Provide the commands of the tests' own environment, in place of a page's step that installs the package."""
+        own, programs = Path(sys.executable).parent, self.root / "opt/result-inbox/bin"
+        programs.mkdir(parents=True)
+        (self.root / "etc/result-inbox").mkdir()
+        # Python finds its environment by the path with which it was started, so links would not do.
+        for name in ("python", "orbit", "orbit-admin", "receiver"):
+            (programs / name).write_text(f'#!/bin/sh\nexec {shlex.quote(str(own / name))} "$@"\n')
+            (programs / name).chmod(0o755)
+
+    def remove_installation(self) -> None:
+        """Make room for another installation. Units that run with the lent one go on."""
+        shutil.rmtree(self.root / "opt/result-inbox")
+
     def run(self, commands: str) -> str:
         """Run commands in a new shell in the checkout, and return their output.
 
@@ -98,6 +112,9 @@ class Host:
         asked = self.root / "systemctl"
         asked.write_text("")
         variables = {name: value for name, value in os.environ.items() if not name.startswith(("ORBIT_", "RECEIVER_"))}
+        # pip would compile thousands of modules. Python compiles those that are used, and keeps them for later steps.
+        variables["PIP_COMPILE"] = "false"
+        variables.pop("PYTHONDONTWRITEBYTECODE", None)
         done = subprocess.run(
             ["bash", "-e", "-o", "pipefail", "-c", self._prelude + self._local(commands)],
             cwd=self.checkout,

@@ -21,14 +21,19 @@ pytestmark = [
 
 PAGE = Page("inbox.md")
 *PREPARE, VARIABLES, INIT, DEMO, DEMO_OUTPUT, HANDLER, SERVICE, SUBMIT, LOOK = PAGE.blocks("Set it up")
-INSTALL_ORBIT = Page("separate.md").blocks("Install")[:4]
+INSTALL, DATABASE, CREDENTIALS, CONFIGURATION = PREPARE
+SET_UP_ORBIT = Page("separate.md").blocks("Install")[1:4]
 
 
 @pytest.fixture(scope="module")
 def host(tmp_path_factory):
     with mysql_server({**os.environ, **WITHOUT_DOCKER}, own=True) as server, ExitStack() as stack:
         installed = Host(tmp_path_factory.mktemp("host"), server.admin, stack)
-        for commands in [*INSTALL_ORBIT, *PREPARE, VARIABLES + INIT]:
+        installed.lend_installation()  # for Orbit's host, whose installation test_separate.py runs
+        for commands in [*SET_UP_ORBIT, CREDENTIALS]:
+            installed.run(commands)
+        installed.remove_installation()
+        for commands in [INSTALL, DATABASE, CONFIGURATION, VARIABLES + INIT]:
             installed.run(commands)
         yield installed
 

@@ -3,6 +3,7 @@
 import re
 import shlex
 import signal
+from asyncio import to_thread
 from collections import Counter
 
 import httpx
@@ -12,6 +13,7 @@ import yaml
 from orbit.sandbox.mysql.ports import free_port
 from tests.integration.docs.reader import START_S, Reader
 from tests.support.contract.pages import Page
+from tests.support.database.copies import install_or_copy
 from tests.support.processes.waiting import wait_until
 from tests.support.receiver.fixtures.embedded import own_database  # noqa: F401 - a fixture
 
@@ -114,10 +116,11 @@ class Shop(Reader):
 
 
 @pytest.fixture
-def shop(runs, own_database):  # noqa: F811
-    moved = Shop(runs, own_database.dsn)
-    moved.run(COMMANDS.splitlines()[1])
-    moved.call("Wallet.objects.create(id=1); Wallet.objects.create(id=2); Wallet.objects.create(id=3)")
+async def shop(runs, own_database):  # noqa: F811
+    moved = await to_thread(Shop, runs, own_database.dsn)
+    migrate = COMMANDS.splitlines()[1]
+    await install_or_copy("the README's project", own_database.dsn, lambda: to_thread(moved.run, migrate))
+    await own_database.sql("INSERT INTO shop_wallet (id, cents) VALUES (1, 0), (2, 0), (3, 0)")
     return moved
 
 
