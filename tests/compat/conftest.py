@@ -1,22 +1,32 @@
+import fcntl
 import functools
 import json
+import os
 
 import pytest
 
 from tests.compat.databases import database_for_embedded, new_database
-from tests.compat.releases import PROGRAMS, RELEASES, extract, for_programs
+from tests.compat.releases import PROGRAMS, RELEASES, Tree, extract, for_programs
 
 
 @pytest.fixture(scope="session")
 def tree_of(tmp_path_factory):
-    """Returns the code of a release."""
+    """Returns the code of a release. All processes of a run share it, so that it is compiled only once."""
+    shared = tmp_path_factory.getbasetemp()
+    if "PYTEST_XDIST_WORKER" in os.environ:
+        shared = shared.parent
 
     @functools.cache
     def tree_of(name):
-        try:
-            return extract(name, tmp_path_factory.mktemp(name, numbered=False))
-        except LookupError as error:
-            raise pytest.fail.Exception(str(error), pytrace=False) from None
+        with (shared / f"{name}.lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not (shared / name).exists():
+                try:
+                    extracted = extract(name, tmp_path_factory.mktemp("extracted"))
+                except LookupError as error:
+                    raise pytest.fail.Exception(str(error), pytrace=False) from None
+                extracted.root.rename(shared / name)
+        return Tree(shared / name)
 
     return tree_of
 

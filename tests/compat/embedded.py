@@ -7,12 +7,6 @@ from tests.compat.databases import database_for_embedded, query
 from tests.compat.releases import PROGRAMS, TODAY
 from tests.support.processes.waiting import wait_until
 
-# A node is a new interpreter, which could import another version than its worker has. So each notes its version.
-NOTE_THE_NODE = """
-import importlib.util, os, pathlib, sys
-if "orbit.server.run.embedded" in sys.orig_argv and "SHOP_NODE" in os.environ:
-    pathlib.Path(os.environ["SHOP_NODE"]).write_text(importlib.util.find_spec("orbit").origin)
-"""
 # A task is in the outbox before the result of the one that sends it is stored. A discarded result is never stored.
 UNFINISHED = (
     "SELECT COUNT(*) FROM receiver_outbox LEFT JOIN receiver_task_views AS view USING (task_id)"
@@ -26,12 +20,11 @@ class EmbeddedShop:
 
     def __init__(self, tree, mysql, folder, *, django):
         self.database, self._folder, self._django = database_for_embedded(mysql), folder, django
-        (folder / "sitecustomize.py").write_text(NOTE_THE_NODE)
         self.environ = {
             "SHOP_DSN": self.database.render(),
             "SHOP_BACKEND": str(folder),
             "RECEIVER_HANDLER": "embedded_shop:app",
-            "PYTHONPATH": f"{PROGRAMS}:{folder}",
+            "PYTHONPATH": str(PROGRAMS),
         }
         if django:
             self.environ["DJANGO_SETTINGS_MODULE"] = "embedded_settings"
@@ -62,6 +55,7 @@ class EmbeddedShop:
     @contextmanager
     def running(self, tree, *command, node=None, **variables):
         """Run a command of `receiver` until the context ends. Its node has the code of `node`, by default its own."""
+        # A node could import another version than its worker has. So startup/sitecustomize.py notes which it gets.
         noted = self._folder / f"node of {tree.root.name}"
         noted.unlink(missing_ok=True)
         environ = self.environ | variables | {"SHOP_NODE": str(noted)}

@@ -1,28 +1,50 @@
-"""A command that programs/forks.py has forked, because its imports would take most of its time."""
+"""Processes that programs/forks.py forks, because their imports would take most of their time."""
 
-import json
+import atexit
 import os
 import select
 import signal
 import socket
+import subprocess
+import tempfile
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from tests.compat.startup.fork_requests import ask_for_fork
+
+FORKS = Path(__file__).parent / "programs/forks.py"
+
+
+def start_forks(python, preload, folder, variables):
+    """Start a process that forks others, and return the path of its socket. It ends with this process.
+
+    `preload` is what it imports: "libraries", or of the version in the folder, "commands" or "node".
+    """
+    stack = ExitStack()
+    atexit.register(stack.close)
+    address = str(Path(stack.enter_context(tempfile.TemporaryDirectory()), "forks"))
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(address)
+        listener.listen()
+        command = [python, FORKS, preload, str(listener.fileno())]
+        stack.enter_context(
+            subprocess.Popen(command, cwd=folder, env=variables, stdin=subprocess.PIPE, pass_fds=[listener.fileno()])
+        )
+    return address
+
 
 class Forked(ExitStack):
-    """What the checks use of `subprocess.Popen`. The command's stdin is empty, and its stderr is the test's."""
+    """What the checks use of `subprocess.Popen`. The process's stdin and stdout are pipes; its stderr is the test's."""
 
-    def __init__(self, requests, arguments, variables):
+    def __init__(self, address, arguments, variables, folder):
         super().__init__()
         self.returncode = None
-        ours, theirs = socket.socketpair()
-        reading, writing = os.pipe()
-        self.stdout = self.enter_context(os.fdopen(reading))
-        with ours, theirs, Path(os.devnull).open("rb") as empty, os.fdopen(writing, "wb"):
-            socket.send_fds(requests, [b"."], [theirs.fileno(), empty.fileno(), writing, 2])
-            ours.sendall(json.dumps([arguments, variables], default=str).encode() + b"\n")
-            # Without a buffer, so that `select` knows whether the exit code has come.
-            self._reports = self.enter_context(ours.makefile("rb", buffering=0))
+        (their_stdin, our_stdin), (our_stdout, their_stdout) = os.pipe(), os.pipe()
+        self._stdin = self.enter_context(os.fdopen(our_stdin, "w"))
+        self.stdout = self.enter_context(os.fdopen(our_stdout))
+        with os.fdopen(their_stdin), os.fdopen(their_stdout, "w"):
+            descriptors = {0: their_stdin, 1: their_stdout, 2: 2}
+            self._reports = self.enter_context(ask_for_fork(address, arguments, variables, folder, descriptors))
         self.pid = int(self._reports.readline())
 
     def poll(self, timeout=0):
@@ -35,6 +57,7 @@ class Forked(ExitStack):
 
     def communicate(self, timeout):
         """Only the timeout of the test limits the reading."""
+        self._stdin.close()
         output = self.stdout.read()
         self.wait(timeout)
         return output, None

@@ -1,10 +1,8 @@
 """The releases that the working tree must stay compatible with, and how to run the code of each."""
 
-import atexit
 import functools
 import os
 import shutil
-import socket
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -13,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.forked import Forked
+from tests.compat.forked import Forked, start_forks
 
 
 @dataclass(frozen=True)
@@ -46,6 +44,7 @@ FIRST_WITH_ONCE = "15a7c2ee"
 
 SCRIPTS = ("orbit", "orbit-admin", "receiver")
 PROGRAMS = Path(__file__).parent / "programs"
+STARTUP = Path(__file__).parent / "startup"
 
 
 def since(first):
@@ -66,18 +65,22 @@ class Tree:
     python: Path = Path(sys.executable)
 
     @contextmanager
-    def start(self, environ, program, *arguments, folder=None):
-        """Start a console script or a Python file, and end it with the context.
+    def start(self, environ, program, *arguments, folder=None, forked=True):
+        """Start a console script, or Python with a file, `-m` or `-c`. End it with the context.
 
-        A user's program gets a new interpreter, so that it has only what it imports itself. Scripts are forked.
+        A script is forked from a process that has imported this version's commands. A user's program is forked from one
+        that has only imported libraries, so of the product it has only what it imports itself. If it is not `forked`,
+        that also holds for the libraries.
         """
-        variables = self._variables(environ)
-        if program in SCRIPTS:
-            process = Forked(self._forks, [program, *arguments], variables)
+        command, variables = [program, *arguments], self._variables(environ)
+        folder = folder or self.root
+        if forked:
+            address = _forks(self, "commands") if program in SCRIPTS else _forks_with_libraries(self.python)
+            process = Forked(address, command, variables, folder)
         else:
             process = subprocess.Popen(
-                [self.python, program, *arguments],
-                cwd=folder or self.root,
+                [self.python, *command],
+                cwd=folder,
                 env=variables,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
@@ -93,8 +96,8 @@ class Tree:
                 finally:
                     process.kill()
 
-    def run(self, environ, *command, folder=None):
-        with self.start(environ, *command, folder=folder) as process:
+    def run(self, environ, *command, **options):
+        with self.start(environ, *command, **options) as process:
             output, _ = process.communicate(timeout=240)
         assert process.returncode == 0, f"{command} of {self.root.name} failed: {output}"
         return output
@@ -108,22 +111,26 @@ class Tree:
             yield environ | {"ORBIT_URL": url}
 
     def _variables(self, environ):
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("ORBIT_", "RECEIVER_"))}
-        # Without bytecode, every process would compile the release again.
-        inherited.pop("PYTHONDONTWRITEBYTECODE", None)
-        path = os.pathsep.join(filter(None, [str(self.root), environ.get("PYTHONPATH")]))
-        return inherited | environ | {"PYTHONPATH": path}
+        path = os.pathsep.join(filter(None, [str(self.root), environ.get("PYTHONPATH"), str(STARTUP)]))
+        nodes = {"COMPAT_NODE_FORKS": _forks(self, "node"), "COMPAT_NODE_ROOT": str(self.root)}
+        return _inherited() | environ | nodes | {"PYTHONPATH": path}
 
-    @functools.cached_property
-    def _forks(self):
-        """The socket of a process that forks this version's commands. That process ends when the socket is closed."""
-        ours, theirs = socket.socketpair()
-        with theirs:
-            command = [self.python, PROGRAMS / "forks.py"]
-            server = subprocess.Popen(command, cwd=self.root, env=self._variables({}), stdin=theirs)
-        atexit.register(server.wait)
-        atexit.register(ours.close)
-        return ours
+
+def _inherited():
+    variables = {name: value for name, value in os.environ.items() if not name.startswith(("ORBIT_", "RECEIVER_"))}
+    # Without bytecode, every process would compile the release again.
+    variables.pop("PYTHONDONTWRITEBYTECODE", None)
+    return variables
+
+
+@functools.cache
+def _forks(tree, preload):
+    return start_forks(tree.python, preload, tree.root, _inherited() | {"PYTHONPATH": str(tree.root)})
+
+
+@functools.cache
+def _forks_with_libraries(python):
+    return start_forks(python, "libraries", PROGRAMS, _inherited() | {"PYTHONPATH": str(PROGRAMS)})
 
 
 TODAY = Tree(Path(__file__).parents[2])

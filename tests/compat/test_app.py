@@ -35,7 +35,9 @@ def results(shop):
     return sorted(query(shop.inbox, "SELECT * FROM results"))
 
 
-@pytest.fixture(scope="module", params=[*for_programs(since(FIRST_WITH_APP)), "today"])
+@pytest.fixture(
+    scope="module", params=[*(pytest.param(name, marks=pytest.mark.long) for name in since(FIRST_WITH_APP)), "today"]
+)
 def version(request, tree_of):
     """The releases show that the programs only rely on what was released."""
     return TODAY if request.param == "today" else tree_of(request.param)
@@ -143,8 +145,7 @@ def test_orbit_dev_opens_the_folder_of_the_release(release, tmp_path):
 
     def dev(tree, key):
         command = ("dev", "--data=data", f"--app={SHOP.name}", "--", sys.executable, PROGRAMS / "visit.py", key)
-        # Not forked, because it finds the app in the current folder.
-        output = tree.run(environ, "-c", "from orbit.launch import orbit; orbit()", *command, folder=tmp_path)
+        output = tree.run(environ, "orbit", *command, folder=tmp_path)
         kept = {line for name in ("env", "credentials.json") for line in (tmp_path / "data" / name).read_text().split()}
         return json.loads(output), kept
 

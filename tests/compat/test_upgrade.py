@@ -46,10 +46,11 @@ def routes(environ):
 
 
 def examples(source, sdk, environ, names):
-    with sdk.start(environ, source.root / "examples/worker.py"):
+    """Each gets a new interpreter, as it does with a user."""
+    with sdk.start(environ, source.root / "examples/worker.py", forked=False):
         for name in sorted(names):
             for arguments in RUNS.get(name, [()]):
-                sdk.run(environ, source.root / "examples" / name, *arguments)
+                sdk.run(environ, source.root / "examples" / name, *arguments, forked=False)
 
 
 @pytest.fixture(scope="module", params=list(RELEASES))

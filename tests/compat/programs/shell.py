@@ -26,10 +26,12 @@ DEADLINE_S = 90
 
 
 def until(condition, what):
-    deadline = time.monotonic() + DEADLINE_S
+    """The pause grows with the wait, because frequent looks would take the CPU from what they wait for."""
+    began = time.monotonic()
     while not (found := condition()):
-        assert time.monotonic() < deadline, f"waited in vain for {what}"
-        time.sleep(0.01)
+        waited_s = time.monotonic() - began
+        assert waited_s < DEADLINE_S, f"waited in vain for {what}"
+        time.sleep(min(0.01 + waited_s / 10, 0.2))
     return found
 
 
