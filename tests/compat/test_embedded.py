@@ -136,6 +136,7 @@ def test_the_releases_remote_control_reaches_todays_worker(worked):
     assert worked.answers == {"today@shop": pong("today@shop")}
 
 
+@pytest.mark.long
 def test_retention_removes_the_releases_tasks_and_nothing_counts_as_lost(upgraded, worked):
     shop, left = upgraded
     with shop.working(TODAY, "celery", RECEIVER_RETENTION="1s,failed=30d", SHOP_REPAIRED="1"):

@@ -127,7 +127,8 @@ def test_the_releases_worker_finishes_todays_open_flows_after_a_rollback(release
     assert_results(shop, release, sent)
 
 
-@pytest.mark.parametrize(("old", "new"), [("second", "first"), pytest.param("first", "second", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize(("old", "new"), [("second", "first"), ("first", "second")])
 def test_each_flow_passes_through_workers_of_both_versions(release, shop, old, new):
     shop.migrate(TODAY)
     with shop.working(release, old), shop.working(TODAY, new):
