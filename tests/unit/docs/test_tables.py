@@ -1,18 +1,20 @@
-"""docs/reference/tables.md has the tables, columns, types and primary keys of the receiver's schema."""
+"""docs/reference/tables.md explains the tables and columns of the receiver's schema, and no others."""
 
 from __future__ import annotations
 
 import re
 
 import pytest
-from sqlalchemy.dialects import mysql
 
+from docs.site import tables
 from receiver import metadata
 from tests.support.checkout import ROOT
 
-PUBLIC, INTERNAL = (ROOT / "docs/reference/tables.md").read_text().split("## Tables for our own use")
-_, *PARTS = re.split(r"^## (\w+)$", PUBLIC, flags=re.MULTILINE)
+PAGE = (ROOT / tables.PAGE).read_text()
+PUBLIC, INTERNAL = PAGE.split("## Tables for our own use")
+_, *PARTS = re.split(r"^## (.+)$", PUBLIC, flags=re.MULTILINE)
 SECTIONS = dict(zip(PARTS[::2], PARTS[1::2], strict=True))
+SHARED = tables.meanings_in(SECTIONS.pop(tables.SHARED_COLUMNS))
 
 
 def test_the_page_has_every_table() -> None:
@@ -20,10 +22,14 @@ def test_the_page_has_every_table() -> None:
 
 
 @pytest.mark.parametrize("name", SECTIONS)
-def test_a_section_has_the_columns_and_the_primary_key(name: str) -> None:
-    table, section = metadata.tables[name], SECTIONS[name]
-    columns = [(one.name, one.type.compile(mysql.dialect()) + (" NULL" if one.nullable else "")) for one in table.c]
-    key = ", ".join(f"`{one.name}`" for one in table.primary_key)
+def test_a_section_explains_each_column_that_is_not_shared(name: str) -> None:
+    columns = [column.name for column in metadata.tables[name].columns if column.name not in SHARED]
+    assert list(tables.meanings_in(SECTIONS[name])) == columns
 
-    assert re.findall(r"^\| `(\w+)` \| `(.+?)` \| \S", section, re.MULTILINE) == columns
-    assert f"({key})" in " ".join(section.split())
+
+def test_the_site_adds_the_keys_the_types_and_the_shared_columns() -> None:
+    page = tables.complete(PAGE)
+    assert page.count("The primary key is (") == len(SECTIONS)
+    assert "The primary key is (`consumer_name`, `queue_id`, `event_id`)." in page
+    assert "| `result` | `MEDIUMTEXT NULL` | The result in that event" in page
+    assert f"| `consumer_name` | `VARCHAR(64)` | {SHARED['consumer_name']} |" in page

@@ -1,4 +1,4 @@
-"""The mistakes in handlers that docs/reference/sdk.md warns of have the consequences that it names."""
+"""Common mistakes in handlers have the consequences that docs/reference/sdk.md and the SDK's API name."""
 
 from __future__ import annotations
 

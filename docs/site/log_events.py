@@ -1,0 +1,78 @@
+"""Generate the list of log events from the calls that log them."""
+
+import ast
+from collections import defaultdict
+from collections.abc import Iterator
+from pathlib import Path
+
+from receiver.inbox.outcome import Outcome
+
+ROOT = Path(__file__).parents[2]
+SOURCES = {"Receiver": "receiver", "Orbit": "orbit/server", "Both": "orbit/runtime"}
+EXPLAINED_IN = {
+    "receiver.app": "[an app's schedules](app.md#schedules)",
+    "receiver.celery.beat": "[the scheduler](celery.md#the-scheduler)",
+    "receiver.celery.control": "[remote control](remote-control.md)",
+    "receiver.celery.running": "[encryption](../encryption.md#if-a-key-is-missing)",
+    "receiver.celery.worker": "[the worker](celery.md#the-worker)",
+    "receiver.commands": "[waiting at startup](receiver.md#waiting-at-startup)",
+    "receiver.consume": (
+        "[refused events](stored-events.md#refused-events), [a failing handler](handlers.md#when-it-fails),"
+        " [a failing body](exactly-once.md#when-a-body-fails)"
+    ),
+    "receiver.dashboard": "[the dashboard](../dashboard.md)",
+    "receiver.django": "[Django](django.md#what-the-orm-does-in-a-handler)",
+    "receiver.embedded": "[an embedded Orbit](receiver.md#an-embedded-orbit)",
+    "receiver.handler": "[listeners](handlers.md#listeners-and-plugins)",
+    "receiver.inbox": "[the lost COMMIT](../inbox.md#the-lost-commit), [outages](../operations.md#receivercannotstore)",
+    "receiver.outbox": "[the outbox](outbox.md), [outages](celery.md#during-an-outage)",
+    "receiver.records.outbox": "[replays](../replay.md#tasks-with-other-arguments)",
+    "receiver.repair.prune": "[retention](stored-events.md#retention)",
+    "receiver.restore": "[restore and replay](../replay.md)",
+    "receiver.setup": "[the receiver](receiver.md)",
+    "orbit.server.services.schedules": "[OrbitSchedulesStuck](../operations.md#orbitschedulesstuck)",
+}
+"""Where the manual explains the events of a package."""
+
+_LEVELS = {"debug", "info", "warning", "error", "exception", "critical"}
+_EACH_OUTCOME = "f'event {outcome}'"
+
+
+def logged_by(module: Path) -> Iterator[str]:
+    """Yield the message of each call in a module that logs an event. Raise ValueError if it is no fixed text."""
+    for node in ast.walk(ast.parse(module.read_text("utf-8"))):
+        match node:
+            case ast.Call(func=ast.Name("log_each"), args=[_, _, message, _]):
+                pass
+            case ast.Call(func=ast.Attribute(logger, level), args=[message, *_]) if level in _LEVELS and ast.unparse(
+                logger
+            ) in {"_log", "self._log"}:
+                pass
+            case _:
+                continue
+        if isinstance(message, ast.Constant):
+            yield str(message.value)
+        elif ast.unparse(message) == _EACH_OUTCOME:
+            yield from (f"event {outcome}" for outcome in Outcome)
+        else:
+            raise ValueError(f"{module}:{node.lineno}: a log event must be a fixed text")
+
+
+def by_package(folder: str) -> dict[str, set[str]]:
+    """Return the events below a folder, under the name of the package that logs them."""
+    events: dict[str, set[str]] = defaultdict(set)
+    for module in sorted((ROOT / folder).rglob("*.py")):
+        for event in logged_by(module):
+            events[".".join(module.parent.relative_to(ROOT).parts)].add(event)
+    return events
+
+
+def render() -> str:
+    """Return Markdown with a table of events for each program."""
+    lines = []
+    for title, folder in SOURCES.items():
+        lines += ["", f"## {title}", "", "| package | events | see |", "| --- | --- | --- |"]
+        for package, events in by_package(folder).items():
+            names = ", ".join(f"`{event}`" for event in sorted(events))
+            lines.append(f"| `{package}` | {names} | {EXPLAINED_IN.get(package, '')} |")
+    return "\n".join(lines)
