@@ -33,7 +33,7 @@ nox.options.reuse_venv = "yes"
 nox.options.download_python = "never"  # the session `python` provides them
 nox.options.error_on_missing_interpreters = True
 
-os.environ["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"], str(FETCHED_PYTHONS)])
+os.environ["PATH"] = os.pathsep.join([str(FETCHED_PYTHONS), str(Path(sys.executable).parent), os.environ["PATH"]])
 # Tests start hundreds of processes. Without bytecode, each would compile the project again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
@@ -80,16 +80,22 @@ def marked(marker: str, expression: str | None = None) -> list[str]:
 @nox.session(python=False, default=False, allow_parallel=True)
 @nox.parametrize("version", [OLDEST_PYTHON, NEWEST_PYTHON], ids=[OLDEST_PYTHON, NEWEST_PYTHON])
 def python(session: nox.Session, version: str) -> None:
-    """Get this version of Python from conda-forge, unless the machine has it."""
-    if subprocess.run(["uv", "python", "find", "--system", version], capture_output=True, check=False).returncode == 0:
+    """Get this version of Python from conda-forge. Without a conda client, the machine must have it.
+
+    conda-forge's builds are optimised. One that was compiled with the defaults, as pyenv does, is about a fifth slower.
+    """
+    link = FETCHED_PYTHONS / f"python{version}"
+    if link.exists():
         return
     conda = shutil.which("micromamba") or shutil.which("mamba") or shutil.which("conda")
     if conda is None:
-        session.error(f"this needs Python {version} on the PATH, or micromamba, mamba or conda to install it")
+        if subprocess.run(["uv", "python", "find", "--system", version], capture_output=True, check=False).returncode:
+            session.error(f"this needs Python {version} on the PATH, or micromamba, mamba or conda to install it")
+        return
     folder = FETCHED_PYTHONS / version
     channel = ["--override-channels", "--channel=conda-forge"]
     session.run_install(conda, "create", "--quiet", "--yes", f"--prefix={folder}", *channel, f"python={version}")
-    (FETCHED_PYTHONS / f"python{version}").symlink_to(folder / "bin/python")
+    link.symlink_to(folder / "bin/python")
 
 
 @nox.session(python=False, default=False)
