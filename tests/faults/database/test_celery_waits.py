@@ -25,7 +25,7 @@ def account(own_mysql):
 async def alone(account, tmp_path):
     """The site, on a server of its own."""
     made = Site(account, tmp_path)
-    await made.manage("migrate")
+    await made.install()
     return made
 
 
