@@ -13,8 +13,10 @@ WORKER = os.environ.get("COMPARED_WORKER")
 PATIENCE_S = 60
 
 _FILE = FOLDER / "notes.jsonl"
+_INDEXED = ("task_id", "by", "what")
+"""The most selective fact is first."""
 _read = defaultdict(list)
-"""All notes under None, and again by what they are about, because many threads keep asking."""
+"""All notes under None, and again under each indexed fact with its value, because many threads keep asking."""
 _offset = 0
 _reading = threading.Lock()
 
@@ -32,10 +34,14 @@ def notes(**having):
         file.seek(_offset)
         whole = b"".join(file.read().rpartition(b"\n")[:2])
         _offset += len(whole)
-        for one in map(json.loads, whole.splitlines()):
-            _read[None].append(one)
-            _read[one["what"]].append(one)
-    return [one for one in _read[having.get("what")] if having.items() <= one.items()]
+        for facts in map(json.loads, whole.splitlines()):
+            for key in _keys_of(facts):
+                _read[key].append(facts)
+        return [facts for facts in _read[_keys_of(having)[0]] if having.items() <= facts.items()]
+
+
+def _keys_of(facts):
+    return [*((name, facts[name]) for name in _INDEXED if name in facts), None]
 
 
 def noted(what, count=1, **having):

@@ -8,18 +8,20 @@ import shutil
 import subprocess
 import sys
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 
 from orbit.sandbox import RECEIVER_RUN_PRIVILEGES
 from orbit.sandbox.mysql.ports import free_port
 from orbit.sandbox.processes.child import end, spawn, tail
-from receiver.embedded.install import install
 from receiver.setup.install import init
 from tests.support.checkout import ROOT
+from tests.support.database.copies import install_or_copy
 from tests.support.database.revealing import OLD_KEY
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.waiting import wait_until
+from tests.support.receiver.fixtures.embedded import install_embedded
 from tests.support.receiver.fixtures.process import receiver_variables
 
 DJANGO = {"DJANGO_SETTINGS_MODULE": "tests.support.celery_compared.site.settings"}
@@ -99,28 +101,32 @@ class Systems:
             variables |= receiver_variables(
                 folder, url=self._node.base_url, credentials=credentials, dsn=database.admin
             )
-        if with_django:  # Its settings name the database, and its `migrate` installs the tables.
+        if with_django:  # Its settings name the database.
             variables.pop("ORBIT_RECEIVER_DSN", None)
             variables |= DJANGO
+            if system != "redis":
+                kind = f"{__package__} with {system.partition('_')[0]} Orbit"
+                migrate = partial(_run_module, folder / "migrate.log", variables, "django", "migrate")
+                await install_or_copy(kind, database.admin, migrate)
         elif system != "redis":
             variables["ORBIT_RECEIVER_DSN"] = (await self._install(system, database)).render()
-        return await _run_sender(folder, variables, names)
+        await _run_module(folder / "sender.log", variables, __package__, *names)
+        return json.loads((folder / "observed.json").read_text())
 
     async def _install(self, system, database):
         """Create the tables, and return the account of senders and workers."""
-        assert await init(database.admin) == 0
         if system.startswith("separate"):
+            assert await init(database.admin) == 0
             return await asyncio.to_thread(self._mysql.create_account, database, RECEIVER_RUN_PRIVILEGES)
-        await asyncio.to_thread(install, {"PATH": os.environ["PATH"], "ORBIT_RECEIVER_DSN": database.admin.render()})
+        await install_embedded(database.admin)
         return database.admin
 
 
-async def _run_sender(folder, variables, names):
-    command = [sys.executable, "-m", "tests.support.celery_compared", *names]
-    with (folder / "sender.log").open("wb") as log:
-        sender = spawn(command, environ=variables, folder=ROOT, stdout=log, stderr=subprocess.STDOUT)
+async def _run_module(log_path, variables, module, *arguments):
+    command = [sys.executable, "-m", module, *arguments]
+    with log_path.open("wb") as log:
+        process = spawn(command, environ=variables, folder=ROOT, stdout=log, stderr=subprocess.STDOUT)
     try:
-        assert await asyncio.to_thread(sender.wait, RUN_S) == 0, tail(folder / "sender.log", lines=60)
+        assert await asyncio.to_thread(process.wait, RUN_S) == 0, tail(log_path, lines=60)
     finally:
-        end(sender)
-    return json.loads((folder / "observed.json").read_text())
+        end(process)

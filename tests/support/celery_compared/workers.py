@@ -11,6 +11,7 @@ from celery import current_app
 
 from orbit.sandbox.processes.child import end, spawn
 from tests.support.celery_compared.broker import ON_OUTBOX
+from tests.support.celery_compared.forked import Forked
 from tests.support.celery_compared.notes import FOLDER, PATIENCE_S, noted, notes
 from tests.support.processes.waiting import wait_until
 
@@ -23,15 +24,24 @@ TIME_TO_REVOKE_S = 15
 _STARTING = threading.Semaphore(2)
 """Many programs that start at once would leave MySQL no time to answer."""
 
+_NEVER_FORKED = {"brief", "hooked"}
+"""The scenarios of these workers are about what happens during a start."""
+
 
 @contextmanager
-def program(name, *arguments, settings=None):
-    """Run Python until the context ends with SIGTERM. Settings in capitals are environment variables."""
+def program(name, *arguments, settings=None, may_fork=False):
+    """Run Python until the context ends with SIGTERM. Settings in capitals are environment variables.
+
+    With such a variable, it always starts from nothing, because Celery reads some of them when it is imported.
+    """
     variables = {key: value for key, value in (settings or {}).items() if key.isupper()}
     settings = {key: value for key, value in (settings or {}).items() if key not in variables}
     environ = os.environ | variables | {"COMPARED_WORKER": name, "COMPARED_SETTINGS": json.dumps(settings)}
     with (FOLDER / f"{name}.log").open("wb") as log:
-        process = spawn([sys.executable, *arguments], environ=environ, stdout=log, stderr=log, with_group=True)
+        if may_fork and not variables:
+            process = Forked(arguments, environ, log)
+        else:
+            process = spawn([sys.executable, *arguments], environ=environ, stdout=log, stderr=log, with_group=True)
     try:
         yield process
     finally:
@@ -61,9 +71,10 @@ def ready_or_refused(name, *options, **settings):
         command = ("-m", "django", "receiver", "work", *options)
     else:
         command = ("cmd/receiver", "work", "-A", APP, *options)
+    may_fork = not WITH_DJANGO and name not in _NEVER_FORKED  # the application with Django has only one worker
     with ExitStack() as running:
         with _STARTING:
-            process = running.enter_context(program(name, *command, settings=settings))
+            process = running.enter_context(program(name, *command, settings=settings, may_fork=may_fork))
             wait_until(lambda: notes(what="worker_ready", worker=name) or process.poll(), name, deadline_s=PATIENCE_S)
         yield process
 

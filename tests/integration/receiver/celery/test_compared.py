@@ -256,8 +256,16 @@ def chosen(request):
 
 
 @pytest.fixture(scope="module")
-def systems(tmp_path_factory, redis, mysql, node, platform_dsn, chosen):
-    return Systems(tmp_path_factory.mktemp("compared"), mysql, redis, (node, platform_dsn), chosen)
+def separate_orbit(request, chosen):
+    """A node and the DSN of its database, unless no selected test needs them."""
+    if any(system.startswith("separate") for system in chosen):
+        return request.getfixturevalue("node"), request.getfixturevalue("platform_dsn")
+    return None, None
+
+
+@pytest.fixture(scope="module")
+def systems(tmp_path_factory, redis, mysql, separate_orbit, chosen):
+    return Systems(tmp_path_factory.mktemp("compared"), mysql, redis, separate_orbit, chosen)
 
 
 def steady(name, observation):

@@ -8,7 +8,7 @@ from celery.result import result_from_tuple
 
 from tests.support.celery_compared import flow_tasks, tasks
 from tests.support.celery_compared.broker import OUR_BACKEND
-from tests.support.celery_compared.catalogue import scenario
+from tests.support.celery_compared.catalogue import scenario, scenario_with_rough
 from tests.support.celery_compared.flow_tasks import becomes, extends, reports, reports_inline, unstored
 from tests.support.celery_compared.notes import PATIENCE_S, note, noted
 from tests.support.celery_compared.observe import outcome, ran, ready
@@ -462,7 +462,7 @@ def flow_failure_of_a_step_with_wrong_arguments():
     return {"got": failure_of(first)}
 
 
-@scenario
+@scenario_with_rough
 def flow_failure_of_a_crashed_member():
     canvas = chord([tasks.crashes.s("member"), echo.s(1)], echo.s())
     return {"got": failure_of(with_errbacks(canvas, "crashed").apply_async(queue="rough"))} | errbacks("crashed")

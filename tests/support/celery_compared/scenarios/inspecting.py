@@ -2,7 +2,7 @@
 
 from tests.support.celery_compared import tasks
 from tests.support.celery_compared.app import app
-from tests.support.celery_compared.catalogue import scenario
+from tests.support.celery_compared.catalogue import scenario, scenario_with_rough
 from tests.support.celery_compared.notes import PATIENCE_S
 from tests.support.celery_compared.observe import attempt, outcome
 from tests.support.celery_compared.workers import celery_command, worker
@@ -26,7 +26,7 @@ def inspect_ping():
     return {"ping": app.control.ping(["main@compared"], timeout=PATIENCE_S)}
 
 
-@scenario
+@scenario_with_rough
 def inspect_status_of_all_workers():
     # Without a destination, the command always waits for its whole timeout.
     status = celery_command("status", "-t", 15)

@@ -8,7 +8,7 @@ import signal
 import time
 
 from tests.support.celery_compared import hooks, tasks
-from tests.support.celery_compared.catalogue import scenario
+from tests.support.celery_compared.catalogue import scenario, scenario_with_rough
 from tests.support.celery_compared.listeners import OF_WORKERS
 from tests.support.celery_compared.notes import FOLDER, PATIENCE_S, noted, notes
 from tests.support.celery_compared.observe import outcome, ran
@@ -102,75 +102,75 @@ def task_runs_in_the_main_thread_of_a_child():
     return {"main thread": one["main_thread"], "after worker_process_init": initialized}
 
 
-@scenario
+@scenario_with_rough
 def soft_time_limit_caught():
     return {"got": outcome(rough(tasks.slow, True))}
 
 
-@scenario
+@scenario_with_rough
 def soft_time_limit_not_caught():
     return {"got": outcome(rough(tasks.slow, False))}
 
 
-@scenario
+@scenario_with_rough
 def soft_time_limit_of_a_call():
     return {"got": outcome(rough(tasks.sleeps, True, soft_time_limit=2))}
 
 
-@scenario
+@scenario_with_rough
 def hard_time_limit():
     result = rough(tasks.sleeps, time_limit=2, link_error=tasks.errback.s())
     return {"got": outcome(result)}
 
 
-@scenario
+@scenario_with_rough
 def hard_time_limit_and_finally():
     return {"got": outcome(rough(tasks.sleeps, True, time_limit=2))}
 
 
-@scenario
+@scenario_with_rough
 def hard_time_limit_after_the_soft_one():
     return {"got": outcome(rough(tasks.stubborn))}
 
 
-@scenario
+@scenario_with_rough
 def hard_time_limit_with_blocked_signals():
     return {"got": outcome(rough(tasks.deaf))}
 
 
-@scenario
+@scenario_with_rough
 def hard_time_limit_and_own_request_class():
     result = rough(tasks.watched, 60, time_limit=2)
     (timeout,) = noted("Request", task_id=result.id, said="on_timeout soft=False timeout=2")
     return {"got": outcome(result), "Request": timeout["said"]}
 
 
-@scenario
+@scenario_with_rough
 def crash():
     return {"got": outcome(rough(tasks.crashes, "early", link_error=tasks.errback.s()))}
 
 
-@scenario
+@scenario_with_rough
 def crash_with_acks_late():
     return {"got": outcome(rough(tasks.crashes_late, "late"))}
 
 
-@scenario
+@scenario_with_rough
 def crash_with_reject_on_worker_lost():
     return {"got": outcome(rough(tasks.crashes_requeued, "requeued"))}
 
 
-@scenario
+@scenario_with_rough
 def system_exit():
     return {"got": outcome(rough(tasks.exits))}
 
 
-@scenario
+@scenario_with_rough
 def crash_with_retry_on_worker_lost():
     return {"got": outcome(rough(tasks.crashes_retried, "retried"))}
 
 
-@scenario
+@scenario_with_rough
 def soft_time_limit_and_own_request_class():
     result = rough(tasks.watched, 60, soft_time_limit=2)
     noted("Request", task_id=result.id, said="on_failure SoftTimeLimitExceeded")
