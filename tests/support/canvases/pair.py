@@ -1,5 +1,6 @@
 """Start both systems once, and compare any number of canvases on them."""
 
+import asyncio
 import os
 import subprocess
 import sys
@@ -12,6 +13,7 @@ from tests.support.canvases.declared import judge
 from tests.support.canvases.verdicts import Fact
 from tests.support.celery_compared.systems import running_redis
 from tests.support.checkout import ROOT
+from tests.support.django_celery.site import install_site
 from tests.support.processes.waiting import DEADLINE_S
 
 
@@ -56,10 +58,13 @@ class _Sender:
 @contextmanager
 def _sender(folder, mysql, redis):
     folder.mkdir()
+    dsn = mysql.create_database("canvases").admin
+    if folder.name != "redis":
+        asyncio.run(install_site(dsn))  # that site has our two apps, and other tests need its tables anyway
     variables = {
         "COMPARED_SYSTEM": folder.name,
         "COMPARED_FOLDER": str(folder),
-        "COMPARED_DSN": mysql.create_database("canvases").admin.render(),
+        "COMPARED_DSN": dsn.render(),
         "COMPARED_REDIS": redis,
         "DJANGO_SETTINGS_MODULE": "tests.support.canvases.settings",
         "PATH": os.environ["PATH"],

@@ -8,7 +8,6 @@ from collections import defaultdict
 import django
 import msgspec
 from celery.app.task import Context
-from django.core.management import call_command
 from kombu.utils import json
 
 from tests.support.canvases import idle
@@ -81,7 +80,6 @@ def _end(saved):
 def main():
     django.setup()
     rows.create()
-    call_command("migrate", verbosity=0)
     canvases = (f"c{number}" for number in itertools.count())
     with program(idle.WORKER_NAME, "-m", *(_OUR_WORKER if ON_OUTBOX else _CELERY_WORKER)):
         noted("worker_ready")
