@@ -9,7 +9,7 @@ from importlib import import_module
 from importlib.util import find_spec
 
 from tests.support.celery_compared.broker import ON_OUTBOX, OUR_BACKEND
-from tests.support.processes.fork_server import _next_child, _run
+from tests.support.processes.fork_server import next_child, run
 
 OF_OUR_WORKER = (
     *("orbit.launch", "receiver.cli", "receiver.commands.work", "receiver.celery.worker.tasks"),
@@ -31,4 +31,4 @@ def preload():
 if __name__ == "__main__":
     preload()
     gc.freeze()  # a collection in a child would copy every page
-    _run(**_next_child())
+    run(**next_child())

@@ -32,7 +32,7 @@ PRELOADED = (
 """A module that is missing here only costs time. None may start a thread, or import Django."""
 
 
-def _next_child() -> dict[str, Any]:
+def next_child() -> dict[str, Any]:
     """Serve until the tests end. Returns only in a new process, with what this process is to run."""
     control = socket.socket(fileno=os.dup(0))
     while descriptors := socket.recv_fds(control, 1, 4)[1]:
@@ -72,7 +72,7 @@ def _watch_child(link: int, *streams: int) -> dict[str, Any]:
         os._exit(0)
 
 
-def _run(arguments: list[str], env: dict[str, str], cwd: str) -> None:
+def run(arguments: list[str], env: dict[str, str], cwd: str) -> None:
     """Do what `python ARGUMENTS` does after its start."""
     os.chdir(cwd)
     os.environ.clear()
@@ -90,4 +90,4 @@ if __name__ == "__main__":
     for name in PRELOADED:
         importlib.import_module(name)
     gc.freeze()  # a collection in a child would copy every page
-    _run(**_next_child())
+    run(**next_child())
