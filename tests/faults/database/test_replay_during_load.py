@@ -10,7 +10,7 @@ from receiver import Receiver
 from receiver.records.state import advance_pruned_until
 from receiver.restore import fence, watch
 from receiver.restore.recovery import Recovery
-from tests.faults.database.test_fence import client
+from tests.faults.database.test_fence import FENCE, client
 from tests.support.database import admin
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.process import ReceiverProcess, message
@@ -18,6 +18,8 @@ from tests.support.receiver.fixtures.restores import HANDLER, credit_wallet, ord
 from tests.support.receiver.handlers import shop_handler
 
 OPTIONS = ("--single-transaction", "--no-tablespaces", "--compact", "--add-drop-table", "--skip-add-locks")
+READ_BY_RECEIVER = {"receiver_inbox", "receiver_quarantine", "receiver_state", "receiver_task_views"}
+"""Beside the fence, an idle receiver of results reads only these. It cannot tell how far other tables are loaded."""
 
 
 class Rounds:
@@ -56,12 +58,12 @@ async def load_under_receiver(receiver, variables, results, monkeypatch):
     async def load(statements):
         await asyncio.to_thread(client, "mysql", dsn, given=b"".join(statements))
 
-    async def run(first_look, fence_is):
+    async def run(first_look, fence_is, *, left_out=()):
         """Let the receiver first look after so many statements, or with 0 just before the handler's table is loaded.
 
         Return the number of statements in the dump.
         """
-        without = [f"--ignore-table={dsn.database}.0_receiver_fence"] if fence_is == "not dumped" else []
+        without = [f"--ignore-table={dsn.database}.{table}" for table in left_out]
         async with Receiver(credit_wallet, variables=variables):
             await rounds.run_one()
             tasks.extend(await results(1))
@@ -90,16 +92,19 @@ async def load_under_receiver(receiver, variables, results, monkeypatch):
 
 
 @pytest.mark.long
-async def test_it_pauses_although_the_fence_was_not_raised_since_the_dump(load_under_receiver):
-    await load_under_receiver(0, "as in the dump")
+@pytest.mark.parametrize("left_out", [[], [FENCE]], ids=["whole dump", "fence not dumped"])
+async def test_it_pauses_although_the_fence_was_not_raised_since_the_dump(load_under_receiver, left_out):
+    await load_under_receiver(0, "as in the dump", left_out=left_out)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("fence_is", ["as in the dump", "raised", "not dumped"])
-async def test_it_pauses_after_whichever_statement_it_first_looks(load_under_receiver, fence_is):
+@pytest.mark.parametrize("fence_is", ["as in the dump", "raised"])
+async def test_it_pauses_after_whichever_statement_it_first_looks(receiver, load_under_receiver, fence_is):
+    tables = {name for (name,) in await admin.sql(receiver.dsns.admin, "SHOW TABLES")}
+    unread = tables - {FENCE, *READ_BY_RECEIVER, "wallets"}
     for first_look in count(1):
-        if await load_under_receiver(first_look, fence_is) == first_look:
+        if await load_under_receiver(first_look, fence_is, left_out=unread) == first_look:
             break
 
 
