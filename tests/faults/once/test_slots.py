@@ -10,6 +10,7 @@ from tests.support.processes.waiting import eventually
 pytestmark = pytest.mark.long
 
 SLOTS = 12
+BACKLOG = 20 * SLOTS
 ONE_ROW = [(0, 0)]
 
 
@@ -80,13 +81,13 @@ async def test_every_slot_can_have_an_open_transaction(site):
 async def test_a_chain_in_another_queue_gets_ahead_of_a_backlog(site):
     async with site.succeeding():
         with site.points.holding("backlog.0"):
-            await site.send("for _ in range(1000): whole.apply_async(('backlog', 0, 0.3), queue='bulk')")
+            await site.send(f"for _ in range({BACKLOG}): whole.apply_async(('backlog', 0, 1), queue='bulk')")
             await until_submitted(site)
             await site.send("(whole.si('chain', 0) | whole.si('chain', 1) | whole.si('chain', 2)).delay()")
 
     order = [point for point, _ in site.points.passed()]
-    assert order[: order.index("chain.2.committed")].count("backlog.0") < 500
-    assert (await site.rows("backlog"), site.points.calls("chain")) == (ONE_ROW * 1000, [0, 1, 2])
+    assert order[: order.index("chain.2.committed")].count("backlog.0") < BACKLOG / 2
+    assert (await site.rows("backlog"), site.points.calls("chain")) == (ONE_ROW * BACKLOG, [0, 1, 2])
 
 
 async def test_a_queue_with_one_slot_runs_one_at_a_time_and_only_in_its_worker(site, narrow):

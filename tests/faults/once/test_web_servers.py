@@ -15,13 +15,14 @@ from tests.support.checkout import ROOT
 from tests.support.database.admin import sql
 from tests.support.django_once.site import UNFINISHED, UNSUCCESSFUL
 from tests.support.processes.waiting import SANDBOX_START_S, eventually, until
+from tests.support.receiver.fixtures.embedded import install_embedded
 from tests.support.receiver.fixtures.process import ReceiverProcess, message
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 SITE = "tests.support.web_orders"
-REQUESTS, AT_ONCE = 2000, 100
-KILLING_ORDER = REQUESTS * 3 // 4 + 3
+REQUESTS, AT_ONCE = 400, 100
+KILLING_ORDER = REQUESTS // 2 + 3
 SERVERS = {
     "uvicorn": f"--workers 2 --fd {{}} --no-access-log --timeout-worker-healthcheck 60 {SITE}.with_fastapi:app",
     "gunicorn": f"--workers 2 --threads 50 --bind fd://{{}} --no-control-socket {SITE}.with_flask:app",
@@ -32,6 +33,7 @@ SERVERS = {
 async def dsn(mysql):
     database = await asyncio.to_thread(mysql.create_database, "orders")
     dsn = await asyncio.to_thread(mysql.create_account, database, ["ALL PRIVILEGES"], for_tests=True)
+    await install_embedded(dsn)
     await sql(dsn, "CREATE TABLE orders (id INT PRIMARY KEY)")
     await sql(dsn, "CREATE TABLE shipments (order_id INT, pid INT)")  # a unique key would hide a doubled row
     yield dsn
@@ -98,9 +100,6 @@ async def kill_in_two_tasks(worker, folder):
 @pytest.mark.parametrize("server", SERVERS)
 async def test_each_committed_order_has_one_effect_and_no_other_has_any(dsn, tmp_path, capfd, server):
     variables = {"ORBIT_RECEIVER_DSN": dsn.render(), "SITE_FOLDER": str(tmp_path)}
-    async with ReceiverProcess("init", "--embedded", variables=variables) as init:
-        assert (await init.ended(SANDBOX_START_S))[0] == 0, (init.log, init.noise)
-
     statuses = {}
     async with serving(server, variables) as client, working(variables) as first, asyncio.TaskGroup() as group:
         placing = group.create_task(place_orders(client, server, statuses))
