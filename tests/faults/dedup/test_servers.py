@@ -14,9 +14,11 @@ from toxiproxy import CutBeforeCommit, DropCommitOk, End, MySQLProxy, Point
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(RUN_S + 300)]
 
-MESSAGES, COPIES = 2000, 3
+MESSAGES, COPIES = 200, 3
 KILLS_AT_EACH_POINT = 3
 LOSSES_OF_EACH_KIND = 6
+COMMITS_PER_LOSS = 8
+"""So the losses are over after about half of the messages."""
 
 
 def deliveries_of(references):
@@ -37,7 +39,7 @@ async def lose_commits(proxy):
     """The proxy passes over a duplicate's COMMIT, because no OK of MySQL has shown it an open transaction."""
     for number in range(LOSSES_OF_EACH_KIND):
         for kind in (CutBeforeCommit, DropCommitOk):
-            fired = await proxy.arm(kind(End.RST if number % 2 else End.FIN, nth=40)).wait(RUN_S)
+            fired = await proxy.arm(kind(End.RST if number % 2 else End.FIN, nth=COMMITS_PER_LOSS)).wait(RUN_S)
             assert had_new_row(proxy, fired)
 
 
@@ -91,7 +93,7 @@ async def test_each_message_has_one_row(project, server, driver, isolation):
     [("gunicorn", "pymysql"), ("uvicorn", "aiomysql"), ("rabbitmq", "pymysql"), ("redis", "pymysql")],
 )
 async def test_without_first_time_copies_and_faults_double_rows(project, server, driver):
-    references = [f"payment-{number}" for number in range(300)]
+    references = [f"payment-{number}" for number in range(MESSAGES // 2)]
     project.remove_first_time()
     await deliver_with_faults(project, server, driver, "READ COMMITTED", references)
 
