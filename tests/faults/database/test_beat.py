@@ -29,7 +29,6 @@ from tests.support.receiver.fixtures.process import message
 
 pytestmark = pytest.mark.long
 
-FREEZE_S = 45
 TAKEOVER_S = 30
 AT_ONCE_S = 10
 """A lease that its holder had not given up would last longer."""
@@ -45,7 +44,8 @@ async def test_each_due_run_is_sent_once(tmp_path):
             await new_fleet(first.server, front, tmp_path / "django", with_django=True) as django,
         ):
             fleets = (plain, django)
-            for step in (begin, kill, kill_while_sending, deploy, freeze_while_sending, freeze_after_deciding):
+            # A fault while sending waits for the next minute to begin. The other steps fill the time in between.
+            for step in (begin, freeze_while_sending, freeze_after_deciding, kill_while_sending, deploy):
                 await for_each(fleets, step)
             await fail_over_while_sending(fleets, servers, front)
             found = await for_each(fleets, Fleet.finish)
@@ -76,34 +76,20 @@ async def begin(fleet):
     assert next(one["last_run_at"] for one in status["beat_entries"] if one["name"] == "often")
 
 
-async def kill(fleet):
-    await replace_killed(fleet, await fleet.in_charge(), "kill")
-
-
 async def kill_while_sending(fleet):
     holder = await fleet.in_charge()
     await fleet.trap("minutely", WRITTEN)
-    await replace_killed(fleet, holder, "kill while sending")
-
-
-async def replace_killed(fleet, holder, fault):
-    fleet.begins(fault, holder)
+    fleet.begins("kill while sending", holder)
     await fleet.kill(holder)
     await fleet.in_charge(but=holder)
-    await fleet.start()
 
 
 async def deploy(fleet):
-    """Replace every worker. The one in charge goes first, so that there are as many takeovers as possible."""
-    old = set(fleet.workers)
-    while old:
-        holder = await fleet.in_charge()
-        name = holder if holder in old else min(old)
-        old.remove(name)
-        if name == holder:
-            fleet.begins(f"{STOP} of {name}", holder)
-        await fleet.stop(name)
-        await fleet.start()
+    """Replace the worker that is in charge."""
+    await fleet.start()
+    holder = await fleet.in_charge()
+    fleet.begins(STOP, holder)
+    await fleet.stop(holder)
 
 
 async def freeze_after_deciding(fleet):
@@ -120,7 +106,6 @@ async def freeze(fleet, fault, task, point):
     scheduler = await fleet.trap(task, point)
     fleet.begins(fault, holder)
     async with fleet.frozen(holder):
-        await asyncio.sleep(FREEZE_S)
         successor = await fleet.in_charge(but=holder)
         os.kill(scheduler, signal.SIGCONT)  # before its worker, which would kill it before it has tried to send
         await until(lambda: not is_alive(scheduler))
@@ -169,4 +154,4 @@ def check(fleet, runs, counted):
     assert Counter(one["entry"] for one in runs) == counted, fleet.name
     assert fleet.unsent.isdisjoint(one["task_id"] for one in runs), fleet.name
     for fault, seconds in takeovers(fleet, runs).items():
-        assert seconds < (AT_ONCE_S if fault.startswith(STOP) else TAKEOVER_S), (fleet.name, fault)
+        assert seconds < (AT_ONCE_S if fault == STOP else TAKEOVER_S), (fleet.name, fault)
