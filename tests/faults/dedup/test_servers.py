@@ -48,16 +48,25 @@ async def lock_waits(project):
     return int(waits)
 
 
+def victims_among(deliveries):
+    """Spread the kills evenly. So the last one comes after the losses, and no other fault can keep it from firing."""
+    arrivals = list(dict.fromkeys(deliveries))
+    kills = 2 * KILLS_AT_EACH_POINT
+    distance = len(arrivals) // (kills + 1)
+    return arrivals[distance::distance][:kills]
+
+
 async def deliver_with_faults(project, server, driver, isolation, references):
     """Return when every delivery is acknowledged, and assert that each fault has occurred."""
-    victims = random.Random(2).sample(references, 2 * KILLS_AT_EACH_POINT)
+    deliveries = deliveries_of(references)
+    victims = victims_among(deliveries)
     kills = list(zip(["before_commit", "after_commit"] * KILLS_AT_EACH_POINT, victims, strict=True))
     for point, reference in kills:
         project.arm_kill(point, reference)
     async with MySQLProxy(*project.dsn.hosts[0]) as proxy, asyncio.TaskGroup() as group:
         project.connect(driver, isolation, proxy=proxy)
         losing = group.create_task(lose_commits(proxy))
-        await SERVERS[server](project, deliveries_of(references))
+        await SERVERS[server](project, deliveries)
         assert losing.done(), "the deliveries have ended before the faults"
     fired = Counter(point for point, _ in project.kills())
     assert fired["before_commit"] == KILLS_AT_EACH_POINT
