@@ -69,7 +69,7 @@ async def test_nothing_is_stored_between_the_tables_of_a_dump(receiver, shop, va
             tasks.append(await cancelled_task(api))
             await process.logged(PAUSED)
         await receiver.sql(shop_handler.ACCOUNTS[2])
-        said = await eventually(lambda: problems(variables), lambda said: "has paused" in said)
+        said = await eventually(lambda: problems(variables), lambda said: "receiver has paused" in said)
         assert said.endswith("receiver replay --missing")
         assert (len(await orders(shop)), len(await receiver.inbox())) == (1, 1)
         await ran("replay --missing", variables=variables)
@@ -236,21 +236,21 @@ async def test_a_server_that_comes_back_empty_pauses_until_a_replay(
         if found == "no account":
             await admin.sql(own_mysql.admin, f"ALTER USER '{user}' IDENTIFIED BY %s", accounts.run.password)
         if found == "a second restart":
-            await eventually(lambda: problems(variables), lambda said: "has paused" in said)
+            await eventually(lambda: problems(variables), lambda said: "receiver has paused" in said)
             async with unseen(own_mysql, accounts):
                 await restart(own_mysql)
                 await load(f"DROP TABLE {FENCE};".encode() + fence)  # the dump is repeated, and the mark is gone
 
         async def paused_or_stored():
             rows = await deliveries(platform_dsn, variables["ORBIT_SUBSCRIPTION_ID"])
-            return all(row["state"] == "ACKED" for row in rows) or "has paused" in await problems(variables)
+            return all(row["state"] == "ACKED" for row in rows) or "receiver has paused" in await problems(variables)
 
         await eventually(paused_or_stored)
         await load(rows)
         status, replayed = await ran("status", "replay --missing", variables=variables)
         await results(0)
         assert await admin.sql(dsn, "SELECT credits FROM wallets") == [(30,)]
-        assert (status.code, "has paused" in status.said[0], replayed.code) == (1, True, 0)
+        assert (status.code, "receiver has paused" in status.said[0], replayed.code) == (1, True, 0)
         assert await problems(variables) == ""
 
 
@@ -296,7 +296,7 @@ async def test_a_replay_ends_the_pause_after_the_clock_has_stepped_back(
             await asyncio.to_thread(restore, dsn, earlier)
             if noticed == "before the replay":
                 await stack.aclose()
-                await eventually(lambda: problems(variables), lambda said: "has paused" in said)
+                await eventually(lambda: problems(variables), lambda said: "receiver has paused" in said)
             (replayed,) = await ran("replay --missing", variables=variables | {"ORBIT_RECEIVER_DSN": other.render()})
             assert replayed.code == 0
         tasks += await results(1)

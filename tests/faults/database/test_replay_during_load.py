@@ -81,7 +81,7 @@ async def load_under_receiver(receiver, variables, results, monkeypatch):
                 loaded = look
                 await rounds.run_one()
             assert len(await receiver.inbox()) == len(tasks) - 2, f"replayed, with a first look after {first_look}"
-            await eventually(lambda: problems(variables), lambda said: "has paused" in said)
+            await eventually(lambda: problems(variables), lambda said: "receiver has paused" in said)
 
         async with Receiver(credit_wallet, variables=variables):  # a start says that the load is over
             await rounds.run_one()

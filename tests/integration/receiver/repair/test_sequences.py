@@ -181,6 +181,7 @@ def test_the_steps_after_a_restore_of_orbit_name_the_tasks_that_get_a_second_end
     assert shop.run("verify --platform --ignore two_ends").exit_code == 0
 
 
+@pytest.mark.timeout(600)  # it takes about 100 s of CPU, and has only half a core beside other tests
 def test_random_sequences():
     machine.run(seed=1, sequences=18)
 

@@ -140,7 +140,9 @@ async def test_records_for_a_queue_reach_its_listeners_handlers(tmp_path):
 @pytest.mark.long
 async def test_hundreds_of_children_start(caplog):
     async with at_work(worker(300)) as platform:
-        await platform.until(lambda: any(one.capacity == 300 for one in platform.connections))
+        # All starts together take 15 s of CPU. So the deadline is for progress, which a busy machine makes too.
+        for least in range(50, 301, 50):
+            await platform.until(lambda least=least: any(one.capacity >= least for one in platform.connections))
     assert "cannot start" not in caplog.text
 
 
