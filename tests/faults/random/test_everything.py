@@ -22,7 +22,7 @@ EVENTS = 150
 
 
 @pytest.mark.long
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(1200)  # it takes about 270 s of CPU, and has only half a core beside other tests
 async def test_whatever_fails_every_event_is_applied_once_and_acknowledged_after_its_commit(tmp_path: Path) -> None:
     run = await chaos(SEED, SECONDS, tmp_path, print, least_tasks=EVENTS + 1)
 

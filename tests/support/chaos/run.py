@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import signal
+import time
 from collections import Counter
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
@@ -332,10 +333,15 @@ async def _snapshot(world: World) -> Snapshot:
 
 
 async def _drain(run: Run, world: World) -> None:
-    """Wait until every task has ended and every event is acknowledged and stored. What is not is a violation."""
+    """Wait until every task has ended and every event is acknowledged and stored. What is not is a violation.
+
+    Orders come by the clock, so a busy machine has a long backlog here. The time limit begins again with each progress.
+    """
+    most_acknowledged = 0
     with suppress(TimeoutError):
-        async with asyncio.timeout(DRAIN_S):
+        async with asyncio.timeout(DRAIN_S) as limit:
             while True:
+                look_began = time.monotonic()
                 # In this order: each result in the snapshot has left its next task in the outbox, or in Orbit.
                 now = await _snapshot(world)
                 unsubmitted = await asyncio.to_thread(look.unsubmitted, world.receiver_dsn)
@@ -346,7 +352,11 @@ async def _drain(run: Run, world: World) -> None:
                 over = ended.keys() >= {*run.tasks, *tasks.tasks} and TaskState.NEEDS_REVIEW not in states
                 if over and not unsubmitted and now.acknowledged.intersection(now.inbox) >= sent.keys():
                     return
-                await asyncio.sleep(0.5)
+                if len(now.acknowledged) > most_acknowledged:
+                    most_acknowledged = len(now.acknowledged)
+                    limit.reschedule(asyncio.get_running_loop().time() + DRAIN_S)
+                # A look reads all rows, in the process that also serves the proxies. Leave them most of its time.
+                await asyncio.sleep(max(0.5, 3 * (time.monotonic() - look_began)))
 
 
 async def end_receivers(run: Run, world: World, also_allowed: Collection[int] = ()) -> None:
