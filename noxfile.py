@@ -230,7 +230,7 @@ def lowest(session: nox.Session) -> None:
     """Run the tests marked `lowest` with the lowest version of each dependency, Celery and the drivers among them."""
     install_locked(session)  # for the tools of the tests
     constraints = Path(session.create_tmp(), "constraints.txt")
-    session.run("python", "-m", "tests.support.lowest", "--write", str(constraints))
+    session.run_install("python", "-m", "tests.support.lowest", "--write", str(constraints))
     session.install("--constraint", str(constraints), "--editable", ".[sandbox,tracing,celery]", "opentelemetry-sdk")
     session.run("python", "-m", "tests.support.lowest", "--check")
     # An application must be able to install the package beside the libraries that it already has.

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.medium
 def test_one_command_shows_a_success_a_retry_a_cancellation_and_a_review(runs: Runs) -> None:
     dev = Dev(runs)
     normal = dev.submit("text.normalize", '{"text": "  hello  "}')

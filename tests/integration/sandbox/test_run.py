@@ -81,7 +81,7 @@ def test_the_receivers_account_may_run_an_application_in_its_own_database_and_no
     ]
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.medium)])
 def test_without_a_command_it_prints_the_variables_and_stays_until_a_signal(runs: Runs, number: signal.Signals) -> None:
     process = runs.start()
     printed = dict(line(process).split("=", 1) for _ in range(5))

@@ -73,6 +73,7 @@ def test_nobody_gets_in_without_the_password_of_this_run(own_mysql: MySQLServer)
         assert refused.value.args[0] == 1045
 
 
+@pytest.mark.medium
 def test_a_committed_row_survives_kill_and_start_on_the_same_port(own_mysql: MySQLServer) -> None:
     database = own_mysql.create_database("kept")
     with admin_cursor(database.admin) as cursor:
@@ -164,6 +165,7 @@ def test_nobody_gets_in_without_a_password_by_the_servers_socket_either(local: M
     assert refused.value.args[0] == 3118  # ER_ACCOUNT_HAS_BEEN_LOCKED
 
 
+@pytest.mark.medium
 def test_a_server_that_does_not_start_shows_the_end_of_its_log(local: MysqldProcess) -> None:
     local.stop()
     (local._data / "mysql.ibd").write_bytes(b"\0" * 4096)
@@ -190,6 +192,7 @@ def test_a_version_is_initialised_once_and_its_template_is_never_run(local: Mysq
     assert list((tmp_path / "runs").iterdir()) == []
 
 
+@pytest.mark.medium
 def test_a_taken_port_is_tried_again_on_another(local: MysqldProcess, monkeypatch: pytest.MonkeyPatch) -> None:
     taken = local.admin.hosts[0][1]
     offered = iter([taken, free_port()])
@@ -334,6 +337,7 @@ def test_another_version_than_the_wanted_one_is_refused(mysql: MySQLServer, want
         mysql_server({"ORBIT_SANDBOX_MYSQL_DSN": mysql.admin.render(), "ORBIT_SANDBOX_MYSQL_VERSION": wanted})
 
 
+@pytest.mark.medium
 def test_an_old_mysql_on_path_is_refused(tmp_path: Path) -> None:
     folder = fake_mysqld(tmp_path / "bin", "mysqld  Ver 8.0.27 for Linux on x86_64 (MySQL Community Server - GPL)")
 
@@ -341,6 +345,7 @@ def test_an_old_mysql_on_path_is_refused(tmp_path: Path) -> None:
         identify((str(folder / "mysqld"),))
 
 
+@pytest.mark.medium
 def test_a_server_named_in_the_environment_is_used_and_left_as_it_was(own_mysql: MySQLServer) -> None:
     environ = {"ORBIT_SANDBOX_MYSQL_DSN": own_mysql.admin.render()}
     seen = "SELECT (SELECT COUNT(*) FROM information_schema.schemata) + (SELECT COUNT(*) FROM mysql.user)"
@@ -356,6 +361,7 @@ def test_a_server_named_in_the_environment_is_used_and_left_as_it_was(own_mysql:
     assert ask(own_mysql.admin, seen) == before
 
 
+@pytest.mark.medium
 def test_a_server_in_the_environment_that_does_not_answer_is_an_error_and_no_other_way_is_tried(
     own_mysql: MySQLServer,
 ) -> None:

@@ -21,6 +21,14 @@ def test_a_free_port_can_be_bound_and_is_no_port_of_outgoing_connections() -> No
         server.bind(("127.0.0.1", port))
 
 
+def test_a_port_that_is_in_use_is_never_returned(monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        monkeypatch.setattr("random.SystemRandom.randint", lambda *_: server.getsockname()[1])
+
+        with pytest.raises(OSError, match="no free port"):
+            free_port()
+
+
 @pytest.mark.parametrize(
     ("host", "address"), [("localhost", "127.0.0.1"), ("127.0.0.1", "127.0.0.1"), ("172.17.0.1", "0.0.0.0")]
 )
