@@ -140,7 +140,8 @@ def compat_quick(session: nox.Session) -> None:
 
 def check_releases(session: nox.Session, *selection: str) -> None:
     session.install("--editable", ".", "Django")  # only for the site that uses `django.tasks`, which came with Django 6
-    options = ["--numprocesses=3", "--timeout=600"]
+    # The file with the most tests starts first. It is the slowest, so it would otherwise run alone at the end.
+    options = ["--numprocesses=3", "--loadscope-reorder", "--timeout=600"]
     pytest(session, *options, *selection, "tests/compat", in_venv=True, SITE_PYTHON=python_of(session))
 
 
