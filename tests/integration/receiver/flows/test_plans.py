@@ -56,6 +56,9 @@ async def fill(flows):
         " updated_at)": f"'{DEFAULT_NAME}', '{QUEUE_ID}', {ended}, 1, 'SUCCEEDED', '', 1, {NOW}, {NOW}",
     }.items():
         await flows.sql(f"INSERT INTO receiver_{table} SELECT {values} FROM {NUMBERS}")
+    # For some seconds after such an INSERT, MySQL's statistics can still be those of an almost empty table. It then
+    # prefers a scan to looking up more keys than it expects rows.
+    await flows.sql("ANALYZE TABLE receiver_outbox, receiver_joins, receiver_members, receiver_task_views")
 
 
 @asynccontextmanager

@@ -144,7 +144,13 @@ async def test_of_many_handlers_those_with_failures_are_shown(node, platform_dsn
 @pytest.mark.timeout(600)
 async def test_the_rows_that_are_read_do_not_grow_with_the_history(node, platform_dsn, api, model):
     """Causes are counted in the newest COUNTED tasks of a state, so the cost rises until there are so many."""
+    # The counters are those of the whole server, so the node's periodic jobs must not read meanwhile.
     await node.stop_sweeping()
+    jobs = [task for task in asyncio.all_tasks() if task.get_name() in {"sums", "schedules"}]
+    assert len(jobs) == 2
+    for job in jobs:
+        job.cancel()
+    await asyncio.wait(jobs)
 
     async def reads():
         return sum(int(value) for _, value in await sql(platform_dsn, "SHOW GLOBAL STATUS LIKE 'Handler_read%'"))
