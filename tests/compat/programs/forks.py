@@ -3,6 +3,9 @@
 The arguments are what to import, and the descriptor of a listening socket. Each connection asks for one process, with
 `ask_for_fork` of startup/fork_requests.py. It gets a line with the process id, and later one with the exit code. This
 program ends with its stdin.
+
+It cannot use tests/support/processes/fork_server.py, because it runs in a release's folder, where `tests` is that
+release's package.
 """
 
 import fcntl

@@ -11,7 +11,7 @@ from celery import current_app
 
 from orbit.sandbox.processes.child import end, spawn
 from tests.support.celery_compared.broker import ON_OUTBOX
-from tests.support.celery_compared.forked import Forked
+from tests.support.celery_compared.forked import fork
 from tests.support.celery_compared.notes import FOLDER, PATIENCE_S, noted, notes
 from tests.support.processes.waiting import wait_until
 
@@ -39,7 +39,7 @@ def program(name, *arguments, settings=None, may_fork=False):
     environ = os.environ | variables | {"COMPARED_WORKER": name, "COMPARED_SETTINGS": json.dumps(settings)}
     with (FOLDER / f"{name}.log").open("wb") as log:
         if may_fork and not variables:
-            process = Forked(arguments, environ, log)
+            process = fork(arguments, environ, log)
         else:
             process = spawn([sys.executable, *arguments], environ=environ, stdout=log, stderr=log, with_group=True)
     try:
