@@ -324,7 +324,7 @@ def failover(session: nox.Session) -> None:
 
 @nox.session(python=False, default=False)
 def screenshots(session: nox.Session) -> None:
-    """Write the images in docs/images again. It needs Chromium, and a Chinese font such as fonts-noto-cjk."""
+    """Write the images in docs/images again. It needs Chromium."""
     pytest(session, "-k", "screenshot", "tests/integration", WRITE_SCREENSHOTS="1")
 
 
