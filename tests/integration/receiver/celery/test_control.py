@@ -219,6 +219,8 @@ async def test_at_rest_it_costs_at_most_three_statements_a_second(variables, sho
         )
         return int(row["n"])
 
+    # The table has room for 10,000 kinds of statements, which earlier tests on this server may have used up.
+    await shop.sql("TRUNCATE performance_schema.events_statements_summary_by_digest")
     async with working(variables):
         began, before = time.monotonic(), await statements()
         after = await eventually(statements, lambda count: count > before + 12)
