@@ -41,6 +41,8 @@ async def test_the_steps_of_all_runs_are_counted_and_a_deploy_is_no_failure(desk
             assert [word for word in ("Failed", "exception", "urgent") if word in page.html] == [], name
 
     await assert_pages()
+    # The app's task has used an attempt, so it is scheduled until the delay before its next one is over.
+    await desk.until(app="waiting")
     assert sorted(await desk.listed(state=DisplayState.WAITING)) == sorted(NAMES)
     async with desk.reading() as reader:
         assert sum(queue.waiting for queue in (await read_summary(reader)).queues) == len(NAMES)
