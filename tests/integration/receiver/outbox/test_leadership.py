@@ -17,9 +17,15 @@ from tests.support.processes.waiting import eventually, until
 from tests.support.receiver.fixtures.database import Bench
 from tests.support.receiver.fixtures.outbox_application import Application
 from tests.support.receiver.fixtures.process import ReceiverProcess, message
-from tests.support.receiver.fixtures.relays import WAITS, Gate, gate, leader, locks, written_elsewhere  # noqa: F401
+from tests.support.receiver.fixtures.relays import Gate, gate, leader, locks, written_elsewhere  # noqa: F401
 
 pytestmark = pytest.mark.usefixtures("written_elsewhere")
+
+QUERIES_OF_SESSION = """
+    SELECT count_star AS queries FROM performance_schema.events_statements_summary_by_thread_by_event_name
+    JOIN performance_schema.threads USING (thread_id)
+    WHERE processlist_id = %s AND event_name = 'statement/sql/select'
+"""
 
 
 @pytest.fixture
@@ -139,6 +145,19 @@ async def test_a_leader_whose_connection_is_killed_is_replaced(application):
     assert await application.tasks() == ["one"]
 
 
+async def commit_and_wait_for_a_query(application, session):
+    """Count the session's queries, because its wait is too short to be seen if anybody has committed before it."""
+
+    async def count():
+        rows = await application.sql(QUERIES_OF_SESSION, session)
+        assert rows, "the server has ended the session"
+        return rows[0]["queries"]
+
+    before = await count()
+    await application.sql("UPDATE receiver_outbox SET trace = UUID()")
+    await eventually(count, lambda now: now > before)
+
+
 @pytest.mark.long
 async def test_a_leader_that_gets_to_no_pause_keeps_its_session(application, gate):
     async def hold(_):
@@ -153,9 +172,8 @@ async def test_a_leader_that_gets_to_no_pause_keeps_its_session(application, gat
             await application.commit(f"held-{number}")
             await until(lambda: len(gate.sent) > number)  # noqa: B023 - it is called at once
         for _ in range(2):  # the first of these commits may still end a pause
-            await eventually(lambda: application.sql(WAITS))
-            await application.sql("UPDATE receiver_outbox SET trace = UUID()")
-        assert await eventually(lambda: application.sql(WAITS)) == [{"id": first["session"]}]
+            await commit_and_wait_for_a_query(application, first["session"])
+        assert await leader(application) == first
         goes_on.set()
         await application.all_submitted()
 
