@@ -17,7 +17,7 @@ WITHOUT = {
     # A body that has begun is repeated as a result, which no revocation stops.
     *("retries_later", "reminds"),
     # Scenarios count the notes of these, and a body that is rolled back and repeated would leave two.
-    *("reports", "reads_its_parent", "looks_at"),
+    *("reports", "reports_inline", "errback", "reads_its_parent", "looks_at"),
 }
 
 

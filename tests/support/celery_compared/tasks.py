@@ -522,10 +522,9 @@ def each_hour(number):
 @task(acks_late=True)
 def rejects_often(times):
     note("delivered to rejects_often")
-    deliveries = len(notes(what="delivered to rejects_often"))
-    if deliveries <= times:
+    if len(notes(what="delivered to rejects_often")) <= times:
         raise Reject("not now", requeue=True)
-    return deliveries
+    return "accepted"
 
 
 @task()

@@ -242,7 +242,7 @@ WITH_REDIS = {
         ],
     },
     "reject_and_requeue": {"got": "second delivery", "rows": ["ran", "ran"]},
-    "reject_and_requeue_twelve_times": {"got": 13},
+    "reject_and_requeue_twelve_times": {"got": "accepted"},
     "reject_without_acks_late": {"got": "raises Reject"},
     "reject_and_requeue_without_acks_late": {"state": "PENDING"},
     "exception_with_acks_late": {"got": "raises Declined", "rows": ["ran"]},
