@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from celery import group, states
 from celery.app import trace
-from celery.exceptions import Ignore
+from celery.exceptions import Ignore, Retry
 from kombu.exceptions import EncodeError
 
 from orbit.sdk.errors import InvalidRequest
@@ -177,7 +177,7 @@ class _BodyRun(TracedRun):
                     self._send_steps_and_store(value)
             except Exception as error:  # noqa: BLE001 - raised below
                 translated = exceptions.translate_exception(error, task, delivered=attempt > 0)
-                if isinstance(translated, Retrying):
+                if isinstance(translated, Retrying) and isinstance(error, Retry):  # for Celery, Reject is no retry
                     # This calls `on_retry` and its signal. A stored state would only be rolled back.
                     trace.TraceInfo(states.RETRY, error).handle_retry(task, task.request, store_errors=False)
                 raise _BodyFinished(None, translated) from None
