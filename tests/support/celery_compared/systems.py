@@ -73,6 +73,11 @@ class Systems:
             self._runs[system] = asyncio.create_task(self._run_both_applications(system))
         return await self._runs[system]
 
+    def log_lines(self, system):
+        """Return the lines of all logs of a system that has run."""
+        logs = self._folder.glob(f"{system}-*/*.log")
+        return [line for log in logs for line in log.read_text(errors="replace").splitlines()]
+
     async def _run_both_applications(self, system):
         async with asyncio.TaskGroup() as group:
             plain, django = (group.create_task(self._run(system, with_django)) for with_django in (False, True))

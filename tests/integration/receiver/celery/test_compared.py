@@ -315,3 +315,12 @@ async def test_exactly_once_changes_nothing_else(systems, system, name):
     expected = {what: without.get(what) for what in with_it}
     changes = WITH_THE_OPTION_AND_OUR_BACKEND if "backend" in system else WITH_THE_OPTION
     assert with_it == expected | changes.get(name, {})
+
+
+@pytest.mark.parametrize(("system", "name"), [("embedded_backend_once", "reject_and_requeue_twelve_times")])
+async def test_a_body_that_rejects_itself_waits_for_no_fix(systems, system, name):
+    """Only the log tells, because a result that waits for a fix is also repeated until it succeeds."""
+    assert (await systems.observed(system))[name]["got"] == "accepted"
+    about_it = [line for line in systems.log_lines(system) if "rejects_often" in line]
+    assert about_it
+    assert [line for line in about_it if "handler_failed" in line] == []
