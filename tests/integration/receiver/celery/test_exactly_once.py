@@ -201,6 +201,13 @@ async def test_a_test_sees_the_first_exception_or_follows_the_count(jobs, shop):
     assert (result.state, journal(jobs, "errback"), await said(shop)) == ("FAILURE", ["[] KeyError('auto')"], [])
 
 
+async def test_a_body_that_rejects_itself_is_rolled_back_and_runs_again_without_on_retry(jobs, shop):
+    result = await to_thread(jobs.rejecting.delay, "order")
+    await run_tasks(jobs.app, dsn=shop.dsn, raise_errors=False)
+    assert (journal(jobs, "rejected"), journal(jobs, "on_retry")) == (["order"], [])
+    assert (result.state, await said(shop)) == ("SUCCESS", ["order"])
+
+
 async def test_each_chunk_is_one_body(jobs, shop):
     result = await to_thread(jobs.record.chunks([(1,), (2,), (3,)], 2).apply_async)
     await to_thread(jobs.record.map([4]).delay)

@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from celery import Celery, Task, signals
+from celery.exceptions import Reject
 
 FOLDER = Path(os.environ.get("CELERY_ONCE", "."))
 app = Celery("once", set_as_current=False)
@@ -89,6 +90,14 @@ def auto(self, tx=None):
     journal(f"try auto {self.request.retries}")
     note(tx, "auto")
     raise KeyError("auto")
+
+
+@task(name="once.rejecting", exactly_once=True, base=Telling)
+def rejecting(name, tx=None):
+    note(tx, name)
+    if is_first(name):
+        journal(f"rejected {name}")
+        raise Reject("not yet", requeue=True)
 
 
 @task(name="once.errback")
