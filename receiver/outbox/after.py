@@ -91,7 +91,7 @@ def check_keys_exist(keys: Sequence[str], rows: Iterable[Sequence[Any]]) -> None
 
     A task can thus only wait for earlier ones, never in a cycle.
     """
-    existing = {key.decode() if isinstance(key, bytes | bytearray) else key for (key,) in rows}
+    existing = {key.decode() if isinstance(key, bytes | bytearray) else key for key, _state in rows}
     if unknown := [key for key in keys if key not in existing]:
         more = f" and {len(unknown) - _MAX_KEYS_IN_ERROR} more" if len(unknown) > _MAX_KEYS_IN_ERROR else ""
         raise InvalidRequest(

@@ -124,8 +124,10 @@ def query_for_keys(keys: Sequence[str], queue_id: str) -> str:
     """
     key_literals = ", ".join(f"_utf8mb4 X'{key.encode().hex()}'" for key in keys)
     in_queue = f" AND queue_id IN ('', '{queue_id}')" if queue_id else ""
+    # No caller needs `state`. But if a query only uses the columns of an index, FORCE INDEX also allows a scan of that
+    # whole index, which here is the table. MySQL would choose that for many keys, or if its statistics are behind.
     return (
-        "SELECT operation_key FROM receiver_outbox FORCE INDEX (PRIMARY)"  # noqa: S608 - only hexadecimal digits
+        "SELECT operation_key, state FROM receiver_outbox FORCE INDEX (PRIMARY)"  # noqa: S608 - only hexadecimal digits
         f" WHERE operation_key IN ({key_literals}){in_queue}"
     )
 

@@ -120,6 +120,16 @@ async def test_the_cost_of_a_join_is_linear_and_each_statement_has_an_index(flow
             assert not is_scan, text[:300]
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize("queue_id", [QUEUE_ID, ""], ids=["a queue", "no queue"])
+async def test_a_sender_looks_its_keys_up_even_if_a_scan_seems_cheaper(flows, queue_id):
+    """An almost empty outbox stands for a large one whose size MySQL underestimates."""
+    await flows.commit(task(key_of(0)))
+    query = query_for_keys([key_of(number) for number in range(1000)], queue_id)
+    [plan] = await flows.sql(f"EXPLAIN FORMAT=TRADITIONAL {query}")
+    assert (plan["key"], plan["type"]) == ("PRIMARY", "range")
+
+
 async def test_large_joins_do_not_share_the_time_of_one_transaction(flows):
     keys = [key_of(number) for number in range(1000)]
     await flows.commit(*map(task, keys))
