@@ -71,7 +71,7 @@ class Environment:
         if path is None:
             return value
         if value is not None:
-            raise SettingsError(name, f"and {name}_FILE are both set; set one of them")
+            raise SettingsError(name, f"it and {name}_FILE are both set; unset one of them")
         return _read_text(f"{name}_FILE", path)
 
     def again(self, name: str) -> Callable[[], str] | None:

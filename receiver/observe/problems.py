@@ -55,7 +55,7 @@ MAX_OVERDUE_S: Final = 300.0
 those of the alerts, because a page judges one moment and an alert watches for minutes."""
 
 _FIX_HANDLER_ADVICE: Final = (
-    "Repair the task if it has exactly_once, and otherwise the function that handles its results. If you change code,"
+    "Fix the function that handles the results, or the task itself if it has exactly_once. If you change code,"
     " restart the workers or receivers."
 )
 _SLOW_TASK_CAUSES: Final = tuple(f"{Outcome.HANDLER_FAILED}: {name}" for name in ("TimeoutError", "NoRoute"))
@@ -83,7 +83,7 @@ NO_QUARANTINE: Final = Problem(
 _PAUSED: Final = Problem(
     source="database",
     title="The receiver has paused, because a backup is being restored",
-    advice="When the restore is over, and not before, run:",
+    advice="The pause ends within 30 s of a replay. When the restore is over, and not before, run:",
     command="receiver replay --missing",
     section="ReceiverEventsMissing",
     urgent=True,
