@@ -19,6 +19,7 @@ from sqlalchemy.exc import DBAPIError
 from orbit.sdk import InvalidRequest
 from receiver.celery.running.announcing import CHORD_INCOMPLETE
 from receiver.records.joins.states import chord_join_id
+from receiver.records.outbox.states import CHECK_LONGEST_S
 from tests.support.chaos.flows import app
 from tests.support.chaos.flows.checker import LASTING, Call, Facts, Task, violations
 from tests.support.chaos.flows.faults import CATALOGUE, EVERY_S
@@ -180,8 +181,25 @@ async def _drain(run: FlowsRun, world: FlowsWorld, person: Person) -> None:
             wrong = violations(await _facts(run, world))
             if not wrong or LASTING & wrong.keys() or time.monotonic() > busy_at + PATIENCE_S:
                 return
+            await _skip_to_next_checks(world)
         await asyncio.sleep(1)
     run.violations["comes_to_rest"] = [f"tasks or results are still under way after {DRAIN_S:.0f} s"]
+
+
+async def _skip_to_next_checks(world: FlowsWorld) -> None:
+    """Make the checks due that the product has scheduled for blocked rows. A row without one stays as it is.
+
+    If a fault has interrupted a check, the next one comes after as long as the row is old, which can be minutes.
+    """
+    is_scheduled = f"state = 'blocked' AND due_at <= UTC_TIMESTAMP(6) + INTERVAL {CHECK_LONGEST_S} SECOND"
+    # One row at a time and by its key, so that this cannot deadlock with a worker's check of many rows.
+    for (key,) in await sql(world.receiver_dsn, f"SELECT operation_key FROM receiver_outbox WHERE {is_scheduled}"):
+        await sql(
+            world.receiver_dsn,
+            "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = LEAST(due_at, UTC_TIMESTAMP(6))"
+            f" WHERE operation_key = %s AND {is_scheduled}",
+            key,
+        )
 
 
 async def _under_way(world: FlowsWorld) -> int:
