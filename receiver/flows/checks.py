@@ -170,7 +170,7 @@ class JoinChecker:
 async def _claim_due_rows(queue_id: str, tx: Transaction) -> list[blocked.DueRow]:
     """Return some rows whose check is due, and postpone their next check, so that no other process takes them.
 
-    The delay is the row's age, within limits: a row that is a minute old is checked again in a minute.
+    A new row is due again in a second. For any other, the delay is its age, within limits.
     """
     rows = [blocked.DueRow._make(row) for row in await tx.fetch(blocked.LOCK_DUE, {"queue_id": queue_id})]
     if rows:

@@ -27,7 +27,14 @@ from typing import Final
 
 from orbit.mysql.rows import RepeatedRow
 from receiver.records.access import pyformat_sql, sql
-from receiver.records.outbox.states import CHECK_LONGEST_S, CHECK_SHORTEST_S, LEASE_S, REQUEST_TEXT, RowState
+from receiver.records.outbox.states import (
+    CHECK_LONGEST_S,
+    CHECK_SHORTEST_S,
+    HAS_AFTER_KEYS,
+    LEASE_S,
+    REQUEST_TEXT,
+    RowState,
+)
 
 WHERE_KEYS: Final = "WHERE queue_id = $queue_id AND operation_key IN ($keys)"
 BLOCKED_ROW: Final = f"WHERE operation_key = $key AND queue_id = $queue_id AND state = '{RowState.BLOCKED}'"
@@ -189,10 +196,14 @@ REMOVE_AFTER_KEYS: Final = sql(
 POSTPONE_CHECK: Final = sql(
     "UPDATE IGNORE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = ADDDATE(UTC_TIMESTAMP(6),"
     f" INTERVAL GREATEST({CHECK_SHORTEST_S}, LEAST({CHECK_LONGEST_S},"
-    f" COALESCE(TIMESTAMPDIFF(SECOND, created_at, UTC_TIMESTAMP(6)), 0))) SECOND) {WHERE_KEYS}"
+    f" IF({HAS_AFTER_KEYS}, 0, COALESCE(TIMESTAMPDIFF(SECOND, created_at, UTC_TIMESTAMP(6)), 0)))) SECOND) {WHERE_KEYS}"
 )
 """Exponential backoff: a row that is a minute old is checked again in a minute, within the two limits. IGNORE and
-COALESCE are for a row with an invalid date, such as 0000-00-00."""
+COALESCE are for a row with an invalid date, such as 0000-00-00.
+
+A row without a join gets the shortest delay, although it can be old after an outage or a restore. No result can release
+it until a check has made its join, and that check can miss a result that is stored at the same moment.
+"""
 CHECK_NOW: Final = sql(
     "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = LEAST(due_at, UTC_TIMESTAMP(6))"
     f" WHERE operation_key IN ($keys) AND queue_id IN ($queue_id, '') AND state = '{RowState.BLOCKED}'"

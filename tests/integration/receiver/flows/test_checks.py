@@ -128,6 +128,18 @@ async def test_a_check_that_fails_for_one_row_leaves_the_others_their_turn(flows
     assert [await flows.state(key) for key in ("first", "poison", "third")] == [WAITS, ("blocked", None), WAITS]
 
 
+async def test_the_checks_of_an_old_task_only_back_off_once_it_has_its_join(flows):
+    await flows.joined(task("a"), task("joined", "a"))
+    await flows.commit(task("new", "a"))
+    await flows.sql("UPDATE receiver_outbox SET created_at = created_at - INTERVAL 1 HOUR")  # as after a restore
+    await flows.check()
+    due_soon = await flows.sql(
+        "SELECT operation_key FROM receiver_outbox"
+        " WHERE state = 'blocked' AND due_at < UTC_TIMESTAMP() + INTERVAL 1 MINUTE"
+    )
+    assert due_soon == [{"operation_key": "new"}]
+
+
 async def refuse(flows, event):
     quarantine, delivery_id = Quarantine(flows.lane(), **SCOPE), new_id()
     await quarantine.keep(RefusedEvent.from_error(delivery_id, event, Outcome.HANDLER_FAILED, Exception()))

@@ -189,7 +189,7 @@ async def _drain(run: FlowsRun, world: FlowsWorld, person: Person) -> None:
 async def _skip_to_next_checks(world: FlowsWorld) -> None:
     """Make the checks due that the product has scheduled for blocked rows. A row without one stays as it is.
 
-    If a fault has interrupted a check, the next one comes after as long as the row is old, which can be minutes.
+    If a fault has interrupted a check of an existing join, the next one can be minutes away.
     """
     is_scheduled = f"state = 'blocked' AND due_at <= UTC_TIMESTAMP(6) + INTERVAL {CHECK_LONGEST_S} SECOND"
     # One row at a time and by its key, so that this cannot deadlock with a worker's check of many rows.
