@@ -26,6 +26,7 @@ from kombu.transport import virtual
 from kombu.transport.virtual.base import queue_declare_ok_t
 
 from orbit.runtime.advice import as_typed
+from orbit.sdk.runner.current import reraising_interruption
 from receiver.celery.apps import find_sending_app
 from receiver.celery.control.declared import Declared
 from receiver.celery.messages import first_sent
@@ -84,6 +85,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         else:
             self._publish_task(celery, message, exchange, routing_key)
 
+    @reraising_interruption()
     def _publish_task(self, celery: Any, message: Message, exchange: str, routing_key: str) -> None:
         name = message["headers"]["task"]
         if exchange:

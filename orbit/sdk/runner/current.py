@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import threading
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -9,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from orbit.sdk.runner.transactions import Transactions
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from orbit.protocol.json.strict import Value
     from orbit.sdk.runner.handlers import RegisteredHandler, TaskContext
@@ -83,3 +85,21 @@ ATTEMPT: Final[ContextVar[RunningAttempt | None]] = ContextVar("orbit_attempt", 
 
 RUNNING: Final[set[RunningAttempt]] = set()
 """The attempts whose handlers run in this process. A thread that one of them starts does not inherit `ATTEMPT`."""
+
+
+@contextmanager
+def reraising_interruption() -> Iterator[None]:
+    """End a block with the `Interruption` that has struck in it, even if the block has caught or replaced it.
+
+    Code that reads the application's objects catches every exception, and would take a time limit for a bad value.
+    """
+    attempt = ATTEMPT.get()
+    if attempt is None or threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    earlier = attempt.interruption
+    try:
+        yield
+    finally:
+        if attempt.interruption is not None and attempt.interruption is not earlier:
+            raise attempt.interruption.error

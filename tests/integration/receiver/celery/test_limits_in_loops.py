@@ -28,3 +28,19 @@ async def test_a_limit_ends_a_loop_that_only_uses_the_database(site, backend, wi
     async with project.worker("-c", "1"):
         ends = await project.run(SEND.format(calls=calls))
     assert ends.split() == ["SoftTimeLimitExceeded", "TimeLimitExceeded"] * len(calls)
+
+
+SEND_SLOWLY = """
+for slow_call in (0, 1):  # the first one measures the payload, and the second one writes it
+    result = send_slowly.apply_async((slow_call,), soft_time_limit=1)
+    print(type(result.get(timeout=60, interval=0.1, propagate=False)).__name__)
+"""
+
+
+@pytest.mark.medium
+async def test_a_soft_limit_reaches_a_task_that_is_encoding_another_one(site):  # noqa: F811
+    project = Project(site.dsn, with_django=False)
+    await project.install()
+    async with project.worker("-c", "1"):
+        ends = await project.run(SEND_SLOWLY)
+    assert ends.split() == ["SoftTimeLimitExceeded"] * 2

@@ -1,12 +1,16 @@
 """A Celery app, with Django's settings or without, whose tasks keep using the database."""
 
 import asyncio
+import itertools
 import os
 import time
 from functools import cache
+from unittest import mock
 
+import msgspec
 from celery import Celery
 from celery.exceptions import SoftTimeLimitExceeded
+from kombu.exceptions import DecodeError, EncodeError
 
 app = Celery(
     "looping",
@@ -39,7 +43,23 @@ def loop(self, what):
     except SoftTimeLimitExceeded:
         call()  # as a task does that saves its progress
         raise
+    except (EncodeError, DecodeError) as error:
+        raise error.args[0] from None  # with any broker, kombu wraps a limit that strikes in its serializer
     return "overrun"
+
+
+@app.task(name="looping.send_slowly", shared=False)
+def send_slowly(slow_call):
+    """Send a task, and let the time limit strike in the encoding of its payload that has this number."""
+    encode, numbers = msgspec.json.encode, itertools.count()
+
+    def encode_slowly(value, **options):
+        if isinstance(value, msgspec.Raw) and next(numbers) == slow_call:
+            time.sleep(30)
+        return encode(value, **options)
+
+    with mock.patch.object(msgspec.json, "encode", encode_slowly):
+        length.delay("")
 
 
 @cache
