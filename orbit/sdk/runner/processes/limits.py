@@ -23,6 +23,10 @@ from orbit.sdk.runner.processes.messages import Times
 from orbit.sdk.runner.processes.server import ALARM
 
 _DATABASE_PACKAGES: Final = ("pymysql.", "MySQLdb.", "mysql.", "aiomysql.", "sqlalchemy.", "django.db.")
+_LOCKING_CODE: Final = (threading.Condition.__enter__.__code__, threading.Condition.__exit__.__code__)
+"""An exception in these functions leaves the lock held for good, such as that of a `queue.Queue` in kombu's pools."""
+_LOCKING_DELAY_S: Final = 0.05
+"""A soft limit that would strike there comes this much later. Only once, because the handler may be stuck there."""
 
 
 class TimeLimitReached(WorkerInterrupted):
@@ -65,11 +69,19 @@ class OwnLimits:
     def within(self, soft_s: float, hard_s: float, soft_error: type[Exception]) -> Iterator[None]:
         """See `time_limits`."""
         times, slot = self._times, self._slot
+        was_delayed = False
 
         def alarm(_signal: int, frame: FrameType | None) -> None:
-            if times.soft[slot] <= lease_clock.now():
-                times.soft[slot] = math.inf
-                raise self.record(soft_error(), frame)
+            nonlocal was_delayed
+            if times.soft[slot] > lease_clock.now():
+                return
+            if frame is not None and frame.f_code in _LOCKING_CODE and not was_delayed:
+                was_delayed = True
+                times.soft[slot] = lease_clock.now() + _LOCKING_DELAY_S
+                self._wake_server_if_near()
+                return
+            times.soft[slot] = math.inf
+            raise self.record(soft_error(), frame)
 
         # The worker can also end the soft time of a handler that has set none.
         if soft_s < math.inf or signal.getsignal(ALARM) is signal.SIG_DFL:

@@ -4,7 +4,9 @@ import json
 import os
 import re
 import signal
+import threading
 import time
+from types import SimpleNamespace
 
 import pytest
 
@@ -42,6 +44,31 @@ async def test_each_limit_interrupts_its_own_task_and_only_a_hard_one_ends_the_c
     assert ends == ("TimeoutError", "TimeoutError", "in time", "TimeLimitReached", "in time")
     assert len(set(pids[:4])) == 1
     assert pids[4] != pids[0]
+
+
+def locking(is_stuck):
+    """Wait for the limit's signal in the Python code that takes a condition's lock."""
+    held = threading.Lock()
+    held.acquire()
+    take = held.acquire if is_stuck else signal.pause
+    lock = SimpleNamespace(acquire=None, release=None, locked=None, __enter__=take, __exit__=lambda *_: None)
+    stage = "while taking the lock"
+    try:
+        with time_limits(0.5, None, TimeoutError), threading.Condition(lock):
+            stage = "in the block, which releases it"
+            time.sleep(600)
+    except TimeoutError:
+        return stage
+
+
+async def test_a_soft_limit_leaves_no_lock_of_a_queue_held_but_ends_a_wait_for_one():
+    runner = quick(processes=True, concurrency=2)
+    runner.handler("locking")(locking)
+    async with at_work(runner) as platform:
+        tasks = [platform.submit("locking", is_stuck) for is_stuck in (False, True)]
+        await ended(platform)
+    ends = [platform.tasks[one].result for one in tasks]
+    assert ends == ["in the block, which releases it", "while taking the lock"]
 
 
 def pausing(limits):
