@@ -14,6 +14,7 @@ from tests.support.checkout import ROOT
 from tests.support.processes.waiting import wait_until, wait_until_gone
 
 WORKER, OTHER = 100, 200
+INSTANCE = "of WORKER"
 KEYS = [f"{kind}-{number}" for number in range(175) if number % 5 for kind in ("order", "ship")]
 KEY_OF = {vice.act.__name__: key for key in KEYS if (vice := vice_of(key))}
 CRASH = Cause("HANDLER_CRASHED", "SIGKILL")
@@ -23,7 +24,8 @@ linux = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 
 def ran(key, said, outcome, *causes, process=1, alone=True):
     """A call and its attempt, from second 10 to 20."""
-    return Call(key, key, said, WORKER, process, alone), Attempt(key, outcome, frozenset(causes), 10, 20)
+    attempt = Attempt(key, outcome, frozenset(causes), 10, 20, instance_id=INSTANCE)
+    return Call(key, key, said, WORKER, process, alone), attempt
 
 
 def history(*more, without=None, **children):
@@ -89,6 +91,23 @@ def test_a_wrong_run_is_found_by_its_invariant_alone(run, violated):
 def test_only_the_short_limit_excuses_a_task_that_was_not_called(limit_s, violated):
     call, attempt = ran("order-1", None, "FAILED", Cause("HANDLER_NOT_CALLED"))
     run = replace(history((call, attempt._replace(limit_s=limit_s))), calls=history().calls)
+    assert list(violations(run)) == violated
+
+
+@pytest.mark.parametrize(
+    ("instance_id", "killed_at", "violated"),
+    [
+        (INSTANCE, {WORKER: 29}, []),
+        (INSTANCE, {WORKER: 41}, [OWN]),
+        (INSTANCE, {OTHER: 29}, [OWN]),
+        ("without any call", {OTHER: 29}, []),
+        ("without any call", {WORKER: 29}, [OWN]),
+    ],
+)
+def test_a_kill_only_excuses_a_later_attempt_of_the_killed_worker(instance_id, killed_at, violated):
+    call, attempt = LOST
+    late = attempt._replace(began_at=30, ended_at=40, instance_id=instance_id)
+    run = replace(history((call, late), killed_at=killed_at), calls=history().calls)
     assert list(violations(run)) == violated
 
 

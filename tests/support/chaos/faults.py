@@ -74,7 +74,7 @@ async def kill_receiver(which: signal.Signals, world: World, planned: Planned) -
     async with member.busy:
         process = await member.consuming()
         with world.hitting([planned.target % RECEIVERS]):
-            process.send(which)
+            world.kill(process, which)
             code = await member.ended(process)
     assert code == (0 if which is signal.SIGTERM else -which), f"the receiver ended with {code}: {process.noise}"
 
@@ -90,7 +90,7 @@ async def kill_receiver_at_commit(
         process = await member.storing()
         await proxy.arm(make(release)).wait(FIRE_S)
         with world.hitting([planned.target % RECEIVERS]):
-            process.send(signal.SIGKILL)
+            world.kill(process)
             code = await member.ended(process)
         release.set()
     assert code == -signal.SIGKILL, f"the receiver ended with {code}: {process.noise}"

@@ -82,6 +82,7 @@ class Attempt(NamedTuple):
     began_at: float
     ended_at: float
     limit_s: float | None = None
+    instance_id: str = ""
 
 
 class Hit(NamedTuple):
@@ -93,11 +94,15 @@ class Hit(NamedTuple):
 
 
 class Children(NamedTuple):
-    """What only a run with processes has. `survivors` has a sentence for each process that has outlived its worker."""
+    """What only a run with processes has. `survivors` has a sentence for each process that has outlived its worker.
+
+    `killed_at` has the time of each worker's SIGKILL, by its process id.
+    """
 
     attempts: Sequence[Attempt] = ()
     hits: Sequence[Hit] = ()
     survivors: Sequence[str] = ()
+    killed_at: Mapping[int, float] = {}
 
     def was_hit(self, attempt: Attempt, call: Call | None) -> bool:
         """Whether a fault has reached the attempt's worker meanwhile. Without a call, it can be any worker."""
@@ -107,6 +112,17 @@ class Children(NamedTuple):
             and attempt.began_at <= hit.ended_at
             for hit in self.hits
         )
+
+    def began_after_kill(self, attempt: Attempt, workers: Mapping[str, int]) -> bool:
+        """Whether the attempt was started for a dead worker. `workers` has the process of each instance with a call.
+
+        A worker's report or submission can also start a task, and its transaction goes on if the worker dies.
+        """
+        if attempt.instance_id in workers:
+            candidates = {workers[attempt.instance_id]}
+        else:
+            candidates = self.killed_at.keys() - workers.values()
+        return any(worker in candidates and at <= attempt.began_at for worker, at in self.killed_at.items())
 
 
 class Orders(NamedTuple):
@@ -159,8 +175,12 @@ class History:
         if (children := self.children) is None:
             return []
         calls = {call.attempt_id: call for call in self.calls}
-        pairs = ((attempt, calls.get(attempt.attempt_id)) for attempt in children.attempts)
-        return [(attempt, call, children.was_hit(attempt, call)) for attempt, call in pairs]
+        pairs = [(attempt, calls.get(attempt.attempt_id)) for attempt in children.attempts]
+        workers = {attempt.instance_id: call.worker for attempt, call in pairs if call is not None}
+        return [
+            (attempt, call, children.was_hit(attempt, call) or children.began_after_kill(attempt, workers))
+            for attempt, call in pairs
+        ]
 
     def in_doubt(self) -> set[str]:
         """The events for which some COMMIT got no answer."""

@@ -75,7 +75,7 @@ async def _try(strike: Strike, world: World, client: OrbitClient, *, holds_gil: 
 @asynccontextmanager
 async def _kill(world: World, number: int, process: ReceiverProcess) -> AsyncIterator[None]:
     with world.hitting([number]):
-        process.send(signal.SIGKILL)
+        world.kill(process)
         code = await world.members[number].ended(process)
     assert code == -signal.SIGKILL, f"the receiver ended with {code}: {process.noise}"
     yield

@@ -202,7 +202,7 @@ async def _everything(run: Run, handlers: Handlers, world: World, families: Fami
             await until(families.look)
             records = [one for of_task in attempts.values() for one in of_task]
             started = [attempt_of(one) for one in records if UNSET not in (one.started_at, one.ended_at)]
-            children = Children(started, world.hits(), families.survivors)
+            children = Children(started, world.hits(), families.survivors, world.killed_at)
         run.history = History(
             orders=orders,
             sent=await asyncio.to_thread(look.sent, world.platform_dsn, world.subscription_id),

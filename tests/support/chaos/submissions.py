@@ -48,7 +48,7 @@ async def kill_before_the_answer(world: World, _: Planned) -> None:
         process = await member.consuming()
         with world.hitting([number]):
             await world.relays[number].arm(DropFrame("ack", answers=_SUBMIT)).wait(FIRE_S)
-            process.send(signal.SIGKILL)
+            world.kill(process)
             code = await member.ended(process)
     assert code == -signal.SIGKILL, f"the receiver ended with {code}: {process.noise}"
 

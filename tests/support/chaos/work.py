@@ -125,7 +125,15 @@ def attempt_of(record: AttemptRecord) -> Attempt:
         causes.add(Cause(report.error_code or None, said.get("exception"), said.get("line")))
     began_at, ended_at = (datetime.fromisoformat(one).timestamp() for one in (record.leased_at, record.ended_at))
     limit = datetime.fromisoformat(record.timeout_at) - datetime.fromisoformat(record.started_at)
-    return Attempt(record.attempt_id, record.outcome, frozenset(causes), began_at, ended_at, limit.total_seconds())
+    return Attempt(
+        record.attempt_id,
+        record.outcome,
+        frozenset(causes),
+        began_at,
+        ended_at,
+        limit.total_seconds(),
+        record.instance_id,
+    )
 
 
 def expected(found: Task, attempts: list[AttemptRecord]) -> TaskState:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import signal
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -169,6 +170,7 @@ class World:
         self.hostages: list[str] = []
         """The ids of the tasks that faults have submitted."""
         self._hits: list[tuple[frozenset[int], float, float]] = []
+        self.killed_at: dict[int, float] = {}
         self.busy = {name: asyncio.Lock() for name in ("node 0", "node 1", "platform", "receiver")}
 
     async def __aenter__(self) -> Self:
@@ -265,6 +267,12 @@ class World:
             yield
         finally:
             self._hits.append((frozenset(members), began_at, time.time() + lingers * LINGER_S))
+
+    def kill(self, process: ReceiverProcess, which: signal.Signals = signal.SIGKILL) -> None:
+        """Send a signal that ends a receiver, and note the time of a SIGKILL in `killed_at`."""
+        if which is signal.SIGKILL:
+            self.killed_at[process.pid] = time.time()
+        process.send(which)
 
     def hits(self) -> list[Hit]:
         """What `hitting` has noted."""
