@@ -43,7 +43,6 @@ from __future__ import annotations
 
 import inspect
 import random
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
@@ -244,10 +243,8 @@ class OnceCall:
 
     @property
     def _interruption(self) -> Interruption | None:
-        """The time limit that has interrupted this call, if any. Its signal only reaches the main thread."""
-        latest = self._run.attempt.interruption
-        is_new = latest is not self._earlier_interruption and threading.current_thread() is threading.main_thread()
-        return latest if is_new else None
+        """The time limit that has interrupted this call, if any."""
+        return self._run.attempt.interruption_since(self._earlier_interruption)
 
     @property
     def _has_damaged_connection(self) -> bool:

@@ -71,6 +71,12 @@ class RunningAttempt:
         """Whether WorkerInterrupted has struck. Its threads then end with the child, before the attempt's report."""
         return self.interruption is not None and not isinstance(self.interruption.error, Exception)
 
+    def interruption_since(self, earlier: Interruption | None) -> Interruption | None:
+        """Return what has interrupted the calling thread after `earlier`. A signal only reaches the main thread."""
+        latest = self.interruption
+        is_new = latest is not earlier and threading.current_thread() is threading.main_thread()
+        return latest if is_new else None
+
     def record_stop(self, stop: type[BaseException]) -> BaseException:
         """Record that the handler was kept from a part of its work, and return the exception to raise.
 
@@ -94,12 +100,12 @@ def reraising_interruption() -> Iterator[None]:
     Code that reads the application's objects catches every exception, and would take a time limit for a bad value.
     """
     attempt = ATTEMPT.get()
-    if attempt is None or threading.current_thread() is not threading.main_thread():
+    if attempt is None:
         yield
         return
     earlier = attempt.interruption
     try:
         yield
     finally:
-        if attempt.interruption is not None and attempt.interruption is not earlier:
-            raise attempt.interruption.error
+        if interruption := attempt.interruption_since(earlier):
+            raise interruption.error
