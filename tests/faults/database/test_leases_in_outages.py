@@ -30,10 +30,12 @@ async def crash(control, node):
     """The node is down too, so that the worker must connect again."""
     await node.kill()
     await asyncio.to_thread(control.kill)
+    # MySQL recovers during the node's outage. Afterwards, that could take the rest of the lease on a busy machine.
+    recovery = asyncio.create_task(asyncio.to_thread(control.start))
     try:
         yield
     finally:
-        await asyncio.to_thread(control.start)
+        await recovery
     await node.start()
 
 
