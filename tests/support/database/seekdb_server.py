@@ -54,6 +54,9 @@ def start_seekdb(program: Path) -> MySQLServer:
         control.start()
         with admin_cursor(control.admin) as cursor:
             cursor.execute("ALTER SYSTEM SET enable_early_lock_release = False")
+            # By default, it flushes all changed tables every ten minutes. With those that the tests leave behind, it
+            # then hardly answers for up to a minute. Commits stay durable, through the redo log.
+            cursor.execute("ALTER SYSTEM SET _advance_checkpoint_interval = '0m'")
             cursor.execute("SET GLOBAL time_zone = '+00:00'")
             cursor.execute("ALTER USER root IDENTIFIED BY %s", (password := secrets.token_hex(16),))
             cursor.execute("SELECT VERSION()")
