@@ -95,3 +95,16 @@ def wait_for_prefetch(result):
     """With Redis, wait until a worker holds this task with a countdown. On the outbox, none takes it early."""
     if not ON_OUTBOX:
         noted("task_received", task_id=result.id)
+
+
+def wait_until_active(name, result):
+    """With Redis, wait until this worker's main process knows that a child has begun the task."""
+    if ON_OUTBOX:
+        return
+    hostname = f"{name}@compared"
+
+    def is_active():
+        active = current_app.control.inspect([hostname], timeout=PATIENCE_S).active()[hostname]
+        return any(request["id"] == result.id for request in active)
+
+    wait_until(is_active, f"{name} to list the task as active", deadline_s=PATIENCE_S)

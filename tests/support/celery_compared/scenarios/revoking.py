@@ -14,7 +14,13 @@ from tests.support.celery_compared.broker import ON_OUTBOX
 from tests.support.celery_compared.catalogue import scenario
 from tests.support.celery_compared.notes import note, noted, notes
 from tests.support.celery_compared.observe import outcome, ran, ready, run_or_discarded
-from tests.support.celery_compared.workers import TIME_TO_REVOKE_S, wait_for_broadcasts, wait_for_prefetch, worker
+from tests.support.celery_compared.workers import (
+    TIME_TO_REVOKE_S,
+    wait_for_broadcasts,
+    wait_for_prefetch,
+    wait_until_active,
+    worker,
+)
 from tests.support.processes.waiting import is_alive, wait_until
 
 
@@ -172,6 +178,8 @@ def revoke_and_terminate_by_stamped_headers():
     signature = tasks.held.s("never")
     signature.stamp(export="e-7")
     result = running(signature)
+    # Unlike with an id, Celery only looks among the active tasks, and does not terminate one that becomes active later.
+    wait_until_active("other", result)
     app.control.revoke_by_stamped_headers({"export": "e-7"}, terminate=True)
     return {"got": outcome(stopped(result))}
 
