@@ -304,6 +304,29 @@ async def test_a_replay_ends_the_pause_after_the_clock_has_stepped_back(
 
 
 @pytest.mark.long
+async def test_a_replay_that_a_restart_has_hidden_can_be_repeated(variables, results, own_mysql, accounts):
+    """After the restart, the receiver cannot tell whether the first replay's record has come from a dump."""
+    dsn, variables = accounts.admin, variables | HANDLER | {"ORBIT_RECEIVER_DSN": accounts.run.render()}
+    as_operator = variables | {"ORBIT_RECEIVER_DSN": dsn.render()}
+    async with probing_consumer(variables) as process:
+        tasks = await results(1)
+        earlier = await backup(dsn)
+        tasks += await results(2)
+        # Without a row, the receiver notices the restore, but cannot mark the fence as paused.
+        await asyncio.to_thread(restore, dsn, {FENCE: ()})
+        await process.logged(PAUSED)
+        async with unseen(own_mysql, accounts):
+            await asyncio.to_thread(restore, dsn, earlier)
+            (first,) = await ran("replay --missing", variables=as_operator)
+            await restart(own_mysql)
+        await eventually(lambda: problems(variables), lambda said: "receiver has paused" in said)
+        (second,) = await ran("replay --missing", variables=as_operator)
+        tasks += await results(1)
+    assert (first.code, second.code) == (0, 0)
+    assert (await orders(dsn), await problems(variables)) == (dict.fromkeys(tasks, 1), "")
+
+
+@pytest.mark.long
 async def test_a_server_that_restarts_in_an_earlier_state_stops_nothing(variables, results, own_mysql, accounts):
     variables = variables | HANDLER | {"ORBIT_RECEIVER_DSN": accounts.run.render(), "RECEIVER_AUTO_REPLAY": "1"}
     async with quick_consumer(variables) as process:

@@ -137,6 +137,10 @@ async def kill_mysql(side: str, world: World, planned: Planned) -> None:
         assert not Path(f"/proc/{before}").exists(), "mysqld has survived SIGKILL"
         await asyncio.sleep(planned.lasts_s)
         await asyncio.to_thread(control.start)
+        if side == "receiver" and world.taken_back:
+            # A receiver that has not yet seen the end of the restore stays paused, because what was written before the
+            # restart could now be part of a dump. The manual tells the operator to repeat the replay.
+            await _declare_restore_over(world)
 
 
 async def kill_mysql_at_commit(side: str, world: World, planned: Planned) -> None:
@@ -176,9 +180,14 @@ async def go_back(world: World, planned: Planned) -> None:
         world.orders_taken_back.update(number for (number,) in set(replaced["placed"]) - set(earlier["placed"]))
         assert later - events_in(await asyncio.to_thread(dump, dsn)), "no acknowledged event is gone"
         # The receivers cannot know that all tables went back at once, so a person says that the restore is over.
-        async with Lane(dsn, PATIENT, name="operator") as lane:
-            scope = {"consumer_name": look.NAME, "queue_id": world.queue_id}
-            await Fence(SimpleNamespace(scope=scope, handler=None)).resume(lane)
+        await _declare_restore_over(world)
+
+
+async def _declare_restore_over(world: World) -> None:
+    """Do what a replay does first, and leave the missing events to the receivers."""
+    async with Lane(world.receiver_dsn, PATIENT, name="operator") as lane:
+        scope = {"consumer_name": look.NAME, "queue_id": world.queue_id}
+        await Fence(SimpleNamespace(scope=scope, handler=None)).resume(lane)
 
 
 async def of_platform(cause: Cause, world: World, planned: Planned) -> None:
