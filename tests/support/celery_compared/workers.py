@@ -84,6 +84,11 @@ def celery_command(*arguments):
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False, timeout=2 * PATIENCE_S)
 
 
+def answer_of(name, question):
+    hostname = f"{name}@compared"
+    return getattr(current_app.control.inspect([hostname], timeout=PATIENCE_S), question)()[hostname]
+
+
 def wait_for_broadcasts(name):
     """With Redis, wait until this worker has handled all commands so far. On the outbox, `revoke` holds at once."""
     if not ON_OUTBOX:
@@ -101,10 +106,8 @@ def wait_until_active(name, result):
     """With Redis, wait until this worker's main process knows that a child has begun the task."""
     if ON_OUTBOX:
         return
-    hostname = f"{name}@compared"
 
     def is_active():
-        active = current_app.control.inspect([hostname], timeout=PATIENCE_S).active()[hostname]
-        return any(request["id"] == result.id for request in active)
+        return any(request["id"] == result.id for request in answer_of(name, "active"))
 
     wait_until(is_active, f"{name} to list the task as active", deadline_s=PATIENCE_S)

@@ -5,12 +5,7 @@ from tests.support.celery_compared.app import app
 from tests.support.celery_compared.catalogue import scenario, scenario_with_rough
 from tests.support.celery_compared.notes import PATIENCE_S
 from tests.support.celery_compared.observe import attempt, outcome
-from tests.support.celery_compared.workers import celery_command, worker
-
-
-def answer_of(name, question):
-    hostname = f"{name}@compared"
-    return getattr(app.control.inspect([hostname], timeout=PATIENCE_S), question)()[hostname]
+from tests.support.celery_compared.workers import answer_of, celery_command, worker
 
 
 @scenario
