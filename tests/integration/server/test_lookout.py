@@ -86,14 +86,16 @@ async def test_a_node_at_rest_needs_one_statement_for_each_pass(
     shop = await Shop.open(platform, platform_dsn)
     subscription = await shop.subscribe()
     sweeper = Sweeper(platform)
-    with platform.wake.watch(subscription_key(subscription), queue_key(shop.caller.queue_id)) as watch:
-        await sweeper.pass_once()
-        before = await statement_counts(mysql, platform_dsn)
-        for _ in range(3):
-            assert await sweeper.pass_once() == 0
-        assert await statement_counts(mysql, platform_dsn) - before == {"select": 3}
-        assert not watch.notified
-    await sweeper._lookout.close()
+    try:
+        with platform.wake.watch(subscription_key(subscription), queue_key(shop.caller.queue_id)) as watch:
+            await sweeper.pass_once()
+            before = await statement_counts(mysql, platform_dsn)
+            for _ in range(3):
+                assert await sweeper.pass_once() == 0
+            assert await statement_counts(mysql, platform_dsn) - before == {"select": 3}
+            assert not watch.notified
+    finally:
+        await sweeper._lookout.close()
 
 
 async def test_what_waits_is_told_at_once_and_then_now_and_then(platform: Platform, platform_dsn: DSN) -> None:

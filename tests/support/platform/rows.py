@@ -58,6 +58,12 @@ async def statement_counts(mysql: MySQLServer, dsn: DSN) -> Counter[str]:
 
     `DO` is left out, because each idle connection sends one every few seconds, whatever the test does.
     """
+    # MySQL counts a statement after it has sent the answer. On a busy machine, the client can be ahead of it.
+    unfinished = (
+        "SELECT event_name FROM performance_schema.events_statements_current"
+        " JOIN performance_schema.threads USING (thread_id) WHERE processlist_user = %s AND end_event_id IS NULL"
+    )
+    await eventually(lambda: admin.sql(mysql.admin, unfinished, dsn.user), lambda found: not found)
     counts = await asyncio.to_thread(statements, mysql.admin, dsn.user)
     del counts["do"]
     return counts
