@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from bench.harness.agent import ROOT, AgentFailed
+from bench.harness.agent import ROOT, START_S, AgentFailed
+from bench.harness.meters import peak_mib
 from bench.harness.peer import wait_until
 from orbit.protocol.json.values import new_id
 from orbit.sandbox.processes.child import end, spawn, tail
@@ -46,6 +47,14 @@ class _Process:
             if record["message"] in {"event applied", "event stale", "event duplicate"}:
                 yield record["task_id"], datetime.fromisoformat(record["timestamp"]).timestamp()
         self._log.seek(-len(line), os.SEEK_CUR)
+        self._check_alive()
+
+    def is_consuming(self) -> bool:
+        """Return whether it has finished its start."""
+        self._check_alive()
+        return b'"consuming"' in self._path.read_bytes()
+
+    def _check_alive(self) -> None:
         if self.process.poll() is not None:
             raise AgentFailed(f"the receiver has ended\n{tail(self._path)}")
 
@@ -113,6 +122,24 @@ class Receiver:
         )
         for first in range(1, count, COPIES):
             self._copy(min(COPIES, count - first), *made)
+
+    def waiting(self) -> list[str]:
+        """Return the tasks of the backlog."""
+        rows = self._orbit.sql(
+            "SELECT task_id FROM deliveries JOIN events USING (event_id)"
+            " WHERE subscription_id = %s AND deliveries.state = 'PENDING'",
+            self.subscription_id,
+        )
+        return [task_id for (task_id,) in rows]
+
+    def peak_mib(self) -> float:
+        """Return the most memory that one of the processes has had since its start."""
+        return max(peak_mib(receiver.process.pid) for receiver in self._processes)
+
+    def until_consuming(self) -> None:
+        """Wait until each process has finished its start."""
+        for process in self._processes:
+            wait_until(process.is_consuming, "the receiver is ready", START_S)
 
     def until_committed(self, count: int) -> None:
         """Wait until this number of events, counted from the start, is committed."""

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from bench.benchmarks import NAMES
 from bench.harness.agent import ROOT
 from bench.harness.figures import Spread, lines, spread
+from bench.harness.requests import failures
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -16,11 +17,12 @@ if TYPE_CHECKING:
 
 RESULTS: Final = ROOT / "bench" / "results"
 PAGE: Final = ROOT / "docs" / "benchmarks.md"
+BEGIN: Final = "<!-- {}, made by python -m bench.report -->\n"
 END: Final = "<!-- end -->\n"
 SETUP: Final = "setup"
 """The name of the part with machine and versions. Each other part has the name of its benchmark."""
 IDLE: Final = "idle CPU %"
-"""The one fact that a table shows, because a rate only shows the machine's limit if it is near zero."""
+"""A table shows this fact, because a rate only shows the machine's limit if it is near zero."""
 
 
 def read(folder: Path) -> dict[str, dict[str, Any]]:
@@ -45,6 +47,8 @@ def _rows(result: Mapping[str, Any]) -> Iterator[list[str]]:
             case, subject = result["case"], f"{result['subject_name']}: {subject}"
             reference = f"{result['reference_name']}: {reference}" if "reference_name" in result else ""
         yield [case, line.unit, subject, reference, _ratio(line.times_as_good)]
+    for kind, failed in failures(result).items():
+        yield ["", kind, failed["subject"], failed.get("reference", ""), ""]
     idle = {
         role: spread([sample["facts"][IDLE] for sample in samples])
         for role, samples in result["samples"].items()
@@ -101,7 +105,7 @@ def _machine(machine: Mapping[str, Any]) -> str:
 
 def insert(page: str, name: str, made: str) -> str:
     """Replace the part of the page between its two marks. Raises ValueError if one is missing."""
-    before, begin, rest = page.partition(f"<!-- {name}, made by python -m bench.report -->\n")
+    before, begin, rest = page.partition(BEGIN.format(name))
     _, end, after = rest.partition(END)
     if not end:
         raise ValueError(f"the page has no marks for {name}")
@@ -109,9 +113,12 @@ def insert(page: str, name: str, made: str) -> str:
 
 
 def updated(page: str, files: Mapping[str, Mapping[str, Any]]) -> str:
-    """Return the page with the figures of these files."""
+    """Return the page with the figures of these files. A benchmark only needs its marks once it has results."""
     for name in NAMES:
-        page = insert(page, name, table(files[name]) if name in files else "Nothing has been measured yet.\n")
+        if name in files:
+            page = insert(page, name, table(files[name]))
+        elif BEGIN.format(name) in page:
+            page = insert(page, name, "Nothing has been measured yet.\n")
     return insert(page, SETUP, setup(files))
 
 

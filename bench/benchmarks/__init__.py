@@ -9,6 +9,7 @@ NAMES: Final = (
     "handler",
     "django_handler",
     "pipeline",
+    "shared_rows",
     "first_time",
     "steady",
     "application",

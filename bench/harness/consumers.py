@@ -7,7 +7,6 @@ from contextlib import ExitStack, contextmanager
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
-from bench.harness.agent import START_S
 from bench.harness.distant import ROUND_TRIP_S, running_proxy
 from bench.harness.idle import cpu_ticks, idle_share
 from bench.harness.peer import wait_until
@@ -47,11 +46,7 @@ def _running(run: Run, count: int, events: int) -> Iterator[Callable[[int], Samp
         }
         producer = stack.enter_context(orbit.agent("producer"))
         receiver = stack.enter_context(running_receiver(orbit, producer, count, **settings))
-        wait_until(
-            lambda: sum(b'"consuming"' in log.read_bytes() for log in orbit.folder.glob("receiver-*.log")) == count,
-            "each consumer is ready",
-            START_S,
-        )
+        receiver.until_consuming()
         proxy.call("delay", seconds=ROUND_TRIP_S)
 
         def statements() -> int:

@@ -40,6 +40,12 @@ def pss_mib(processes: Mapping[str, int | None]) -> dict[str, float]:
     return _sum_of_trees(processes, own)
 
 
+def peak_mib(pid: int) -> float:
+    """The largest resident set that a running process has had, in MiB."""
+    (kib,) = re.findall(r"^VmHWM:\s*(\d+) kB", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
+    return int(kib) / 1024
+
+
 def _sum_of_trees(processes: Mapping[str, int | None], own: Callable[[int, list[str]], float]) -> dict[str, float]:
     """Add up `own` over each process and its descendants. It gets an id, and the fields of `stat` after the name."""
     children: dict[int, list[int]] = {}

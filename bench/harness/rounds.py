@@ -9,6 +9,7 @@ from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from bench.harness.figures import Line, lines
+from bench.harness.requests import failures
 
 if TYPE_CHECKING:
     from bench.harness.results import ResultFile
@@ -106,6 +107,8 @@ class Run:
             self._file.add(result, self._setup)
         for line in lines(result):
             print(json.dumps({"bench": self.name, "case": case, **_printed(line), **names}), flush=True)
+        for kind, failed in failures(result).items():
+            print(json.dumps({"bench": self.name, "case": case, "unit": kind, **failed, **names}), flush=True)
 
 
 def _printed(line: Line) -> dict[str, Any]:

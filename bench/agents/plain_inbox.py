@@ -1,0 +1,60 @@
+"""An inbox of async SQLAlchemy alone, which credits wallets with one transaction for each result."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from typing import Any, Final
+
+from sqlalchemy import URL, text
+from sqlalchemy.ext.asyncio import create_async_engine
+
+from bench.agents.inbox import LANES, NAME, arguments, make_events
+from bench.events import QUEUE
+from bench.harness.agent import serve
+from bench.harness.wallets import CREDIT, RECORD, WALLETS
+from bench.harness.work import side_by_side, timed
+from orbit.mysql.dsn import DSN
+from receiver.inbox.record import record_of
+from receiver.inbox.statements import ADVANCE_VIEW, INSERT_INBOX
+
+STATEMENTS: Final = text(CREDIT), text(RECORD)
+
+Rows = tuple[list[Any], list[Any], dict[str, str | int]]
+"""One result's values for the inbox, the view and the ledger."""
+
+
+async def main(dsn: DSN) -> None:
+    """Answer commands. `prepare` makes a list of results with their digests, and `store` stores it."""
+    url = URL.create("mysql+aiomysql", dsn.user, dsn.password, *dsn.hosts[0], dsn.database)
+    engine = create_async_engine(url, pool_size=LANES, isolation_level="READ COMMITTED")
+    backlog: list[Rows] = []
+
+    async def prepare(count: int, wallets: str) -> dict[str, Any]:
+        backlog.clear()
+        events = make_events(count, 0, 0)
+        for event in events:
+            record = record_of(event, consumer_name=NAME, queue_id=QUEUE)
+            entry = WALLETS[wallets].entry(event.task_id)
+            backlog.append((arguments(INSERT_INBOX, record.inbox), arguments(ADVANCE_VIEW, record.view), entry))
+        return {"task_ids": [event.task_id for event in events]}
+
+    async def store_one(rows: Rows) -> None:
+        inbox, view, entry = rows
+        async with engine.begin() as connection:
+            await connection.exec_driver_sql(INSERT_INBOX.text, tuple(inbox))
+            await connection.exec_driver_sql(ADVANCE_VIEW.text, tuple(view))
+            for statement in STATEMENTS:
+                await connection.execute(statement, entry)
+
+    async def store() -> dict[str, Any]:
+        return await timed(side_by_side(store_one, backlog, LANES))
+
+    try:
+        await serve(prepare=prepare, store=store)
+    finally:
+        await engine.dispose()
+
+
+if __name__ == "__main__":
+    asyncio.run(main(DSN.parse(os.environ["ORBIT_RECEIVER_DSN"])))

@@ -1,0 +1,86 @@
+"""Wallets and a ledger in the receiver's database, and an application that uses them while a backlog is stored."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+from bench.harness.idle import cpu_ticks, idle_share
+from bench.harness.requests import counts, latencies
+from bench.harness.rounds import Sample
+from bench.harness.wallets import WALLETS, audit
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterator
+
+    from bench.harness.agent import Agent
+    from bench.orbit import Orbit
+
+
+class Bank:
+    """The user's side of a measurement. Each one begins with empty wallets, and ends with an audit."""
+
+    def __init__(self, orbit: Orbit, application: Agent) -> None:
+        self._orbit = orbit
+        self._application = application
+        self._wallets = f"{orbit.sandbox.receiver_dsn.database}.wallets"
+        self._ledger = f"{orbit.sandbox.receiver_dsn.database}.ledger"
+        self._wallet_count = 0
+        orbit.sql(f"CREATE TABLE {self._wallets} (id INT PRIMARY KEY, balance BIGINT NOT NULL DEFAULT 0)")
+        # A unique key on the task would hide a result that is applied twice.
+        orbit.sql(
+            f"CREATE TABLE {self._ledger}"
+            " (id BIGINT AUTO_INCREMENT PRIMARY KEY, task_id CHAR(32), wallet INT, amount INT)"
+        )
+
+    def sample(self, wallets: str, task_ids: Collection[str], store: Callable[[], float]) -> Sample:
+        """Let the application use these wallets while `store` stores these tasks' results and returns its seconds."""
+        self._reset(WALLETS[wallets].count)
+        before, cpu, ticks = self._counters(), self._orbit.cpu(), cpu_ticks()
+        self._application.call("start", wallets=wallets)
+        seconds = store()
+        requests = self._application.call("stop")["requests"]
+        idle, cpu_ms = idle_share(ticks), self._orbit.cpu_ms(cpu, len(task_ids))
+        spent = self._counters() - before
+        self._audit(task_ids, requests)
+        facts = counts(requests) | {
+            "all deadlocks": spent["deadlocks"],
+            "statements": spent["statements"] / len(task_ids),
+            "commits": spent["commits"] / len(task_ids),
+            "busy CPU %": (1 - idle) * 100,
+        }
+        return Sample({"events/s": len(task_ids) / seconds} | latencies(requests), cpu_ms, facts)
+
+    def _reset(self, wallet_count: int) -> None:
+        self._orbit.sql(f"TRUNCATE {self._ledger}")
+        self._orbit.sql(f"UPDATE {self._wallets} SET balance = 0 WHERE balance <> 0")
+        if missing := list(range(self._wallet_count, wallet_count)):
+            self._orbit.sql(
+                f"INSERT INTO {self._wallets} (id)"
+                " SELECT id FROM JSON_TABLE(%s, '$[*]' COLUMNS (id INT PATH '$')) AS new",
+                json.dumps(missing),
+            )
+            self._wallet_count = wallet_count
+
+    def _counters(self) -> Counter[str]:
+        sent = self._orbit.statements(self._orbit.sandbox.receiver_dsn)
+        query = "SELECT `COUNT` FROM information_schema.INNODB_METRICS WHERE NAME = 'lock_deadlocks'"
+        ((deadlocks,),) = self._orbit.sql(query)
+        return Counter(statements=sent.total(), commits=sent["commit"], deadlocks=deadlocks)
+
+    def _audit(self, task_ids: Collection[str], requests: list[dict[str, Any]]) -> None:
+        ledger = self._orbit.sql(f"SELECT task_id, wallet, amount FROM {self._ledger}")
+        transfers = [request["wallets"] for request in requests if request["error"] is None]
+        balances = dict(self._orbit.sql(f"SELECT id, balance FROM {self._wallets} WHERE balance <> 0"))
+        audit(task_ids, ledger, transfers, balances)
+
+
+@contextmanager
+def running_bank(orbit: Orbit) -> Iterator[Bank]:
+    """Create the tables, and run the application until the context ends."""
+    # Another account than the receiver's, whose statements are counted.
+    dsn = orbit.sandbox.server.admin.with_database(orbit.sandbox.receiver_dsn.database)
+    with orbit.agent("transfers", BENCH_DSN=dsn.render()) as application:
+        yield Bank(orbit, application)

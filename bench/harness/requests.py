@@ -1,0 +1,39 @@
+"""The latency and the errors of an application's requests."""
+
+from __future__ import annotations
+
+from math import ceil
+from typing import TYPE_CHECKING, Any, Final
+
+from pymysql.constants.ER import LOCK_DEADLOCK
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+REQUESTS: Final = "requests"
+DEADLOCKED: Final = "requests with error 1213"
+FAILED_OTHERWISE: Final = "requests with other errors"
+
+
+def latencies(requests: Sequence[Mapping[str, Any]]) -> dict[str, float]:
+    """Return percentiles by nearest rank. Failed requests count too."""
+    times = sorted(request["ms"] for request in requests)
+    return {f"application's p{percent} ms": times[ceil(len(times) * percent / 100) - 1] for percent in (50, 99)}
+
+
+def counts(requests: Sequence[Mapping[str, Any]]) -> dict[str, float]:
+    """Return the number of requests and of their errors, as the facts of a sample."""
+    errors = [request["error"] for request in requests if request["error"] is not None]
+    deadlocked = errors.count(LOCK_DEADLOCK)
+    return {REQUESTS: len(requests), DEADLOCKED: deadlocked, FAILED_OTHERWISE: len(errors) - deadlocked}
+
+
+def failures(result: Mapping[str, Any]) -> dict[str, dict[str, str]]:
+    """Return a case's errors by kind and side. All rounds are added up, because a median would hide rare ones."""
+    found: dict[str, dict[str, str]] = {}
+    for role, samples in result["samples"].items():
+        if requests := sum(sample["facts"].get(REQUESTS, 0) for sample in samples):
+            for kind in (DEADLOCKED, FAILED_OTHERWISE):
+                failed = sum(sample["facts"][kind] for sample in samples)
+                found.setdefault(kind, {})[role] = f"{failed:,} of {requests:,}"
+    return found
