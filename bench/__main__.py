@@ -46,6 +46,7 @@ BUSY = 0.1
 @click.option(
     "--against", envvar="BENCH_AGAINST", help="Compare with the code of this commit instead of other systems."
 )
+@click.option("--beside", envvar="BENCH_BESIDE", help="Also compare with the code of this commit, in the same rounds.")
 @click.option(
     "--cases", envvar="BENCH_CASES", default="", help="Measure only these cases, with semicolons between them."
 )
@@ -56,13 +57,22 @@ BUSY = 0.1
     help="Folder for the results.",
 )
 def main(
-    names: tuple[str, ...], *, rounds: int | None, scale: float, against: str | None, cases: str, results: Path | None
+    names: tuple[str, ...],
+    *,
+    rounds: int | None,
+    scale: float,
+    against: str | None,
+    beside: str | None,
+    cases: str,
+    results: Path | None,
 ) -> None:
     """Run some benchmarks, or all if no NAME is given. One that fails does not stop the others.
 
     A complete benchmark saves its results in bench/results, and updates docs/benchmarks.md. Trials with fewer than
-    three rounds, single cases or another scale, and comparisons with a commit, only save them with --results.
+    three rounds, single cases or another scale, and runs with --against, only save them with --results.
     """
+    if against and beside:
+        raise click.UsageError("use either --against or --beside")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # so that everything is cleaned up
     chosen = tuple(case.strip() for case in cases.split(";") if case.strip())
     if results is None and (rounds or ROUNDS) >= ROUNDS and scale == 1 and not chosen and against is None:
@@ -71,7 +81,15 @@ def main(
     for name in names or NAMES:
         begun = time.monotonic()
         try:
-            _measure(name, rounds=rounds, scale=scale, commit=against, cases=chosen, results=results)
+            _measure(
+                name,
+                rounds=rounds,
+                scale=scale,
+                commit=against or beside,
+                keep_reference=against is None,
+                cases=chosen,
+                results=results,
+            )
         except (AgentFailed, Missing, ModuleNotFoundError) as error:
             click.echo(f"{name}: {error}", err=True)
             failed.append(name)
@@ -90,7 +108,14 @@ def main(
 
 
 def _measure(
-    name: str, *, rounds: int | None, scale: float, commit: str | None, cases: tuple[str, ...], results: Path | None
+    name: str,
+    *,
+    rounds: int | None,
+    scale: float,
+    commit: str | None,
+    keep_reference: bool,
+    cases: tuple[str, ...],
+    results: Path | None,
 ) -> None:
     machine = describe()
     if float(machine["busy_before"]) > BUSY:
@@ -98,13 +123,15 @@ def _measure(
     module = import_module(f"{benchmarks.__name__}.{name}")
     rounds = rounds or int(getattr(module, "ROUNDS", ROUNDS))
     commit = None if commit is None else short_name(commit)
-    stem = name if commit is None else f"{name}-against-{commit}"
+    stem = name if keep_reference else f"{name}-against-{commit}"
     file = None if results is None else ResultFile(results / f"{stem}.json", machine, scale)
     running: AbstractContextManager[Run]
     if commit is None:
         running = nullcontext(Run(name, rounds=rounds, scale=scale, cases=cases, file=file))
     else:
-        running = against_code(name, commit, rounds=rounds, scale=scale, cases=cases, file=file)
+        running = against_code(
+            name, commit, rounds=rounds, scale=scale, cases=cases, file=file, keep_reference=keep_reference
+        )
     with running as run:
         module.measure(run)
     if unknown := set(cases) - run.measured:

@@ -35,8 +35,17 @@ class Bank:
             " (id BIGINT AUTO_INCREMENT PRIMARY KEY, task_id CHAR(32), wallet INT, amount INT)"
         )
 
-    def sample(self, wallets: str, task_ids: Collection[str], store: Callable[[], float]) -> Sample:
-        """Let the application use these wallets while `store` stores these tasks' results and returns its seconds."""
+    def sample(
+        self,
+        wallets: str,
+        task_ids: Collection[str],
+        store: Callable[[], float],
+        settle: Callable[[], None] = lambda: None,
+    ) -> Sample:
+        """Let the application use these wallets while `store` stores these tasks' results and returns its seconds.
+
+        `settle` waits until no result can be delivered again, so that the audit also finds a late duplicate.
+        """
         self._reset(WALLETS[wallets].count)
         before, cpu, ticks = self._counters(), self._orbit.cpu(), cpu_ticks()
         self._application.call("start", wallets=wallets)
@@ -44,6 +53,7 @@ class Bank:
         requests = self._application.call("stop")["requests"]
         idle, cpu_ms = idle_share(ticks), self._orbit.cpu_ms(cpu, len(task_ids))
         spent = self._counters() - before
+        settle()
         self._audit(task_ids, requests)
         facts = counts(requests) | {
             "all deadlocks": spent["deadlocks"],

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any, Final
 from bench.benchmarks import NAMES
 from bench.harness.agent import ROOT
 from bench.harness.figures import Spread, lines, spread
-from bench.harness.requests import failures
+from bench.harness.requests import P99, REQUESTS, failures
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator, Mapping, Sequence
     from pathlib import Path
 
 RESULTS: Final = ROOT / "bench" / "results"
@@ -22,7 +22,9 @@ END: Final = "<!-- end -->\n"
 SETUP: Final = "setup"
 """The name of the part with machine and versions. Each other part has the name of its benchmark."""
 IDLE: Final = "idle CPU %"
-"""A table shows this fact, because a rate only shows the machine's limit if it is near zero."""
+"""Each table of units shows this fact, because a rate only shows the machine's limit if it is near zero."""
+RATIOS: Final = {"rate": "events/s", "p99": P99}
+"""The units whose ratios a table of sides shows, by their short names."""
 
 
 def read(folder: Path) -> dict[str, dict[str, Any]]:
@@ -33,10 +35,34 @@ def read(folder: Path) -> dict[str, dict[str, Any]]:
 
 def table(file: Mapping[str, Any]) -> str:
     """Format all cases of one benchmark."""
-    rows = [["case", "unit", "subject", "reference", "times as good"], ["---"] * 5]
-    for result in file["results"]:
-        rows += _rows(result)
-    return "".join(f"| {' | '.join(row)} |\n" for row in rows)
+    results = file["results"]
+    if REQUESTS in results[0]["samples"]["subject"][0]["facts"]:
+        header, *rows = _rows_by_side(results)
+    else:
+        header = ["case", "unit", "subject", "reference", "times as good"]
+        rows = [row for result in results for row in _rows(result)]
+    return "".join(f"| {' | '.join(row)} |\n" for row in (header, ["---"] * len(header), *rows))
+
+
+def _rows_by_side(results: Sequence[Mapping[str, Any]]) -> Iterator[list[str]]:
+    """A header and one row for each side, because a benchmark with an application has too many units for a row each.
+
+    The subject's ratios are in the row of the reference, since a case can have two of those.
+    """
+    units = [line.unit for line in lines(results[0])]
+    yield ["case", "side", *units, *failures(results[0]), *(f"our {name}, times as good" for name in RATIOS)]
+    shown = None
+    for result in results:
+        by_unit, failed = {line.unit: line for line in lines(result)}, failures(result).values()
+        if result["samples"]["subject"] != shown:
+            shown = result["samples"]["subject"]
+            figures = [_figure(by_unit[unit].subject) for unit in units]
+            errors = [by_role["subject"] for by_role in failed]
+            yield [result["case"], result["subject_name"], *figures, *errors, *[""] * len(RATIOS)]
+        figures = [_figure(by_unit[unit].reference) for unit in units]
+        errors = [by_role["reference"] for by_role in failed]
+        ratios = [_ratio(by_unit[unit].times_as_good) for unit in RATIOS.values()]
+        yield ["", result["reference_name"], *figures, *errors, *ratios]
 
 
 def _rows(result: Mapping[str, Any]) -> Iterator[list[str]]:
@@ -47,8 +73,6 @@ def _rows(result: Mapping[str, Any]) -> Iterator[list[str]]:
             case, subject = result["case"], f"{result['subject_name']}: {subject}"
             reference = f"{result['reference_name']}: {reference}" if "reference_name" in result else ""
         yield [case, line.unit, subject, reference, _ratio(line.times_as_good)]
-    for kind, failed in failures(result).items():
-        yield ["", kind, failed["subject"], failed.get("reference", ""), ""]
     idle = {
         role: spread([sample["facts"][IDLE] for sample in samples])
         for role, samples in result["samples"].items()

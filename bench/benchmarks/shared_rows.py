@@ -59,7 +59,7 @@ CASES: Final = {
         handler="django_credits:on_result",
         settings={"DJANGO_SETTINGS_MODULE": "bench.agents.credits_settings"},
     ),
-    "batch function": Case(results=6_000, handler="credits:batches"),
+    "batch function": Case(results=10_000, handler="credits:batches"),
     "one row": Case(results=700, plain_results=700, credited="one"),
     "unshared rows": Case(results=2_000, credited="unshared", transferred="unshared"),
 }
@@ -76,7 +76,7 @@ def measure(run: Run) -> None:
         bank = stack.enter_context(running_bank(orbit))
         producer = stack.enter_context(orbit.agent("producer"))
 
-        @cache  # a comparison with a commit does not need it
+        @cache  # the code of another commit does not need it
         def plain_inbox() -> Agent:
             inbox = stack.enter_context(orbit.agent("plain_inbox", ORBIT_RECEIVER_DSN=dsn))
             _plain(bank, lambda: inbox, Case(), run.scaled(WARM_UP))
@@ -111,8 +111,7 @@ def _consume(bank: Bank, receiver: Receiver, case: Case, count: int) -> Sample:
         receiver.until_committed(total)
         return max(receiver.committed.values()) - begun
 
-    sample = bank.sample(case.transferred, receiver.waiting(), store)
-    receiver.until_acknowledged()
+    sample = bank.sample(case.transferred, receiver.waiting(), store, receiver.until_acknowledged)
     return replace(sample, values={**sample.values, "peak MiB": receiver.peak_mib()})
 
 

@@ -28,7 +28,7 @@ SET_UP_S: Final = 1800.0
 
 
 class Against(Run):
-    """A run whose reference is the subject at another commit."""
+    """A run whose reference is the subject at another commit. With `keep_reference`, the benchmark's own stays too."""
 
     def __init__(
         self,
@@ -40,13 +40,15 @@ class Against(Run):
         scale: float,
         cases: Collection[str],
         file: ResultFile | None,
+        keep_reference: bool,
     ) -> None:
         super().__init__(name, rounds=rounds, scale=scale, cases=cases, file=file)
         self._code = code
         self._commit = commit
+        self._keep_reference = keep_reference
 
     def compare(self, case: str, subject: Side, reference: Side | None = None) -> None:
-        """Compare the subject with its older version, instead of the benchmark's reference."""
+        """Compare the subject with its older version."""
         if not self.wants(case):
             return
         if self.measured:  # the first case was requested at the start
@@ -54,7 +56,10 @@ class Against(Run):
         if (ready := self._code.answer(SET_UP_S)["case"]) != case:
             raise RuntimeError(f"the other code measures {ready!r}, but this code measures {case!r}")
         old = Side(f"{subject.name} at {self._commit}", lambda: Sample(**self._code.call("measure")))
-        super().compare(case, subject, old)
+        if self._keep_reference:
+            self._compare(case, subject, {case: reference, f"{case}, beside {self._commit}": old})
+        else:
+            self._compare(case, subject, {case: old})
 
 
 def short_name(commit: str) -> str:
@@ -69,7 +74,14 @@ def short_name(commit: str) -> str:
 
 @contextmanager
 def against(
-    name: str, commit: str, *, rounds: int, scale: float, cases: Collection[str], file: ResultFile | None
+    name: str,
+    commit: str,
+    *,
+    rounds: int,
+    scale: float,
+    cases: Collection[str],
+    file: ResultFile | None,
+    keep_reference: bool,
 ) -> Iterator[Run]:
     """Return a run of benchmark `name` that compares with this commit. At the end of the context, its processes and
     files are removed."""
@@ -86,7 +98,9 @@ def against(
         arguments = name, str(scale), *cases
         with Agent("bench.subject", *arguments, environ=environ, folder=run_folder.path, root=root) as code:
             code.ask("next")  # so that both sides set themselves up at the same time
-            yield Against(name, code, commit, rounds=rounds, scale=scale, cases=cases, file=file)
+            yield Against(
+                name, code, commit, rounds=rounds, scale=scale, cases=cases, file=file, keep_reference=keep_reference
+            )
     finally:
         run_folder.remove()
 

@@ -10,6 +10,8 @@ from pymysql.constants.ER import LOCK_DEADLOCK
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+P50: Final = "application's p50 ms"
+P99: Final = "application's p99 ms"
 REQUESTS: Final = "requests"
 DEADLOCKED: Final = "requests with error 1213"
 FAILED_OTHERWISE: Final = "requests with other errors"
@@ -18,7 +20,7 @@ FAILED_OTHERWISE: Final = "requests with other errors"
 def latencies(requests: Sequence[Mapping[str, Any]]) -> dict[str, float]:
     """Return percentiles by nearest rank. Failed requests count too."""
     times = sorted(request["ms"] for request in requests)
-    return {f"application's p{percent} ms": times[ceil(len(times) * percent / 100) - 1] for percent in (50, 99)}
+    return {unit: times[ceil(len(times) * percent / 100) - 1] for unit, percent in ((P50, 50), (P99, 99))}
 
 
 def counts(requests: Sequence[Mapping[str, Any]]) -> dict[str, float]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any, Final
@@ -89,18 +90,32 @@ class Run:
 
     def compare(self, case: str, subject: Side, reference: Side | None = None) -> None:
         """Measure both sides in turns. Save all samples, and print one line for each unit of the subject."""
-        if not self.wants(case):
-            return
-        sides = {"subject": subject} | ({"reference": reference} if reference else {})
-        samples: dict[str, list[dict[str, Any]]] = {role: [] for role in sides}
+        if self.wants(case):
+            self._compare(case, subject, {case: reference})
+
+    def _compare(self, case: str, subject: Side, references: Mapping[str, Side | None]) -> None:
+        """Measure all sides in the same rounds. Each reference gives one result, which is named by its key."""
+        ours, *others = self._take_turns(case, [subject, *filter(None, references.values())])
+        for title, reference in references.items():
+            names, samples = {"subject_name": subject.name}, {"subject": ours}
+            if reference is not None:
+                names["reference_name"] = reference.name
+                samples["reference"] = others.pop(0)
+            self._record(title, names, samples)
+
+    def _take_turns(self, case: str, sides: list[Side]) -> list[list[dict[str, Any]]]:
+        samples: list[list[dict[str, Any]]] = [[] for _ in sides]
+        turns = deque(zip(sides, samples, strict=True))
         for number in range(self.rounds):
-            # The first measurement can affect the second one, for example through caches. So the order changes in each
-            # round.
-            for role in sides if number % 2 == 0 else reversed(sides):
-                sample = sides[role].measure()
-                samples[role].append(asdict(sample))
-                self.say(f"{case}, round {number + 1}: {sides[role].name}: {sample}")
-        names = {f"{role}_name": side.name for role, side in sides.items()}
+            for side, taken in turns:
+                sample = side.measure()
+                taken.append(asdict(sample))
+                self.say(f"{case}, round {number + 1}: {side.name}: {sample}")
+            # A measurement can affect the next one, for example through caches. So the order changes in each round.
+            turns.rotate()
+        return samples
+
+    def _record(self, case: str, names: Mapping[str, str], samples: Mapping[str, list[dict[str, Any]]]) -> None:
         result = {"case": case, **names, "samples": samples}
         self.measured.add(case)
         if self._file is not None:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from bench.benchmarks.shared_rows import CASES
 from bench.report import read, table
 from tests.support.checkout import ROOT
 
@@ -60,6 +61,21 @@ def test_a_release_can_take_the_place_of_the_reference_in_a_chosen_case(tmp_path
 def test_pipeline_has_the_rate_of_both_kinds_of_handler_and_the_time_of_a_single_result():
     backlog, single = bench("pipeline")
     assert min(backlog["subject"], backlog["reference"], single["subject"]) > 0
+
+
+@pytest.mark.timeout(600)  # it starts eight receivers
+def test_shared_rows_passes_its_audit_in_each_case():
+    rates = [line for line in bench("shared_rows") if line["unit"] == "events/s"]
+    assert [line["case"] for line in rates] == list(CASES)
+    assert all(line["subject"] > 0 and line["reference"] > 0 for line in rates)
+
+
+@pytest.mark.timeout(600)  # it sets up two systems
+def test_a_release_can_stand_beside_the_reference(tmp_path: Path) -> None:
+    bench("shared_rows", "--beside=2e6f1b38", "--cases=busy rows", f"--results={tmp_path}")
+    ours, plain, old = (row.split(" | ")[1] for row in table(read(tmp_path)["shared_rows"]).splitlines()[2:])
+    assert (ours, plain) == ("receiver", "SQLAlchemy")
+    assert old.startswith("receiver at 2e6f1b3")
 
 
 def test_sizing_has_a_line_for_each_growing_table():

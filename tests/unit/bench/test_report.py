@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from bench import benchmarks
+from bench.harness.requests import counts, latencies
 from bench.report import END, IDLE, PAGE, RESULTS, insert, read, setup, table, updated
 
 MACHINE = {"cores": 2, "cpu": "Z80", "memory_gib": 1, "kernel": "6.1", "python": "3.11.7", "busy_before": 0.02}
@@ -45,6 +46,30 @@ def test_a_unit_that_only_the_subject_has_comes_last():
 
 def test_a_case_needs_no_reference():
     assert cells(table(saved(subject=[0.5])))[0] == ["busy", "tasks/s", "subject: 0.5", "", ""]
+
+
+def with_requests(rate: float, ms: float, errors: list[int | None]) -> dict[str, Any]:
+    requests = [{"ms": ms, "error": error} for error in errors]
+    return {"values": {"events/s": rate} | latencies(requests), "facts": counts(requests)}
+
+
+def test_a_table_with_requests_has_each_side_once():
+    ours = [with_requests(300, 20, [None, 1213]), with_requests(300, 20, [None, 1205, 1213])]
+    others = {"plain": [with_requests(200, 10, [None])] * 2, "old": [with_requests(100, 80, [1213])] * 2}
+    results = [
+        {
+            "case": "busy",
+            "subject_name": "ours",
+            "reference_name": name,
+            "samples": {"subject": ours, "reference": theirs},
+        }
+        for name, theirs in others.items()
+    ]
+    assert cells(table({"results": results})) == [
+        ["busy", "ours", "300", "20", "20", "2 of 5", "1 of 5", "", ""],
+        ["", "plain", "200", "10", "10", "0 of 2", "0 of 2", "**1.50** (1.50 to 1.50)", "**0.50** (0.50 to 0.50)"],
+        ["", "old", "100", "80", "80", "2 of 2", "0 of 2", "**3.00** (3.00 to 3.00)", "**4.00** (4.00 to 4.00)"],
+    ]
 
 
 def test_the_setup_names_a_benchmark_that_differs_from_the_others():

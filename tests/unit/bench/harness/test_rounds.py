@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+from types import SimpleNamespace
 
 import pytest
 
+from bench.harness.against import Against
 from bench.harness.rounds import Run, Sample, Side
 
 
@@ -66,3 +68,14 @@ def test_a_case_that_is_not_chosen_is_not_measured() -> None:
     for case in ("idle", "busy"):
         run.compare(case, scripted(case, [1], turns))
     assert turns == list(run.measured) == ["busy"]
+
+
+def test_a_commit_beside_the_reference_shares_its_rounds(capsys: pytest.CaptureFixture[str]) -> None:
+    turns = list[str]()
+    old = scripted("old", [25] * 3, turns)
+    code = SimpleNamespace(answer=lambda _: {"case": "busy"}, call=lambda _: {"values": old.measure().values})
+    run = Against("steady", code, "abc", rounds=3, scale=1, cases=(), file=None, keep_reference=True)
+    run.compare("busy", scripted("ours", [100] * 3, turns), scripted("theirs", [50] * 3, turns))
+    assert turns == ["ours", "theirs", "old", "old", "ours", "theirs", "theirs", "old", "ours"]
+    lines = map(json.loads, capsys.readouterr().out.splitlines())
+    assert {line["case"]: line["times_as_good"] for line in lines} == {"busy": 2, "busy, beside abc": 4}
