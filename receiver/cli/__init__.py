@@ -3,6 +3,7 @@
 Help, completion and wrong options must be quick, so this package imports no database driver and nothing of the SDK.
 
 lazy                 imports a command's implementation only after its arguments were accepted
+sections             lists the commands under headings in the help
 options              the options that several commands have
 running              init, migrate, make-key, demo, consume and work
 reading              doctor, status, tasks, show, tail and verify
@@ -20,9 +21,10 @@ from __future__ import annotations
 import click
 
 from orbit.runtime.exports import lazy_exports
-from orbit.terminal.app import AppGroup, app_option
+from orbit.terminal.app import app_option
 from orbit.terminal.completion import completion
 from receiver.cli import outbox, quarantine, reading, repairing, running
+from receiver.cli.sections import SectionedGroup
 
 __all__ = ["main", "run_consume", "run_demo"]
 __getattr__, __dir__ = lazy_exports(
@@ -31,14 +33,20 @@ __getattr__, __dir__ = lazy_exports(
 
 
 @click.group(
-    cls=AppGroup,
-    commands=[
-        *(running.init, running.migrate, running.demo, running.consume, running.work, running.make_key),
-        *(reading.doctor, reading.status, reading.tasks, reading.show, reading.tail, reading.verify),
-        *(repairing.bind, repairing.dismiss, repairing.prune),
-        *(repairing.rebuild_view, repairing.replay, repairing.reprocess),
-        *(outbox.outbox, quarantine.quarantine, completion),
-    ],
+    cls=SectionedGroup,
+    sections={
+        "Set up and run": [running.init, running.demo, running.consume, running.work],
+        "Inspect": [reading.status, reading.doctor, reading.tasks, reading.show, reading.tail, reading.verify],
+        "Repair": [
+            quarantine.quarantine,
+            outbox.outbox,
+            repairing.replay,
+            repairing.reprocess,
+            repairing.rebuild_view,
+            repairing.dismiss,
+        ],
+        "Maintain": [running.migrate, repairing.prune, repairing.bind, running.make_key, completion],
+    },
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.version_option(package_name="result-inbox")
@@ -48,7 +56,9 @@ def main(app: str | None) -> None:
 
     Set ORBIT_RECEIVER_DSN to mysql://user:password@host:port/database, or ORBIT_RECEIVER_DSN_FILE to a file with it.
     Or name a Celery app that has the setting receiver_database_url, as in `receiver -A shop:celery status`.
+
     After `receiver init --embedded`, that is all. A separate Orbit also needs ORBIT_URL and ORBIT_CREDENTIALS_FILE.
-    Without ORBIT_SUBSCRIPTION_ID, the commands use the subscription that was made for this name and queue.
+
     RECEIVER_NAME is the purpose of this receiver. It must be the same for all instances and after every restart.
+    Without ORBIT_SUBSCRIPTION_ID, the commands use the subscription that was made for this name and queue.
     """

@@ -8,7 +8,7 @@ KEY is a task's idempotency key. These commands are for an operator, when a task
   is also refused if Orbit does not have it, because the same work may have been sent under another key before.
 - A `blocked` task waits for other tasks: those whose keys are in its option `after`, or the header of its Celery chord.
   If a task in `after` fails or is discarded, the waiting task is *held* until an operator acts. With the option
-  `after_any_end`, it starts however they have ended ("any end will do").
+  `after_any_end`, it starts however they have ended.
 
 The docstrings below are the help texts. The functions have no bodies, because `LazyCommand` imports and calls the
 function that `work` names instead.
@@ -57,7 +57,7 @@ def list_entries() -> None:
 @_all_option
 @click.option("--to-this-queue", is_flag=True, help="Send tasks that name no queue to that of the credentials.")
 def retry() -> None:
-    """Let refused tasks wait again, or start blocked ones.
+    """Requeue refused tasks, or start blocked ones.
 
     A running receiver then submits them. A task with `after` no longer waits for the others, whatever has become of
     them. That needs its KEY, and is not possible for the callback of a chord.
@@ -74,7 +74,7 @@ def discard() -> None:
 
     Their keys become free in the outbox, so that your application can write corrected tasks. A key that Orbit
     already has with other content stays taken there. A blocked task needs its KEY. The tasks that have a discarded one
-    in `after` are held, unless any end will do for them.
+    in `after` are held, unless they have the option `after_any_end`.
     """
 
 

@@ -5,15 +5,13 @@ The functions here have no bodies, because `LazyCommand` calls the function that
 Their docstrings are the help texts. An *event* is a task's result, and a *delivery* is Orbit's record of sending it to
 this receiver. A delivery becomes EXPIRED when its attempts are used up. The subcommands act on either side:
 
-- `list` and `show` read the receiver's table. (The "members" in the help of `show` are the fields of the event's JSON.)
+- `list` and `show` read the receiver's table.
 - `retry` stores events from the copies in that table, without waiting for Orbit to send them again.
 - `resubmit` is for `exactly_once` tasks, whose function (the "body") runs when the result is stored. After a deploy has
   removed that option, no code runs the body of a result that still waits, so this sends it as an ordinary task.
 - `expired` lists Orbit's EXPIRED deliveries, and `grant` gives them more attempts.
 - `redeliver` does that too, and also has Orbit send at once the failed deliveries that wait for their next attempt.
 - `discard` gives events up on both sides.
-
-"Wait for a person" in the help texts means that an event is neither stored nor discarded yet.
 """
 
 from __future__ import annotations
@@ -51,7 +49,7 @@ def quarantine() -> None:
 @click.option("--all", "everything", is_flag=True, help="Also list events that were stored later or discarded.")
 @json_option
 def list_entries() -> None:
-    """List refused events, the last ones first. At most 1,000 are kept; `receiver status` counts all."""
+    """List refused events, newest first. At most 1,000 are kept; `receiver status` counts all."""
 
 
 @quarantine.command(cls=LazyCommand, work="receiver.commands.quarantine:show")
@@ -61,7 +59,7 @@ def list_entries() -> None:
 def show() -> None:
     """Show a refused event, and how it differs from the stored one.
 
-    `different_members` has the names of the members that are not the same in both.
+    `different_members` lists the JSON fields in which the two events differ.
     """
 
 
@@ -71,8 +69,8 @@ def show() -> None:
     epilog=examples("receiver quarantine retry DELIVERY_ID", "receiver quarantine retry --all"),
 )
 @_delivery_ids_argument
-@click.option("--all", "everything", is_flag=True, help="Try all events that wait for a person, oldest first.")
-@click.option("--include-discarded", is_flag=True, help="Store the named events although a person has discarded them.")
+@click.option("--all", "everything", is_flag=True, help="Try all unresolved events, oldest first.")
+@click.option("--include-discarded", is_flag=True, help="Store the named events even if they were discarded.")
 @json_option
 def retry() -> None:
     """Store refused events after their cause was removed.
@@ -91,7 +89,7 @@ def retry() -> None:
     epilog=examples("receiver quarantine resubmit DELIVERY_ID", "receiver quarantine resubmit --all"),
 )
 @_delivery_ids_argument
-@click.option("--all", "everything", is_flag=True, help="All that wait for a task which has lost the option.")
+@click.option("--all", "everything", is_flag=True, help="All waiting results of tasks that had exactly_once.")
 @json_option
 def resubmit() -> None:
     """Run waiting exactly_once tasks as ordinary tasks.

@@ -74,43 +74,41 @@ def doctor() -> None:
     """
 
 
-# What the help of `status` says only briefly:
-# - `failing` counts results that the receiver could not store. `tasks_failed` counts tasks that have themselves failed.
-# - To find events that a restore has lost, the command looks for Orbit's acknowledged events in the inbox. Orbit has
-#   deleted those up to the time `not_compared_until`, and keeps only the ids of the newest deleted ones. So of that
-#   period, only these "last ones" can be looked for.
-# - A failed chord is "only named": it is printed, but is not a problem, because Celery tells the application of it.
 @click.command(
     cls=LazyCommand, work="receiver.commands.status:status", epilog=examples("receiver status --http 127.0.0.1:9464")
 )
 @http_option(
-    help="The address that a running `receiver consume` was given with the same option. Without it, none is asked.",
+    help="Also check the running receiver that was started with this --http address.",
 )
 @json_option
 def status() -> None:
     """Show whether everything works.
 
-    This asks the database, Orbit, and with --http a running receiver. `behind_s` is the age of the oldest delivery that
-    is not acknowledged. `stored_last_24_h` are the events of all instances. `failing` is the number of results that
-    have failed and are not stored; the quarantine only keeps the first 1,000. Orbit's retention has removed the
-    events up to `not_compared_until`, so of these it is only known whether the last ones are stored. If you use
-    the outbox, the fields `outbox_…` count its tasks that are not submitted, up to 1,000. `tasks_needing_review` and
-    `tasks_not_started`, which have failed while they waited for a worker, count those that no retry has replaced. They
-    are not a problem of the receiver, and counting them needs tasks:read.
+    This checks the database, Orbit, and with --http a running receiver. The exit code is 0 if there are no problems,
+    and 1 otherwise. `verdict` is the sentence on the dashboard's first page, and `warnings` has uncertain findings.
 
-    `flows_waiting` counts the chords and the tasks with `after` that just wait. A task that is held and a chord that is
-    lost are problems. A chord that has failed is only named. `flows_stalled` has those that no live task leads to.
-    They are problems too, as is an internal task that keeps failing. What is not certain is among the `warnings`.
+    Results: `behind_s` is the age of the oldest unacknowledged delivery. `stored_last_24_h` counts the events of all
+    instances. `failing` counts the results that could not be stored; the quarantine only keeps the first 1,000.
 
-    `verdict` is the sentence on the dashboard's first page. `tasks_failed` counts those that no retry has replaced,
-    also with exactly_once.
+    Lost results: the command looks for Orbit's acknowledged events in the inbox. Orbit has deleted those up to
+    `not_compared_until`, and only remembers the newest of them, so earlier losses cannot be detected.
 
-    With `receiver work --beat`, `beat_in_charge` is the worker that runs Celery's scheduler, and `beat_entries` has the
-    last run of each entry, up to 1,000. It is a problem if the scheduler fails, or if nobody is in charge for a minute.
+    Tasks: `tasks_failed` counts failures, including tasks with exactly_once. `tasks_not_started` counts tasks that
+    failed while waiting for a worker, and `tasks_needing_review` those with an unknown outcome. All three leave out
+    tasks that were retried. Reviews and unstarted tasks do not affect the exit code, and counting them needs
+    tasks:read. The fields `outbox_…` count tasks that have not reached Orbit yet, up to 1,000.
 
-    The exit code is 0 if there are no problems, and 1 otherwise. Pending and leased deliveries are counted up to 200:
-    if there are more, `deliveries_pending_capped` or `deliveries_leased_capped` is true. Numbers of rows are
-    estimates of MySQL: they differ from the real ones in both directions, also if nothing is missing.
+    Flows: `flows_waiting` counts the chords and the tasks with `after` that are waiting normally. `flows_stalled` has
+    those that no remaining task can complete. These are problems, as are a task that is held by a failed or missing
+    dependency, a lost chord, and an internal task that keeps failing. A failed chord is listed, but does not affect
+    the exit code, because Celery reports it to your application.
+
+    Scheduler: with `receiver work --beat`, `beat_in_charge` is the worker that runs Celery's scheduler, and
+    `beat_entries` has the last run of each entry, up to 1,000. It is a problem if the scheduler fails, or if no worker
+    runs it for a minute.
+
+    Pending and leased deliveries are counted up to 200: if there are more, `deliveries_pending_capped` or
+    `deliveries_leased_capped` is true. Row counts are MySQL's estimates, so a low one does not mean that rows are lost.
     """
 
 
@@ -124,7 +122,7 @@ def status() -> None:
     "states",
     type=click.Choice(_STATES),
     multiple=True,
-    help="The tasks in this state, whether or not they need a person.",
+    help="The tasks in this state, whether or not they need an operator.",
 )
 @click.option("--name", "names", metavar="NAME,...", multiple=True, help="Only those with this name.")
 @click.option(
@@ -133,10 +131,10 @@ def status() -> None:
 @click.option("--limit", type=click.IntRange(1), default=1000, show_default=True, help="The most tasks to print.")
 @json_option
 def tasks() -> None:
-    """List the tasks that need a person.
+    """List the tasks that need an operator.
 
-    These need a review, are held by a task that they wait for, or have failed, also with exactly_once. Each is one line
-    with its retries, in the state that the dashboard shows. The newest are first.
+    These need a review, are held by a failed or missing dependency, or have failed, including tasks with exactly_once.
+    A task and its retries share one line, with the state that the dashboard shows. The newest come first.
 
     Repeat --state, --name or --queue to list the tasks of each value in turn. Commas also separate names and queues.
     """
@@ -224,7 +222,7 @@ def verify() -> None:
     """Check all stored events and views.
 
     It prints one line for each problem, with the ids of the event and the task, and changes nothing. A refused event
-    that waits for a person is a problem too. Receivers can go on meanwhile. The account needs SELECT.
+    that waits for an operator is a problem too. Receivers can keep running. The account needs SELECT.
 
     The exit code is 0 if there are no problems, and 1 otherwise.
     """

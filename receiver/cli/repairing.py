@@ -11,8 +11,7 @@ events that were refused, and the *outbox* that of the tasks which the applicati
   settings refuses to start. This command confirms a deliberate change.
 - `dismiss`: `receiver status` keeps reporting past problems that no command can repair. An operator clears these
   reports after dealing with them. A "mistake" is a misuse of a handler that can double or lose rows, such as a write
-  outside of its event's transaction. A "chord" is Celery's group of tasks with a callback, and the worker "in charge"
-  is the one that runs Celery's scheduler (--beat).
+  outside of its event's transaction. A "chord" is Celery's group of tasks with a callback.
 - `prune` frees space. By default, old inbox rows only lose their results. With `--tasks`, they are deleted.
   `--messages` deletes the records by which the function `first_time` recognises a repeated webhook or broker message.
 - `rebuild-view` computes the views again from the inbox.
@@ -51,7 +50,7 @@ def bind() -> None:
 
 @click.command(cls=LazyCommand, work="receiver.commands.dismiss:dismiss", epilog=examples("receiver dismiss"))
 def dismiss() -> None:
-    """Stop reporting past mistakes, losses and changed tasks.
+    """Clear the reports of problems that you have dealt with.
 
     Until you run this, `receiver status` reports a write that was not part of its event's transaction, lost
     results that Orbit no longer has, lost chords, and tasks that had other arguments in a replay, because your rows may
@@ -59,7 +58,7 @@ def dismiss() -> None:
 
     This also gives up each chord whose internal task was cancelled before it could send the callback.
 
-    Also run it after the last worker with --beat has stopped for good, so that nobody is expected to be in charge.
+    Also run it after the last worker with --beat has stopped for good, or `status` reports a missing scheduler.
     """
 
 
@@ -76,7 +75,7 @@ def dismiss() -> None:
     "--older-than",
     type=Duration(MIN_PRUNE_AGE, MAX_PRUNE_AGE),
     required=True,
-    help="Only what was stored so long ago, such as 90d; at least 1d.",
+    help="The minimum age of what is removed, such as 90d; at least 1d.",
 )
 @click.option("--dry-run", is_flag=True, help="Change nothing, and say what would be removed.")
 @click.option(
@@ -93,7 +92,7 @@ def prune() -> None:
     """Remove the results of old events from the inbox.
 
     Everything else stays: the ids, the digests and the versions, so a late duplicate is still recognised, and the views
-    with the newest result of each task. Receivers can go on meanwhile. It is safe to interrupt and to repeat.
+    with the newest result of each task. Receivers can keep running. It is safe to interrupt and to repeat.
 
     It first asks Orbit, and keeps every event that can still be delivered or retried. With --tasks, it only removes
     tasks that Orbit has removed too (see orbit-admin queue retention).
@@ -118,16 +117,17 @@ def prune() -> None:
 @click.option(
     "--include-refused",
     is_flag=True,
-    help="Also rebuild the views of tasks with a conflicting or invalid event that waits for a person. First make sure"
+    help="Also rebuild the views of tasks with an unresolved conflicting or invalid event. First make sure"
     " that the stored events are right.",
 )
 @log_level_option
 def rebuild_view() -> None:
     """Repair views that do not fit the stored events.
 
-    It prints the number of changes. Receivers can go on meanwhile. It deletes nothing, and does not change views whose
-    last event is missing. It also leaves out and names tasks with a conflicting or invalid event in the quarantine,
-    because that can be the right one. A failed handler leaves no task out. The account needs SELECT, INSERT and UPDATE.
+    It prints the number of changes. Receivers can keep running. It deletes nothing, and does not change views whose
+    last event is missing. It also skips and lists tasks with a conflicting or invalid event in the quarantine,
+    because that event may be the correct one. A task whose handler has failed is not skipped. The account needs SELECT,
+    INSERT and UPDATE.
 
     The exit code is 0 if no problems remain, and 1 otherwise.
     """
@@ -148,7 +148,7 @@ def replay() -> None:
     """Get results from Orbit that the inbox lacks.
 
     Each is stored as if it had just arrived, with your function in RECEIVER_HANDLER. Stored, pruned and discarded
-    events are skipped. Receivers can go on meanwhile. It is safe to interrupt and to repeat.
+    events are skipped. Receivers can keep running. It is safe to interrupt and to repeat.
 
     This needs the settings of `receiver consume`. With the permission tasks:read, --since, --task and --all also get
     the application's results from before the subscription. The exit code is 1 if an event was refused.
@@ -167,7 +167,7 @@ def reprocess() -> None:
     """Run a function over the stored events.
 
     Use it to fill a new table, or to repair what a handler's bug has written. The function takes effect once for each
-    event and run. After an interruption or a failure, the same command goes on. Receivers can run meanwhile.
+    event and run. After an interruption or a failure, the same command resumes. Receivers can run meanwhile.
 
     This is for one RECEIVER_NAME, with its earlier names, and one queue. It has the settings of
     `receiver consume`, but does not ask Orbit.

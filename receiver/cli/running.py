@@ -70,7 +70,7 @@ _ADVICE_FOR_CELERY_OPTIONS: Final = {
     help="Also subscribe to the results of the queue, and print the subscription's id.",
 )
 @click.option("--embedded", is_flag=True, help="Also create an Orbit in this database, which `receiver work` runs.")
-@click.option("--switch", is_flag=True, help="With --embedded: although the database has used a separate Orbit so far.")
+@click.option("--switch", is_flag=True, help="With --embedded: move this database away from a separate Orbit.")
 @click.option("--separate", is_flag=True, help="Stop using the embedded Orbit of this database. Its tables stay.")
 @log_level_option
 def init() -> None:
@@ -97,11 +97,11 @@ def init() -> None:
 def migrate() -> None:
     """Bring the tables to the version of this receiver.
 
-    Run this after an upgrade. Receivers can go on meanwhile, also older ones. It is safe to repeat, whatever has ended
-    an earlier run. The account needs the privileges CREATE and SELECT. It also upgrades an embedded Orbit, which needs
+    Run this after an upgrade. Receivers can keep running, including older ones. It is safe to repeat, even after an
+    interruption. The account needs the privileges CREATE and SELECT. It also upgrades an embedded Orbit, which needs
     ALTER and INDEX too.
 
-    Tables that somebody has changed so that events no longer fit are refused, and the message names the change.
+    If a table was altered so that events no longer fit, the command fails and reports the difference.
     """
 
 
@@ -117,15 +117,19 @@ def demo() -> None:
 @click.command(
     cls=LazyCommand,
     work="receiver.commands.consume:consume_command",
-    epilog=examples("receiver consume --http 127.0.0.1:9464"),
+    epilog=examples("RECEIVER_HANDLER=results:on_result receiver consume", "receiver consume --http 127.0.0.1:9464"),
 )
 @_wait_option
 @serving_options
 @log_level_option
 def consume() -> None:
-    """Consume a subscription until SIGTERM or SIGINT.
+    """Store each result exactly once, and call your handler.
 
-    After the signal, it finishes its running transactions, within 10 s. A second signal stops it at once.
+    Results go into the tables receiver_inbox and receiver_task_views. To update your own tables in the same
+    transaction, set RECEIVER_HANDLER to your function, as MODULE:FUNCTION. Do that before the first start, because
+    the handler is not called for results that are already stored.
+
+    After SIGTERM or SIGINT, it finishes its running transactions, within 10 s. A second signal stops it at once.
 
     With an address that other machines can reach, --page needs a token in RECEIVER_PAGE_TOKEN. It is the password in
     the browser.
@@ -192,7 +196,7 @@ class WorkCommand(LazyCommand):
     is_flag=True,
     envvar="RECEIVER_BEAT",
     show_envvar=True,
-    help="Also run Celery's scheduler. Any number of workers can have this; one at a time is in charge.",
+    help="Also run Celery's scheduler. Any number of workers can have this; they elect one leader.",
 )
 @click.option("--scheduler", help="With --beat: the scheduler's class, instead of Celery's setting beat_scheduler.")
 @queues_option
@@ -215,9 +219,9 @@ class WorkCommand(LazyCommand):
 @log_level_option
 @celery_loglevel_option
 def work() -> None:
-    """Run an App's tasks, and store their results.
+    """Run your tasks, and store their results.
 
-    MODULE:APP is its name, or that of a Celery app; by default RECEIVER_HANDLER. In a Django project, leave it out: the
+    MODULE:APP names your App or your Celery app; by default RECEIVER_HANDLER. In a Django project, leave it out: the
     tasks are those in each app's tasks.py, and Celery's. This subscribes to the results if the queue has no
     subscription, and declares the schedules.
 

@@ -53,6 +53,16 @@ def shown(path: tuple[str, ...]) -> str:
     return result.stdout
 
 
+def listed_commands(path: tuple[str, ...]) -> list[str]:
+    """The lines of a group's help that follow its options, without the headings."""
+    sections = shown(path).split("\nOptions:\n", 1)[1].split("\n\n")[1:]
+    return [line for section in sections for line in section.splitlines()[1:]]
+
+
+def test_the_receiver_lists_its_main_commands_first() -> None:
+    assert [line.split()[0] for line in listed_commands(("receiver",))[:3]] == ["init", "demo", "consume"]
+
+
 def test_every_program_is_here() -> None:
     scripts = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
     assert set(scripts) == PROGRAMS.keys() - {"toxiproxy"}
@@ -115,7 +125,7 @@ def test_an_example_has_only_options_that_exist(example: str) -> None:
     "path", [path for path, command in COMMANDS.items() if isinstance(command, click.Group)], ids=" ".join
 )
 def test_no_text_in_a_list_of_commands_is_cut_off(path: tuple[str, ...]) -> None:
-    listed = shown(path).split("\nCommands:\n", 1)[1].splitlines()
+    listed = listed_commands(path)
     below = [one for one in COMMANDS if one[:-1] == path]
     assert [line.split()[0] for line in listed] == [one[-1] for one in below]
     for line, one in zip(listed, below, strict=True):

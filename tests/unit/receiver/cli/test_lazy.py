@@ -66,7 +66,7 @@ def receiver(tmp_path):
 @pytest.mark.parametrize(
     ("command", "code", "says"),
     [
-        ("--help", 0, "Commands:"),
+        ("--help", 0, "Set up and run:"),
         ("status --help", 0, "--http"),
         ("consume --nope", 2, "--nope"),
         ("consume --http nowhere", 2, "HOST:PORT"),
