@@ -1,75 +1,50 @@
-"""docs/inbox.md, run as printed against the Orbit of docs/separate.md, with the page's own accounts and unit."""
-
-import os
-import re
-import sys
-from contextlib import ExitStack
+"""docs/inbox.md and the README's handler, run as printed. test_wheel.py runs the same `pip install`."""
 
 import pytest
 
-from orbit.sandbox import mysql_server
-from tests.integration.docs.host import Host
+from receiver.testing import apply, make_event
 from tests.support.contract.pages import Page
-from tests.support.database.servers import WITHOUT_DOCKER
+from tests.support.database.admin import sql
+from tests.support.processes.sandbox_shell import shell_of
 from tests.support.processes.waiting import wait_until
 
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.timeout(900),
-    pytest.mark.skipif(sys.platform != "linux", reason="the page is for Debian"),
-]
-
 PAGE = Page("inbox.md")
-*PREPARE, VARIABLES, INIT, DEMO, DEMO_OUTPUT, HANDLER, SERVICE, SUBMIT, LOOK = PAGE.blocks("Set it up")
-INSTALL, DATABASE, CREDENTIALS, CONFIGURATION = PREPARE
-SET_UP_ORBIT = Page("separate.md").blocks("Install")[1:4]
+START, HANDLER, FOLLOW = PAGE.blocks("Ten minutes on a laptop")
 
 
-@pytest.fixture(scope="module")
-def host(tmp_path_factory):
-    with mysql_server({**os.environ, **WITHOUT_DOCKER}, own=True) as server, ExitStack() as stack:
-        installed = Host(tmp_path_factory.mktemp("host"), server.admin, stack)
-        installed.lend_installation()  # for Orbit's host, whose installation test_separate.py runs
-        for commands in [*SET_UP_ORBIT, CREDENTIALS]:
-            installed.run(commands)
-        installed.remove_installation()
-        for commands in [INSTALL, DATABASE, CONFIGURATION, VARIABLES + INIT]:
-            installed.run(commands)
-        yield installed
+def test_the_readme_has_the_steps_of_the_guide():
+    _diagram, handler, commands, _output = Page("../README.md").blocks("The inbox")
+    assert (handler, commands) == (HANDLER, START + FOLLOW)
 
 
-def wait_for_cancellation(host, key):
-    query = f"""mysql -N shop -e "SELECT state FROM orders WHERE order_key = '{key}'" """
-    wait_until(lambda: host.run(query) == "CANCELLED\n", f"the result of {key}", deadline_s=90)
-
-
-def test_the_demo_prints_what_the_page_explains(host):
-    task_id = re.compile(r"[0-9a-f]{32}")
-    assert task_id.sub("ID", host.run(VARIABLES + DEMO)) == task_id.sub("ID", DEMO_OUTPUT)
-
-
-def test_the_service_applies_each_result_once_through_a_failure_and_a_kill(host):
-    (host.checkout / "results.py").write_text(HANDLER)
-    host.run(VARIABLES + SERVICE)
-    host.run(VARIABLES + SUBMIT)
-    wait_for_cancellation(host, "order-1")
-    assert "applied_events=1" in host.run(VARIABLES + LOOK)
-
+@pytest.mark.medium
+@pytest.mark.timeout(600)
+def test_the_walk_through_updates_both_orders(runs):
+    _pip, dev, *steps, select = (START + FOLLOW).splitlines()
     fail, fix = PAGE.blocks("When the handler fails")
-    host.run(VARIABLES + fail)
-    wait_until(lambda: "LookupError" in host.run(VARIABLES + "receiver quarantine list"), "the failure", deadline_s=90)
-    assert "LookupError" in host.run(VARIABLES + "! receiver status 2>&1")
+    (runs.folder / "here/results.py").write_text(HANDLER)
 
-    host.kill("receiver")
-    host.run(VARIABLES + SUBMIT.replace("order-1", "order-3"))
-    host.run("systemctl start receiver")
-    wait_for_cancellation(host, "order-3")
-    host.run(VARIABLES + fix)
-    wait_for_cancellation(host, "order-2")
+    with shell_of(dev, runs) as printed_by:
+        for step in steps:
+            printed_by(step)
+        wait_until(lambda: "event applied" in runs.stderr(), "the result", deadline_s=120)
+        assert printed_by(select)[1:] == ["order-1\tSUCCEEDED"]
 
-    # These results are too new to be pruned, so this only shows that the accounts may run the commands.
-    for commands in PAGE.blocks("Prune old results"):
-        host.run(VARIABLES + commands)
-    for key in ("order-1", "order-2", "order-3"):
-        assert "applied_events=1" in host.run(f"{VARIABLES}receiver show task --key {key}")
-    host.run(VARIABLES + "receiver verify --platform")
+        printed_by(fail)
+        wait_until(lambda: "LookupError" in str(printed_by("receiver quarantine list")), "the failure", deadline_s=120)
+        assert "LookupError" in str(printed_by("! receiver status 2>&1"))
+        for step in fix.splitlines():
+            printed_by(step)
+        wait_until(lambda: "order-2\tSUCCEEDED" in printed_by(select), "the second result", deadline_s=120)
+
+
+async def test_the_recipe_keeps_the_newest_version(receiver_dsns):
+    [recipe] = PAGE.blocks("Results out of order")
+    exec(recipe, names := {})
+    dsn = receiver_dsns.admin
+    await sql(dsn, "CREATE TABLE articles (id INT PRIMARY KEY, html TEXT, html_version INT)")
+    await sql(dsn, "INSERT INTO articles VALUES (7, '', 0)")
+    for version in ("2", "10", "9"):
+        event = make_event(f"edit {version}", labels={"article": "7", "version": version})
+        assert await apply(names["on_result"], event, dsn=dsn.render()) == "applied"
+    assert await sql(dsn, "SELECT * FROM articles") == [(7, "edit 10", 10)]

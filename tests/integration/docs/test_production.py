@@ -1,4 +1,4 @@
-"""A Django project with Celery follows the README and docs/production.md, with only its own account."""
+"""A Django project with Celery follows docs/celery.md and docs/production.md, with only its own account."""
 
 import re
 import shlex
@@ -20,7 +20,7 @@ from tests.support.receiver.fixtures.embedded import own_database  # noqa: F401 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 PAGE = Page("production.md")
-SETTINGS, COMMANDS, TASKS = Page("../README.md").blocks("With Django and Celery")
+SETTINGS, COMMANDS, TASKS = Page("celery.md").blocks("Set up with Django")
 
 PROJECT = """
 ```sh
@@ -79,7 +79,7 @@ def reward(wallet_id, cents):
 post_save.connect(lambda instance, **_: reward.delay(3, instance.cents), Payment, weak=False)
 ```
 """
-"""Beside the README's task with `once`, this one credits each payment to the third wallet."""
+"""Beside the guide's task with `once`, this one credits each payment to the third wallet."""
 
 
 class Shop(Reader):
@@ -119,7 +119,7 @@ class Shop(Reader):
 async def shop(runs, own_database):  # noqa: F811
     moved = await to_thread(Shop, runs, own_database.dsn)
     migrate = COMMANDS.splitlines()[1]
-    await install_or_copy("the README's project", own_database.dsn, lambda: to_thread(moved.run, migrate))
+    await install_or_copy("the guide's project", own_database.dsn, lambda: to_thread(moved.run, migrate))
     await own_database.sql("INSERT INTO shop_wallet (id, cents) VALUES (1, 0), (2, 0), (3, 0)")
     return moved
 

@@ -8,7 +8,6 @@ import re
 import subprocess
 import sys
 from configparser import ConfigParser
-from contextlib import contextmanager
 from dataclasses import dataclass
 from email.parser import HeaderParser
 from importlib import metadata
@@ -23,12 +22,12 @@ from packaging.utils import canonicalize_name
 
 from tests.support.checkout import ROOT
 from tests.support.contract.pages import Page
-from tests.support.processes.sandbox_runs import line, rest
+from tests.support.processes.sandbox_shell import shell_of
 from tests.support.processes.waiting import wait_until
 from tests.support.wheel import build_wheel
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator
+    from collections.abc import Collection, Iterable
 
     from tests.support.processes.sandbox_runs import Runs
 
@@ -240,30 +239,6 @@ def install(command: str, wheel: Wheel, runs: Runs) -> None:
         check=True,
     )
     runs.environ |= {"PATH": path, "PYTHONPATH": ""}
-
-
-@contextmanager
-def shell_of(command: str, runs: Runs) -> Iterator[Callable[[str], list[str]]]:
-    """Run a command that opens a shell. Yield a function that types a line there, and returns what it has printed."""
-    os.mkfifo(keyboard := runs.folder / "keyboard")
-    shell = runs.launch("bash", "-c", f"exec {command} <{keyboard}")
-
-    with keyboard.open("w", buffering=1) as typed:
-
-        def printed_by(command: str) -> list[str]:
-            typed.write(f"{command}\necho $? ended\n")
-            lines = [line(shell)]
-            while not lines[-1].endswith(" ended"):
-                assert lines[-1], runs.stderr()
-                lines.append(line(shell))
-            assert lines.pop() == "0 ended", runs.stderr()
-            return lines
-
-        yield printed_by
-        typed.write("exit\n")
-
-    assert rest(shell) == (0, "")
-    wait_until(lambda: not runs.processes(), "the end of all processes")
 
 
 @pytest.mark.timeout(600)

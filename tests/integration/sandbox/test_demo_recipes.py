@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from tests.support.contract.pages import Page
 from tests.support.processes.sandbox_runs import CHECKOUT, rest
 from tests.support.processes.waiting import wait_until
 
@@ -102,5 +103,8 @@ def test_make_demo_lost_commit_shows_the_dropped_ok_and_prints_the_same_lines(ru
     duplicate = stderr.index('"first":"duplicate","then":"duplicate"')
     assert dropped < unconfirmed < duplicate
     assert "error 1062" in stderr[unconfirmed:duplicate]
+    excerpt = Page("../README.md").blocks("The inbox")[-1]
+    parts = [re.escape(part.strip()) for part in re.split("[…\n]", excerpt) if part.strip()]
+    assert re.search(".*".join(parts), stderr + out, re.DOTALL)
     ports_are_closed(stderr, servers=3)
     runs.nothing_is_left()

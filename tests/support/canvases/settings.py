@@ -1,4 +1,4 @@
-"""The Django project that runs the canvases, with Redis or with the README's settings."""
+"""The Django project that runs the canvases, with Redis or with the settings of docs/celery.md."""
 
 import pymysql
 
