@@ -17,12 +17,14 @@ awaits             detects forgotten awaits
 watch              detects writes through other connections
 background_work    tracks the work that a handler passes to threads and pools
 transaction        what the function gets: SQLAlchemy's connection and session, `execute` and `fetch`
+statements         runs what `execute` and `fetch` are given
 dbapi              the DB-API connection under them: the one place where a handler's SQL leaves for MySQL
 encryption_scope   whether a call or a task has got decrypted data, and so must encrypt what it sends
 mistakes           problems of a handler that are reported although its event is stored
 errors             the exception that a failed statement raises
 guard              which statements may be sent
 values             how values are written into a statement
+multirow           joins a list of parameters into multi-row INSERTs
 timestamps         converts the datetimes that go into TIMESTAMP columns
 """
 

@@ -32,12 +32,12 @@ from sqlalchemy.exc import MissingGreenlet
 from sqlalchemy.pool import PoolProxiedConnection
 from sqlalchemy.util import await_only
 
-from receiver.handler import timestamps, values
+from receiver.handler import multirow, timestamps, values
 from receiver.handler.guard import WHY_NO_COMMIT, NotAllowed, Savepoint, StatementGuard
 from receiver.inbox.calls import NeedsSavepoint
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from orbit.mysql.connection.driver import Result
     from orbit.mysql.connection.session import Application
@@ -72,6 +72,21 @@ class Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
 
     def _get_db(self) -> Any:
         return super()._get_db() if self.connection is None else self  # the driver refuses a closed cursor
+
+    def executemany(self, query: str, args: Iterable[Any] | None) -> int | None:
+        """Run a statement for each row of parameters, and return the sum of the row counts; see `multirow`."""
+        if not args:
+            return None
+        self._get_db()  # raises if the cursor is closed
+        insert = multirow.parse_insert(query, self.connection.guard.quoted_or_comment)
+        if insert is None:
+            count: int = sum(self.execute(query, parameters) for parameters in args)
+        else:
+            # Half a packet leaves room for the conversion of timestamps, which makes a statement longer.
+            max_bytes = min(self.max_stmt_length, self.connection.application.max_allowed_packet // 2)
+            count = sum(map(self.execute, insert.statements(args, self.mogrify, max_bytes)))
+        self.rowcount = count
+        return count
 
     def query(self, sql: str | bytearray) -> None:
         """Send SQL whose parameters are already filled in, and keep the result."""

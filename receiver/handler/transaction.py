@@ -39,13 +39,13 @@ from __future__ import annotations
 
 import gc
 import sys
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from contextvars import copy_context
 from functools import cached_property
 from operator import attrgetter
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, TypeAlias, TypeVar, cast
 
 from sqlalchemy import URL, Connection, Engine, event
 from sqlalchemy.dialects.mysql.aiomysql import MySQLDialect_aiomysql
@@ -59,13 +59,13 @@ from receiver.handler.dbapi import GuardedConnection
 from receiver.handler.errors import on_error
 from receiver.handler.guard import WHY_NO_COMMIT, NotAllowed
 from receiver.handler.origin import Origin
+from receiver.handler.statements import Parameters, execute_statement, fetch_rows
 from receiver.handler.threads import HandlerThread
-from receiver.handler.values import adapt_parameter, text_clause
 
 if TYPE_CHECKING:
     import asyncio
 
-    from sqlalchemy import CursorResult, Executable
+    from sqlalchemy import Executable
     from sqlalchemy.orm import SessionTransaction
 
     from orbit.mysql import transaction as mysql
@@ -75,7 +75,7 @@ if TYPE_CHECKING:
     from receiver.handler.mistakes import Mistake, Mistakes
     from receiver.inbox.calls import TransactionOutcome
 
-Parameters: TypeAlias = Mapping[str, Any] | Sequence[Mapping[str, Any]]
+T = TypeVar("T")
 
 OnResult: TypeAlias = "Callable[[Transaction, Event], Awaitable[object]] | Callable[[SyncTransaction, Event], object]"
 """The type of a handler."""
@@ -181,19 +181,6 @@ class SyncTransaction:
 def call_of(transaction: Transaction | SyncTransaction) -> CallScope:
     """Return the call to which a transaction belongs."""
     return transaction._call  # noqa: SLF001 - hidden from users only
-
-
-def run_statement(
-    connection: Connection, statement: str | Executable, parameters: Parameters
-) -> CursorResult[Any] | None:
-    """Run what `execute` or `fetch` was given. Return None if there is no row of parameters to run it with."""
-    rows = [parameters] if isinstance(parameters, Mapping) else parameters
-    parameters = [{name: adapt_parameter(statement, name, value) for name, value in row.items()} for row in rows]
-    clause: Any = text_clause(statement) if isinstance(statement, str) else statement
-    if not parameters and any(parameter.required for parameter in clause.compile(connection).binds.values()):
-        return None  # for an empty list, SQLAlchemy would insert one row of defaults
-    result: CursorResult[Any] = connection.execute(clause, parameters or None)
-    return result
 
 
 def count_gc_promotions() -> int:
@@ -313,16 +300,14 @@ class CallScope:
         }
 
     def execute(self, statement: str | Executable, parameters: Parameters) -> int:
-        result = self._run(statement, parameters)
-        return 0 if result is None else result.rowcount
+        return self._run(execute_statement, statement, parameters)
 
     def fetch(self, statement: str | Executable, parameters: Parameters) -> list[tuple[Any, ...]]:
-        result = self._run(statement, parameters)
-        return [tuple(row) for row in result] if result is not None and result.returns_rows else []
+        return self._run(fetch_rows, statement, parameters)
 
-    def _run(self, statement: str | Executable, parameters: Parameters) -> CursorResult[Any] | None:
+    def _run(self, run: Callable[..., T], statement: str | Executable, parameters: Parameters) -> T:
         try:
-            return run_statement(self._connection, statement, parameters)
+            return run(self._connection, statement, parameters)
         except DBAPIError as error:
             # The handler may catch this error, but unless a savepoint is open, the event must fail all the same.
             if not self._connection.in_nested_transaction():

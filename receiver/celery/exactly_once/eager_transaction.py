@@ -7,24 +7,24 @@ writes through other connections.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
-from sqlalchemy import Connection, NullPool, create_engine
+from sqlalchemy import Connection, NullPool, create_engine, event
 from sqlalchemy.orm import Session
 
 from orbit.runtime.settings import SettingsError
 from receiver.celery.sending.own_connection import get_pool
 from receiver.django.installed import database_alias, is_django_app_configured
 from receiver.handler.current import CURRENT_CALL
-from receiver.handler.transaction import run_statement
+from receiver.handler.statements import Parameters, execute_statement, fetch_rows
 
 if TYPE_CHECKING:
     from sqlalchemy import Engine, Executable
 
-    from receiver.handler.transaction import Parameters, SyncTransaction
+    from receiver.handler.transaction import SyncTransaction
 
 _NO_PARAMETERS: Final[Mapping[str, Any]] = {}
 _OPEN_TRANSACTION: Final[ContextVar[EagerTransaction | None]] = ContextVar("receiver_celery_eager_tx", default=None)
@@ -40,13 +40,11 @@ class EagerTransaction:
 
     def execute(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> int:
         """Run a statement and return its row count, or 0 if an empty list of parameters leaves nothing to run."""
-        result = run_statement(self.connection, statement, parameters)
-        return 0 if result is None else result.rowcount
+        return execute_statement(self.connection, statement, parameters)
 
     def fetch(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> list[tuple[Any, ...]]:
         """Run a statement and return its rows, as `Transaction.fetch` does."""
-        result = run_statement(self.connection, statement, parameters)
-        return [tuple(row) for row in result] if result is not None and result.returns_rows else []
+        return fetch_rows(self.connection, statement, parameters)
 
 
 class _SavepointSession(Session):
@@ -77,11 +75,20 @@ def open_transaction() -> Iterator[EagerTransaction | SyncTransaction | None]:
         if (engine := _engine_of_django(stack) if is_django_app_configured() else _own_engine()) is None:
             yield None
             return
+        event.listen(engine, "do_executemany", _execute_one_by_one)
         tx = EagerTransaction(stack.enter_context(engine.begin()))
         stack.callback(_OPEN_TRANSACTION.reset, _OPEN_TRANSACTION.set(tx))
         with closing(tx.session):
             yield tx
             tx.session.commit()
+
+
+def _execute_one_by_one(cursor: Any, statement: str, rows: Iterable[Any], _context: object) -> bool:
+    """Take an upsert from the driver, which would not format its UPDATE clause. Return whether it has run."""
+    if "DUPLICATE" not in statement.upper():
+        return False
+    cursor.rowcount = sum(cursor.execute(statement, parameters) for parameters in rows)
+    return True
 
 
 def _own_engine() -> Engine | None:

@@ -145,3 +145,16 @@ async def test_without_a_key_an_encrypted_eager_task_runs_but_stores_nothing(sit
     result = await to_thread(reporter(site, encrypted=True).apply, [SECRET])
     assert isinstance(result.result, InvalidConfiguration)
     assert await tables_with(site.shop.sql, SECRET) == []
+
+
+async def test_an_eager_upsert_with_a_list_formats_its_update_clause(site):
+    def count(tx):
+        upsert = "INSERT INTO eager_totals VALUES (:id, :n) ON DUPLICATE KEY UPDATE n = n % 100 + :n"
+        return tx.execute(upsert, [{"id": 1, "n": 2}, {"id": 1, "n": 3}]), tx.fetch("SELECT n FROM eager_totals")
+
+    task = site.task(count, exactly_once=True)
+    await site.shop.sql("CREATE TABLE eager_totals (id INT PRIMARY KEY, n INT)")
+    try:
+        assert await to_thread(lambda: task.apply().get()) == (3, [(5,)])
+    finally:
+        await site.shop.sql("DROP TABLE eager_totals")

@@ -101,6 +101,22 @@ class Handlers(TransactionTestCase):
         assert VALUES.items() <= row.items()
         assert row["changed"] is not None
 
+    def test_executemany_formats_the_update_clause(self):
+        upsert = (
+            "INSERT INTO orders (task_id, state, results) VALUES ({}, {}, {})"
+            " ON DUPLICATE KEY UPDATE state = '5%%', results = results + {}"
+        )
+
+        def write(_):
+            positional, named = upsert.format(*["%s"] * 4), upsert.format("%(id)s", "%(id)s", "%(n)s", "%(n)s")
+            with connection.cursor() as cursor:
+                cursor.executemany(positional, iter(()))
+                cursor.executemany(positional, (("a", "", n, n) for n in (1, 2, 2)))
+                cursor.executemany(named, [{"id": "a", "n": n} for n in (10, 20)])
+
+        run(write)
+        assert Order.objects.values_list("state", "results").get() == ("5%", 35)
+
     def test_everything_is_one_transaction_with_the_event(self):
         def write(tx):
             make("signal")
