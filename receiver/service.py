@@ -29,6 +29,7 @@ from receiver.commands.errors import describe_fatal_error, log_fatal_error
 from receiver.commands.ignored import warn_of_ignored_settings
 from receiver.consume.run import consume, resolve_subscription
 from receiver.django.config import from_running_django
+from receiver.django.missing_app import warn_of_missing_app
 from receiver.settings import SETTINGS_ERRORS, settings_from_arguments, warn_of_weak_tls
 
 if TYPE_CHECKING:
@@ -115,6 +116,7 @@ class Receiver:
         separate_loops()  # only under gevent: keep our event loop from being visible to other greenlets
         enable_loggers()  # by default, the program's `dictConfig` disables all loggers that exist before it
         warn_of_weak_tls(self._settings.dsn)
+        warn_of_missing_app(self._settings.handler, self._settings.dsn, self._settings.mistakes)
         warn_of_ignored_settings(self._settings.handler)
         self._shutdown, self._monitor, self._is_outcome_unreported = Shutdown(), None, True
         started: asyncio.Future[Monitor] = asyncio.get_running_loop().create_future()

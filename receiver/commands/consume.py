@@ -18,6 +18,7 @@ from receiver.commands.page_servers import make_page_server
 from receiver.commands.run import EXIT_FAILURE, fail, read_settings, run_or_exit
 from receiver.commands.waiting import wait_for_services
 from receiver.consume.run import DRAIN_S, consume, resolve_subscription
+from receiver.django.missing_app import warn_of_missing_app
 from receiver.settings import load_consume_settings, warn_of_weak_tls
 
 if TYPE_CHECKING:
@@ -46,6 +47,7 @@ def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page:
     """Consume until a signal arrives. After a second signal, the exit code is 1."""
     collect_less_often()
     warn_of_weak_tls(settings.dsn)
+    warn_of_missing_app(settings.handler, settings.dsn, settings.mistakes)
 
     async def find_subscription() -> None:
         nonlocal settings

@@ -33,6 +33,7 @@ from receiver.commands.status import survey_receiver
 from receiver.commands.without_orbit import database_has_orbit, settings_have_orbit
 from receiver.consume.run import find_subscription
 from receiver.django.installed import has_embedded_app
+from receiver.django.missing_app import describe_missing_app
 from receiver.embedded.child import EmbeddedFailed
 from receiver.repair.prune.requirements import find_unmet_requirements
 from receiver.settings import SETTINGS_ERRORS, find_wrong_settings, load_consume_settings, load_dsn
@@ -116,6 +117,8 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     for check in check_ignored_settings(settings):
         yield check
     if settings is not None:
+        if missing_app := describe_missing_app(settings.handler, settings.dsn, settings.mistakes):
+            yield Check(CheckState.WARNING, "your function", *missing_app)
         settings, subscription_check = await _check_subscription(settings)
         subscribed = subscription_check.state is not CheckState.FAILED
         yield subscription_check

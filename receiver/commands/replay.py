@@ -37,6 +37,7 @@ from orbit.terminal.progress import progress
 from receiver.commands.inspection import resolve_task_id
 from receiver.commands.run import EXIT_FAILURE, fail, print_stderr, read_subscribed_settings, run_or_exit
 from receiver.consume.run import find_subscription
+from receiver.django.missing_app import warn_of_missing_app
 from receiver.handler.function import is_handler_named
 from receiver.handler.mistakes import MistakeKind
 from receiver.observe import mistakes
@@ -64,6 +65,7 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
         raise click.UsageError("give exactly one of --missing, --since, --task and --all")
     settings = read_subscribed_settings()
     warn_of_weak_tls(settings.dsn)
+    warn_of_missing_app(settings.handler, settings.dsn, settings.mistakes)
     collect_less_often()
     if task_id is not None:
         task_id = run_or_exit(resolve_task_id(task_id))

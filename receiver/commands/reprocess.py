@@ -31,6 +31,7 @@ from orbit.sdk.usercode.exceptions import wants_details
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
 from receiver.commands.run import EXIT_USAGE, fail, print_stderr, read_settings, run_or_exit
+from receiver.django.missing_app import warn_of_missing_app
 from receiver.handler.call import HANDLER_VARIABLE, Handler, load_handler
 from receiver.handler.function import is_handler_named
 from receiver.inbox.outcome import HandlerFailed
@@ -63,9 +64,9 @@ def reprocess(name: str, function: str) -> None:
         # `load_handler` blames RECEIVER_HANDLER in its errors, but here the name came from --handler.
         fail(str(error).replace(HANDLER_VARIABLE, "--handler"), EXIT_USAGE)
     warn_of_weak_tls(settings.dsn)
-    counts = run_or_exit(
-        _reprocess(settings, name, handler, read_settings(load_mistakes), show_traceback=show_traceback)
-    )
+    mistakes = read_settings(load_mistakes)
+    warn_of_missing_app(handler, settings.dsn, mistakes)
+    counts = run_or_exit(_reprocess(settings, name, handler, mistakes, show_traceback=show_traceback))
     write_lines(f"processed={counts.processed} stale={counts.stale} pruned={counts.pruned}")
     if counts.pruned:
         print_stderr(f"results that `receiver prune` has removed, and the function did not get: {counts.pruned}")

@@ -59,6 +59,7 @@ from receiver.commands.waiting import wait_for_services
 from receiver.consume.run import DRAIN_S, consume, retry_while_unavailable
 from receiver.django.config import PROJECT_APP_NAME, is_debug, set_up_django_and_read_variables
 from receiver.django.installed import is_django_app_ready
+from receiver.django.missing_app import warn_of_missing_app
 from receiver.encryption.keys import encrypts_all
 from receiver.handler.call import HANDLER_VARIABLE
 from receiver.outbox.revoked import RevocationReader
@@ -148,6 +149,7 @@ def work(
     drain_s = _drain_timeout_s(drain, waits_for_tasks=waits_for_tasks)
     collect_less_often()  # tunes the garbage collector, now that everything is imported
     warn_of_weak_tls(settings.dsn)
+    warn_of_missing_app(settings.handler, settings.dsn, settings.mistakes)
     warn_of_ignored_settings(app)
     if reason := describe_ambiguous_retention(os.environ, settings.retention):
         _log.warning("retention may not be as meant", reason=reason)

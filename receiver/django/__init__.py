@@ -7,6 +7,7 @@ transaction that stores a task's result (an *event*), and the *App* is our regis
 apps          installs the hooks and checks when Django starts
 lending       makes Django's ORM use the event's transaction inside a handler
 installed     whether and where the project has installed the receiver
+missing_app   warns if Django is set up without this app
 config        the receiver's settings from Django's
 management/   `manage.py receiver` and `manage.py orbit`
 embedded/     the second app, for an Orbit in the project's database

@@ -174,6 +174,11 @@ def has_batches(handler: object) -> bool:
     return any(function is not None and function.batch for by_state in routes for function in by_state.values())
 
 
+def has_functions(router: Router) -> bool:
+    """Whether a router has a function for any result. An App can have nothing but tasks."""
+    return any(any(by_state.values()) for by_state in router._routes.values())  # noqa: SLF001 - hidden from users only
+
+
 def line_of_router(router: Router) -> str:
     """Return the `file:number` at which a router was created."""
     return router._line  # noqa: SLF001 - hidden from users only

@@ -196,3 +196,25 @@ async def test_a_site_without_the_app_or_with_another_database_is_told(dsn, vari
         lines = await process.logged(message("handler mistake"), count=2)
         await process.logged(outcome("applied"))
     assert all(f"{ROOT}/tests/support/django_site/shop/results.py:" in line["reason"] for line in lines)
+
+
+async def test_a_site_without_the_app_is_warned_before_any_result(dsn, variables):
+    variables |= {
+        "DJANGO_SETTINGS_MODULE": f"{SITE}.settings",
+        "SITE_WITHOUT_APP": "1",
+        "ORBIT_RECEIVER_DSN": dsn.render(),
+        "RECEIVER_HANDLER": f"{SITE}.without_app:on_async_result",
+    }
+    remedy = 'INSTALLED_APPS += ["receiver.django"]'
+    async with SiteProcess("doctor", variables=variables, module=None) as process:
+        code, out = await process.ended()
+    assert code == 0, out
+    assert remedy in out, out
+    async with SiteProcess("consume", variables=variables, module=None) as process:
+        (warning,) = await process.logged(message("django app missing"))
+    assert remedy in warning["todo"]
+
+    del variables["SITE_WITHOUT_APP"]
+    async with SiteProcess("doctor", variables=variables, module=None) as process:
+        code, out = await process.ended()
+    assert (code, remedy in out) == (0, False), out
