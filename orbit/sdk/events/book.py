@@ -280,9 +280,12 @@ class Book:
             give_back or not report.gives_back for report in self._unsent.values()
         )
 
-    def has_only_acks(self, *, fewer_than: int) -> bool:
-        """Whether no release is waiting, and fewer ACKs than this."""
-        return len(self._unsent) < fewer_than and all(report.started is None for report in self._unsent.values())
+    def has_only_first_acks(self, *, fewer_than: int) -> bool:
+        """Whether all unsent reports are ACKs of a first attempt, and there are fewer than this."""
+        return len(self._unsent) < fewer_than and all(
+            report.started is None and self._held[report.proof.delivery_id].lease.attempt == 1
+            for report in self._unsent.values()
+        )
 
     def batch(self, size: int, *, give_back: bool, acks: int = 0) -> tuple[Report, ...]:
         """Return the next reports, oldest first: only ACKs or only releases, at most `size`, or else `acks` ACKs.

@@ -120,6 +120,7 @@ class EventConsumer:
         self._bound = False  # whether the subscription is known to belong to the configured queue
         self._groups_acks = isinstance(handler, SetHandler)
         self._ack_group = 1  # so many ACKs do not wait for more
+        self._has_backlog = False  # whether the last event had waited for longer than a group when it was sent
         self._sessions = 0
         self._connected = False
         self._paused = False
@@ -294,15 +295,12 @@ class EventConsumer:
     async def _keep_reporting(self, connection: EventConnection) -> None:
         """Send a report at once if none is under way. Otherwise, the next ones form a batch.
 
-        Nobody waits for the ACKs of a `SetHandler`. So after one, the next go together `GROUP_S` later.
+        Usually nobody waits for the ACKs of a `SetHandler`. So after one, the next go together `GROUP_S` later.
         """
 
         def due() -> bool:
             least = BATCH_MAX if self._under_way else 1
             return self._book.has_batch(give_back=self._may_give_back(), least=least)
-
-        def is_urgent() -> bool:
-            return not (self._book.taking and self._book.has_only_acks(fewer_than=self._ack_group))
 
         group_at = 0.0
         acks = SET_MAX if connection.sets else BATCH_MAX
@@ -311,13 +309,24 @@ class EventConsumer:
             while True:
                 await self._changes.until(due)
                 if lease_clock.now() < group_at:
-                    await self._changes.until(is_urgent, group_at)
-                group_at = 0.0 if is_urgent() else lease_clock.now() + GROUP_S
+                    await self._changes.until(self._is_report_urgent, group_at)
+                group_at = 0.0 if self._is_report_urgent() else lease_clock.now() + GROUP_S
                 await slots.acquire()
                 if batch := self._book.batch(BATCH_MAX, give_back=self._may_give_back(), acks=acks):
                     group.create_task(self._report(connection, batch)).add_done_callback(lambda _: slots.release())
                 else:
                     slots.release()
+
+    def _is_report_urgent(self) -> bool:
+        """Whether a drain or further deliveries may be waiting for the unsent reports."""
+        if not self._book.taking:
+            return True
+        # A consumer that is idle despite a backlog may have reached a limit that it cannot see. For example, the window
+        # can be reduced, or be filled by other consumers or by expired deliveries.
+        if self._has_backlog and not self._book.running:
+            return True
+        # A later attempt can be suspected of killing consumers. Orbit only sends the next suspect after its report.
+        return not self._book.has_only_first_acks(fewer_than=self._ack_group)
 
     def _may_give_back(self) -> bool:
         # Until the platform has confirmed capacity 0, it would deliver returned events again at once.
@@ -370,6 +379,7 @@ class EventConsumer:
             except (InvalidJSON, InvalidValue) as error:
                 self._handling.invalid(self._on_invalid, delivery, error)
                 continue
+            self._has_backlog = (delivery.server_time - event.occurred_at).total_seconds() > GROUP_S
             self._book.take(
                 Lease(
                     proof=delivery.proof,

@@ -5,11 +5,15 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from orbit.protocol.json.values import new_id
 from orbit.sdk import Credentials, EventConsumer, OrbitClient, Secret
 from orbit.sdk.events import consumer as consumers
 from orbit.sdk.events.handling import SetHandler
+from orbit.server.services.events.deliveries import claim
 from tests.support.database.admin import sql
-from tests.support.receiver.fixtures.process import cancelled_task, deliveries, subscribe
+from tests.support.platform.deliveries import end_leases
+from tests.support.processes.waiting import until
+from tests.support.receiver.fixtures.process import cancelled_task, deliveries, subscribe, until_deliveries
 
 
 @asynccontextmanager
@@ -110,3 +114,70 @@ async def test_waiting_acks_never_fill_a_small_window(node, credentials, api, mo
         for count in range(1, 6):
             await cancelled_task(api)
             await consumer.until(lambda counts: counts.acknowledged >= count - window // 32)  # noqa: B023
+
+
+@pytest.mark.parametrize(("budget", "kills"), [(10, 2), pytest.param(2, 1, marks=pytest.mark.long)])
+async def test_acks_of_suspects_do_not_wait(node, credentials, api, platform_dsn, monkeypatch, budget, kills):
+    monkeypatch.setattr(consumers, "GROUP_S", 3600)
+    subscription = await subscribe(api, attempt_budget=budget)
+    for _ in range(4):
+        await cancelled_task(api)
+    for _ in range(kills):
+        await claim(node.platform, subscription, new_id(), 4)
+        await end_leases(platform_dsn, subscription)
+        await until_deliveries(platform_dsn, subscription, lambda rows: all(row["state"] == "PENDING" for row in rows))
+    attempts = []
+
+    async def handle(several, end):
+        attempts.append([delivery.attempt for delivery in several])
+        end(several, None)
+
+    async with consuming(node, credentials, subscription, SetHandler(handle, 500)) as consumer:
+        await consumer.until(lambda counts: counts.acknowledged == 4)
+    assert attempts == [[kills + 1]] * 4
+
+
+async def add_backlog(api, dsn, count):
+    """Add events that have been waiting for years."""
+    tasks = [await cancelled_task(api) for _ in range(count)]
+    update = "UPDATE events SET event = REGEXP_REPLACE(event, %s, %s) WHERE task_id IN %s"
+    await sql(dsn, update, '"occurred_at":"[0-9]{4}', '"occurred_at":"2020', tasks)
+
+
+@pytest.mark.parametrize("limit", ["bytes", "reduced window"])
+async def test_waiting_acks_do_not_stall_a_backlog(node, credentials, api, platform_dsn, monkeypatch, limit):
+    monkeypatch.setattr(consumers, "GROUP_S", 3600)
+    subscription = await subscribe(api)
+    handler = SetHandler(end_well, 500, held_bytes=1 if limit == "bytes" else 1_000_000)
+    async with consuming(node, credentials, subscription, handler) as consumer:
+        consumer.pause()
+        await until(lambda: consumer.connected)
+        await add_backlog(api, platform_dsn, 6)
+        if limit == "bytes":
+            tasks = [row["task_id"] for row in await deliveries(platform_dsn, subscription)]
+            await add_result(platform_dsn, tasks, '"' + "x" * 200_000 + '"')  # two fill a frame
+        else:
+            await sql(platform_dsn, "UPDATE subscriptions SET window_size = 1 WHERE subscription_id = %s", subscription)
+        consumer.resume()
+        await consumer.until(lambda counts: counts.acknowledged == 6)
+
+
+async def test_a_busy_consumer_groups_the_acks_of_a_backlog(node, credentials, api, platform_dsn, monkeypatch):
+    monkeypatch.setattr(consumers, "GROUP_S", 3600)
+    subscription = await subscribe(api)
+    await add_backlog(api, platform_dsn, 3)
+    turns = asyncio.Semaphore(1)
+
+    async def handle(several, end):
+        for delivery in several:
+            await turns.acquire()
+            end([delivery], None)
+
+    async with consuming(node, credentials, subscription, SetHandler(handle, 500)) as consumer:
+        await consumer.until(lambda counts: counts.acknowledged == 1)
+        turns.release()
+        await consumer.until(lambda counts: counts.pending == 1)
+        turns.release()
+        await consumer.until(lambda counts: counts.acknowledged == 3)
+    _, second, third = await deliveries(platform_dsn, subscription)
+    assert second["acked_at"] == third["acked_at"]
