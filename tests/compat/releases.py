@@ -34,6 +34,7 @@ RELEASES = {
     "63de22ce": Stores(platform="0044", receiver=8, window=1000),
     "f4855225": Stores(platform="0047", receiver=12, window=1000),
     "15a7c2ee": Stores(platform="0047", receiver=13, window=1000),
+    "2e6f1b38": Stores(platform="0047", receiver=14, window=1000),
 }
 OLDEST, *_, NEWEST = RELEASES
 FIRST_WITH_APP = "5107209d"
@@ -41,6 +42,7 @@ FIRST_WITH_CELERY = "42c83482"
 FIRST_EMBEDDED = "63de22ce"
 FIRST_WITH_FLOWS = "f4855225"
 FIRST_WITH_ONCE = "15a7c2ee"
+FIRST_WITH_MESSAGES = "2e6f1b38"
 
 SCRIPTS = ("orbit", "orbit-admin", "receiver")
 PROGRAMS = Path(__file__).parent / "programs"

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.compat.embedded import EmbeddedShop
-from tests.compat.releases import FIRST_WITH_ONCE, PROGRAMS, TODAY, for_programs, since
+from tests.compat.releases import FIRST_WITH_MESSAGES, FIRST_WITH_ONCE, PROGRAMS, TODAY, for_programs, since
 from tests.compat.test_open_flows import SECRET, UNFINISHED, UNSTORED, tables_with_the_secret, wait_for_none
 from tests.support.database.revealing import OLD_KEY
 
@@ -25,8 +25,14 @@ FIRST_HALVES = {
     "helped": [": booked"],
     "whole": [": booked"],
     "map": [", item 1: booked", ", item 2: booked"],
+    "checked": [
+        *(": enum", ": mixed", ": unset", ": lost", ": failure"),
+        *(": first_time", ": first_time, key", ": first_time, content"),
+    ],
+    "changed": [": booked"],
 }
-BATCHES = {"plain": list(FIRST_HALVES), SECRET: ["retried", "helped", "whole"]}
+WITH_CONTENT = {"checked", "changed"}
+BATCHES = {"plain": list(FIRST_HALVES), SECRET: ["retried", "helped", "whole", "checked"]}
 FAILED = "SELECT task_id FROM orbit_tasks WHERE state IN ('FAILED', 'NEEDS_REVIEW') ORDER BY task_id"
 OPEN = "SELECT COUNT(*) FROM orbit_tasks WHERE state NOT IN ('SUCCEEDED', 'FAILED', 'CANCELLED', 'NEEDS_REVIEW')"
 
@@ -37,6 +43,13 @@ pytestmark = pytest.mark.parametrize("release", for_programs(since(FIRST_WITH_ON
 def orms(request):
     """A Django project can use both, which saves a second pair of workers."""
     return request.param
+
+
+@pytest.fixture
+def batches(release):
+    """The kinds of imports that the release can run, for each batch."""
+    too_new = () if release.root.name in since(FIRST_WITH_MESSAGES) else WITH_CONTENT
+    return {batch: [kind for kind in kinds if kind not in too_new] for batch, kinds in BATCHES.items()}
 
 
 @pytest.fixture
@@ -51,38 +64,40 @@ def working(shop, tree, queues, **variables):
     return shop.running(tree, "work", "--threads", "-c", "8", "-Q", queues, "-l", "warning", **variables)
 
 
-def imports(orms):
+def imports(orms, batches):
     """Return each import's name and kind."""
     return [
-        (f"{batch}, {orm}, {kind}", kind) for batch in BATCHES for orm in orms.split(",") for kind in BATCHES[batch]
+        (f"{batch}, {orm}, {kind}", kind) for batch in batches for orm in orms.split(",") for kind in batches[batch]
     ]
 
 
-def first_rows(orms, tree):
-    return [(name + end, tree.root.name) for name, kind in imports(orms) for end in FIRST_HALVES[kind]]
+def first_rows(orms, batches, tree):
+    return [(name + end, tree.root.name) for name, kind in imports(orms, batches) for end in FIRST_HALVES[kind]]
 
 
-def leave_half_done(shop, orms, tree):
-    for batch, kinds in BATCHES.items():
+def leave_half_done(shop, orms, batches, tree):
+    for batch, kinds in batches.items():
         tree.run(shop.environ | {"RECEIVER_ENCRYPT_ALL": str(int(batch == SECRET))}, PROGRAM, batch, orms, *kinds)
     with working(shop, tree, "first", SHOP_STOPS_HALFWAY="1"):
-        shop.wait_for("SELECT COUNT(*) FROM runs", ((len(first_rows(orms, tree)),),))
-    assert sorted(shop.sql("SELECT name, version FROM runs")) == sorted(first_rows(orms, tree))
+        shop.wait_for("SELECT COUNT(*) FROM runs", ((len(first_rows(orms, batches, tree)),),))
+    assert sorted(shop.sql("SELECT name, version FROM runs")) == sorted(first_rows(orms, batches, tree))
 
 
-def finish(shop, orms, tree):
+def finish(shop, orms, batches, tree):
     """The failed tasks are the maps. An operator's retry is a new task, so they stay failed."""
     failed = shop.sql(FAILED)
     assert len(failed) == len(orms.split(","))
     shop.run(tree, "orbit", "task", "retry", *(task_id for (task_id,) in failed))
     with working(shop, tree, "first,second"):
         wait_for_none(shop, OPEN, UNFINISHED, UNSTORED)
-    assert shop.sql(FAILED) == failed
+    conflicts = [name for name, kind in imports(orms, batches) if kind == "changed"]
+    assert set(shop.sql(FAILED)) >= set(failed)
+    assert len(shop.sql(FAILED)) == len(failed) + len(conflicts)
 
 
-def assert_each_step_ran_once(shop, orms, first, second):
-    last_rows = [(f"{name}: wrong are []", second.root.name) for name, _ in imports(orms)]
-    assert sorted(shop.sql("SELECT name, version FROM runs")) == sorted(first_rows(orms, first) + last_rows)
+def assert_each_step_ran_once(shop, orms, batches, first, second):
+    last_rows = [(f"{name}: wrong are []", second.root.name) for name, _ in imports(orms, batches)]
+    assert sorted(shop.sql("SELECT name, version FROM runs")) == sorted(first_rows(orms, batches, first) + last_rows)
     assert tables_with_the_secret(shop) == ["runs"]
 
 
@@ -91,18 +106,20 @@ def forms_of_values(shop):
     return {value[0] for value in values if isinstance(value, list)}
 
 
-def test_todays_worker_finishes_the_releases_open_imports(release, orms, shop):
-    leave_half_done(shop, orms, release)
+def test_todays_worker_finishes_the_releases_open_imports(release, orms, batches, shop):
+    leave_half_done(shop, orms, batches, release)
     assert forms_of_values(shop) >= {"dict", "list", "tuple", "json", "encrypted"}
+    if "checked" in batches["plain"]:
+        assert forms_of_values(shop) >= {"enum", "unset", "lost"}
     shop.migrate(TODAY)
-    finish(shop, orms, TODAY)
-    assert_each_step_ran_once(shop, orms, release, TODAY)
+    finish(shop, orms, batches, TODAY)
+    assert_each_step_ran_once(shop, orms, batches, release, TODAY)
 
 
 @pytest.mark.long
-def test_the_releases_worker_finishes_todays_open_imports(release, orms, shop):
+def test_the_releases_worker_finishes_todays_open_imports(release, orms, batches, shop):
     """This happens in a rolling deploy, and after a rollback."""
     shop.migrate(TODAY)
-    leave_half_done(shop, orms, TODAY)
-    finish(shop, orms, release)
-    assert_each_step_ran_once(shop, orms, TODAY, release)
+    leave_half_done(shop, orms, batches, TODAY)
+    finish(shop, orms, batches, release)
+    assert_each_step_ran_once(shop, orms, batches, TODAY, release)

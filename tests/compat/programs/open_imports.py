@@ -2,7 +2,7 @@
 
 A worker with SHOP_STOPS_HALFWAY leaves each import half done: it waits for a deploy, or retries in the queue "second".
 Each call of a step notes its name, and an import's last row lists the values that have not come back as they should.
-`BATCH ORM,ORM KIND...` sends imports.
+`BATCH ORM,ORM KIND...` sends imports. The kinds "checked" and "changed" need 0.9.0.
 """
 
 import enum
@@ -11,15 +11,17 @@ import os
 import sys
 import time as clock
 from collections import Counter
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
+from typing import Any
 from uuid import UUID
 
 from celery import Celery, Task
 from kombu import Queue
-from pydantic import BaseModel
+from pydantic import BaseModel, SecretStr
 from sqlalchemy import NullPool, create_engine, text
 from sqlalchemy.orm import sessionmaker
 
@@ -58,8 +60,18 @@ class Invoice(BaseModel):
     lines: list[Line]
 
 
+class Patch(BaseModel):
+    price: int = 0
+    stock: int = 0
+
+
+class Login(BaseModel):
+    password: SecretStr
+
+
 LINE = Line(date(2026, 12, 31), Decimal("9.90"))
 INVOICE = Invoice(order=ORDER, lines=[LINE])
+CONTENT = [{"order": ORDER, "at": NOON, "价格": Decimal("9.90")}]
 
 
 def note(name, session=None):
@@ -86,6 +98,18 @@ def save_lines(name, value, session=None) -> list[Line]:
 
 
 def save_invoice(name, value, session=None) -> Invoice:
+    return save(name, value, session)
+
+
+def save_mixed(name, value, session=None) -> tuple[Line, Any]:
+    return save(name, value, session)
+
+
+def save_patch(name, value, session=None) -> Patch:
+    return save(name, value, session)
+
+
+def save_login(name, value, session=None) -> Login:
     return save(name, value, session)
 
 
@@ -209,6 +233,71 @@ def item(name, orm, number):
         if STOPS_HALFWAY:
             raise LookupError("no such price")
         finish(name, orm, [] if line == LINE else ["booked"])
+
+
+@contextmanager
+def transaction(orm):
+    """Yield the session of a new transaction, or None for Django."""
+    if orm == "sqlalchemy":
+        with Session.begin() as session:
+            yield session
+        return
+    from django.db.transaction import atomic
+
+    with atomic():
+        yield None
+
+
+def note_first_time(name, orm, **options):
+    with transaction(orm) as session:
+        arguments = () if session is None else (session,)
+        if receiver.first_time(*arguments, **options):
+            note(name, session)
+
+
+def record_failure(name, session=None):
+    note(f"{name}: failure", session)
+
+
+@app.task(name="shop.checked", bind=True)
+def checked(self, name, orm):
+    """Leaves each kind of receipt, note and value that 0.9.0 has added."""
+
+    def step(key, function, value):
+        return once_with(orm, function, key=key, content=CONTENT)(f"{name}: {key}", value)
+
+    mixed = (LINE, {7: Decimal("9.90")})
+    is_right = {
+        "enum": step("enum", save, Region.EAST) is Region.EAST,
+        "mixed": repr(step("mixed", save_mixed, mixed)) == repr(mixed),
+        "unset": step("unset", save_patch, Patch(price=7)).model_dump(exclude_unset=True) == {"price": 7},
+    }
+    try:
+        step("lost", save_login, Login(password="only for tests"))
+        is_right["lost"] = STOPS_HALFWAY
+    except RuntimeError as error:
+        is_right["lost"] = "is a secret" in str(error)
+    note_first_time(f"{name}: first_time", orm)
+    note_first_time(f"{name}: first_time, key", orm, key=("价格", 7))
+    note_first_time(f"{name}: first_time, content", orm, key=8, content=CONTENT)
+    try:
+        raise LookupError("no such price")
+    except LookupError:
+        once_with(orm, record_failure)(name)  # it has no key, but gets a receipt of its own
+    retry_elsewhere(self)
+    finish(name, orm, [key for key, right in is_right.items() if not right])
+
+
+@app.task(name="shop.changed", bind=True)
+def changed(self, name, orm):
+    """Its second attempt has other content, and must fail. After that, only a plain transaction can commit."""
+    try:
+        once_with(orm, book, key=1, content=CONTENT if STOPS_HALFWAY else "other rows")(name)
+    except RuntimeError as error:
+        with transaction(orm) as session:
+            note(f"{name}: wrong are {[] if 'other content' in str(error) else ['error']}", session)
+        raise
+    retry_elsewhere(self)
 
 
 def send(kind, name, orm):
