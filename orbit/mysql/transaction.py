@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
@@ -66,10 +66,12 @@ class Precondition(NamedTuple):
     """A query that decides whether a transaction may commit.
 
     `objection` gets its rows, or None if one of its tables is missing. It returns why the transaction may not, or None.
+    If the query fails, `on_error` is called first. Either may raise an exception of its own.
     """
 
     query: BoundStatement
     objection: Callable[[list[tuple[Any, ...]] | None], str | None]
+    on_error: Callable[[DatabaseError], None] | None = None
 
 
 class Transaction:
@@ -90,7 +92,7 @@ class Transaction:
         self.time_zone = time_zone
         self._as_application = False
         self.ran_application = False
-        """Whether it has run a user's statement, which can leave what no ROLLBACK removes, such as a named lock."""
+        """Whether it had the application's settings. No ROLLBACK removes these, nor a user's named lock."""
         self._began = False
         self._sending = False
         self._ended = False
@@ -121,14 +123,14 @@ class Transaction:
         Raises DuplicateKey (only with report_duplicate), StatementFailed, and TypeError for wrong parameters. A
         cancellation closes the connection, and the server rolls back.
         """
-        result = await self._send(statement, parameters, report_duplicate=report_duplicate)
+        (result,) = await self._run([(statement, parameters)], report_duplicate=report_duplicate)
         return Done(result.affected_rows)
 
     async def fetch(
         self, statement: Source, parameters: Mapping[str, Parameter] = _NO_PARAMETERS
     ) -> list[tuple[Any, ...]]:
         """Run a query and return all its rows. Raises the same exceptions as `execute`."""
-        result = await self._send(statement, parameters, report_duplicate=False)
+        (result,) = await self._run([(statement, parameters)])
         return list(result.rows or ())
 
     async def fetch_whole(
@@ -155,20 +157,22 @@ class Transaction:
         rows = await self.fetch(statement, parameters)
         if not self._autocommit:
             self._began = False
-            await self._exchange(b"ROLLBACK")
+            await self._send(b"ROLLBACK")
         self.rolled_back = self._ended = True
         return rows
 
-    async def together(self, *asked: BoundStatement, report_duplicate: bool = False) -> list[Answer]:
+    async def together(
+        self, *asked: BoundStatement, report_duplicate: bool = False, then_application: bool = False
+    ) -> list[Answer]:
         """Run several statements in order: as one text in one round trip where possible, else one after the other.
 
         Use this for statements that do not need each other's answers. If one fails, the next ones do not run. Raises
         the exceptions of `execute`. `report_duplicate` only applies to the first statement. The time limit is that of
         one statement. A cancellation closes the connection.
+
+        `then_application` saves a round trip if `run_as_application` comes next, by switching to its settings now.
         """
-        self._refuse_if_over()
-        await self._set_back()
-        results = await self._exchange(*(self._sql(*one) for one in asked), report_duplicate=report_duplicate)
+        results = await self._run(asked, report_duplicate=report_duplicate, then_application=then_application)
         return [Answer(list(result.rows or ()), result.affected_rows) for result in results]
 
     async def application(self) -> Application:
@@ -197,11 +201,11 @@ class Transaction:
         """
         self._refuse_if_over()
         if not self._as_application:
-            application = await self.application()
-            self._as_application = self.ran_application = True
-            await self._exchange(application.set_statement(self.time_zone).encode())
+            await self._run([], then_application=True)
         self._sending = True
         try:
+            if b";" in sql:  # however the server reads its quotes, only such a text can hide a COMMIT
+                await self._connection.forbid_several()
             result = await self._connection.send(sql)
         except BaseException as error:
             self._sending = False
@@ -222,11 +226,11 @@ class Transaction:
             self._doomed_by(error, report_duplicate=False)
         else:
             # An error packet does not say whether the transaction is still open. The next OK packet does.
-            await self._exchange(b"DO 0")
+            await self._send(b"DO 0")
 
     async def _set_back(self) -> None:
         if self._as_application:
-            await self._exchange(SET_BACK.encode())
+            await self._send(SET_BACK.encode())
             self._as_application = False
 
     async def fetch_one(
@@ -245,6 +249,11 @@ class Transaction:
         locks until the transaction ends, so nobody can drop or truncate its tables in between.
         """
         self._precondition = precondition
+
+    async def check_precondition(self) -> None:
+        """Send the query of `require` now, unless a statement has taken it along. Raises like `execute`."""
+        if self._precondition is not None:
+            await self._run([])
 
     def before_commit(self, action: Callable[[], Awaitable[None]]) -> None:
         """Run `action` in this transaction after its work has returned. If it fails, the work fails."""
@@ -280,16 +289,51 @@ class Transaction:
             self._connection.drop()
             self._doom(StatementFailed(None, Kind.DEFECT, "the work ended before its statement did"))
 
-    async def _send(self, statement: Source, parameters: Mapping[str, Parameter], *, report_duplicate: bool) -> Result:
+    async def _run(
+        self, statements: Sequence[BoundStatement], *, report_duplicate: bool = False, then_application: bool = False
+    ) -> list[Result]:
+        """Run statements with our settings. Changes of the settings, and the precondition, share their round trip."""
         self._refuse_if_over()
-        await self._set_back()
-        return (await self._exchange(self._sql(statement, parameters), report_duplicate=report_duplicate))[0]
-
-    async def _exchange(self, *texts: bytes, report_duplicate: bool = False) -> list[Result]:
-        self._refuse_if_over()
+        switch = [(await self.application()).set_statement(self.time_zone).encode()] if then_application else []
         precondition, self._precondition = self._precondition, None
-        ahead = () if precondition is None else (self._sql(*precondition.query),)
-        texts = (*ahead, *texts)
+        query = [] if precondition is None else [self._sql(*precondition.query)]
+        texts = [self._sql(*statement) for statement in statements]
+        set_back = await self._prepare_session([*query, *texts])
+        first = len(set_back) + len(query)
+        results, failure = await self._exchange(
+            [*set_back, *query, *texts, *switch], report_duplicate_at=first if report_duplicate else None
+        )
+        self._as_application = then_application and failure is None
+        self.ran_application |= self._as_application
+        if precondition is not None and isinstance(failure, Exception | None):
+            self._hear(precondition, results[len(set_back) :])
+        if failure is not None:
+            raise failure
+        return results[first : first + len(texts)]
+
+    async def _prepare_session(self, texts: list[bytes]) -> list[bytes]:
+        """Ensure that the literals in our texts will be read as they are meant. Return what must be sent ahead."""
+        # Without a backslash, a literal ends at the same place in every SQL mode. So it does not matter if a proxy or
+        # a server splits the whole text before SET_BACK has taken effect.
+        if self._as_application and not any(b"\\" in text for text in texts):
+            return [SET_BACK.encode()]
+        await self._set_back()
+        if not self._connection.lost and not self._connection.doubles_quotes:
+            # In another mode, the literals would allow SQL injection.
+            raise self._doom(StatementFailed(None, Kind.DEFECT, "the session lost NO_BACKSLASH_ESCAPES"))
+        return []
+
+    async def _send(self, text: bytes) -> None:
+        """Run a fixed text that means the same with any settings."""
+        _, failure = await self._exchange([text])
+        if failure is not None:
+            raise failure
+
+    async def _exchange(
+        self, texts: list[bytes], *, report_duplicate_at: int | None = None
+    ) -> tuple[list[Result], BaseException | None]:
+        """Return the results up to the first failure, and that failure, which the caller must raise."""
+        self._refuse_if_over()
         self.statements += len(texts)
         connection = self._connection
         results: list[Result] = []
@@ -297,8 +341,6 @@ class Transaction:
         self._sending = True
         try:
             async with asyncio.timeout(self._times.statement_s):
-                if self._as_application:
-                    await connection.forbid_several()  # a user's text must not be able to hide a COMMIT
                 joined = len(texts) > 1 and sum(map(len, texts)) <= _JOINED_BYTES and await connection.allow_several()
                 for number, sql in enumerate(texts, 1):
                     if joined and results:
@@ -309,20 +351,18 @@ class Transaction:
                     results.append(result)
         except DatabaseError:
             raise
-        except BaseException as caught:  # noqa: BLE001 - converted and raised below, outside, so that it is not the context
+        except BaseException as caught:  # noqa: BLE001 - converted below, outside, so that it is not the context
             error = caught
         finally:
             self._sending = False
-        report_duplicate = report_duplicate and len(results) == len(ahead)
-        failure = None if error is None else self._doomed_by(error, report_duplicate=report_duplicate)
-        if precondition is not None and isinstance(failure, Exception | None):
-            self._hear(precondition, results)
-        if failure is not None:
-            raise failure
-        return results[len(ahead) :]
+        if error is None:
+            return results, None
+        return results, self._doomed_by(error, report_duplicate=len(results) == report_duplicate_at)
 
     def _hear(self, precondition: Precondition, results: list[Result]) -> None:
         """Raise the objection, if there is one. It goes before the error of a later statement, which it may explain."""
+        if not results and self.failure is not None and precondition.on_error is not None:
+            precondition.on_error(self.failure)
         if results:
             reason = precondition.objection(list(results[0].rows or ()))
         elif self.failure is not None and self.failure.errno == NO_SUCH_TABLE:
@@ -347,9 +387,6 @@ class Transaction:
             raise StatementFailed(self.failure.errno, self.failure.kind, "an earlier statement failed")
 
     def _sql(self, statement: Source, parameters: Mapping[str, Parameter]) -> bytes:
-        if not self._connection.lost and not self._connection.doubles_quotes:
-            # In another mode, the literals would allow SQL injection.
-            raise self._doom(StatementFailed(None, Kind.DEFECT, "the session lost NO_BACKSLASH_ESCAPES"))
         reason: str | None = None
         try:
             sql = statement_of(statement).sql(parameters, oceanbase=self.is_oceanbase)

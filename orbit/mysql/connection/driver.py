@@ -133,8 +133,10 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
     """Known once the connection has been prepared for a user's statements."""
     identity: tuple[int, str] | None = None
     """Known once `Transaction.identity` has asked for it."""
-    _several: bool | None = None
-    """Whether a text can have several statements. None until that is first wanted or forbidden."""
+    _several = False
+    """Whether a text can have several statements now."""
+    _supports_several: bool | None = None
+    """Whether such texts reach the server. None until one is first wanted."""
 
     def __init__(self, *, password: str = "", **options: Any) -> None:
         # The driver encodes the password as latin-1 in every kind of login. This makes it send the bytes of UTF-8.
@@ -174,30 +176,34 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
 
     async def allow_several(self) -> bool:
         """Allow several statements in one text if possible, and return whether it is. A cancellation closes."""
-        if self._several is None:
-            self._several = False
-            try:
-                await self._set_option(_SEVERAL_ON)
-                self._several = True
-                # MySQL Router with connection sharing accepts the option, and refuses such texts.
-                if (await self.send(b"DO 0;DO 0")).has_next:
-                    await self.next_answer()
-                    return True
-            except Error:
-                if self.lost:
-                    raise
-            await self.forbid_several()
+        if self._supports_several is None:
+            self._supports_several = await self._try_several()
+        elif self._supports_several and not self._several:
+            await self._set_option(_SEVERAL_ON)
         return self._several
 
+    async def _try_several(self) -> bool:
+        try:
+            await self._set_option(_SEVERAL_ON)
+            # MySQL Router with connection sharing accepts the option, and refuses such texts.
+            if (await self.send(b"DO 0;DO 0")).has_next:
+                await self.next_answer()
+                return True
+        except Error:
+            if self.lost:
+                raise
+        await self.forbid_several()
+        return False
+
     async def forbid_several(self) -> None:
-        """Make the server refuse a second statement in a text, for good. A cancellation closes the connection."""
+        """Make the server refuse a second statement in a text, until `allow_several`. A cancellation closes."""
         if self._several:
             await self._set_option(_SEVERAL_OFF)
-        self._several = False
 
     async def _set_option(self, option: bytes) -> None:
         await self._execute_command(COMMAND.COM_SET_OPTION, option)
         await self.read_data()
+        self._several = option == _SEVERAL_ON
 
     @property
     def connection_id(self) -> int:

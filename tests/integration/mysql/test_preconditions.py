@@ -66,3 +66,14 @@ async def test_the_query_keeps_its_table_from_being_dropped(bench, lane):
         )
 
     assert await lane.run(work, budget_s=PATIENCE_S) == [("TRANSACTION",)]
+
+
+async def test_an_objection_leaves_no_settings_of_the_application(bench, lane):
+    async def work(transaction):
+        await transaction.together((INSERT, {"id": "a"}), then_application=True)
+
+    await lane.read(lambda tx: tx.application(), budget_s=PATIENCE_S)
+    await bench.sql("DELETE FROM permit")
+    with pytest.raises(NotCommitted, match="no permit"):
+        await lane.run(work, budget_s=PATIENCE_S)
+    assert await lane.read(lambda tx: tx.fetch(Statement("SELECT 'a' = 'A'")), budget_s=PATIENCE_S) == [(0,)]

@@ -125,3 +125,14 @@ async def test_the_server_refuses_a_second_statement_of_a_user_also_after_joined
 
     await bench.lane().read(work, budget_s=PATIENCE_S)
     assert await bench.ids() == []
+
+
+@pytest.mark.parametrize("text", ["it's", "\\", "\\'; COMMIT; -- "])
+async def test_our_literals_stay_text_after_a_statement_of_a_user(bench: LaneBench, text: str) -> None:
+    async def work(transaction: Transaction) -> list:
+        await transaction.together((INSERT, {"id": "a"}), then_application=True)
+        theirs = await transaction.run_as_application(rb"SELECT '\n'")
+        return [*theirs.rows, *await transaction.fetch(Statement("SELECT %s, 'a' = 'A'", ("text",)), {"text": text})]
+
+    assert await bench.lane().read(work, budget_s=PATIENCE_S) == [("\n",), (text, 0)]
+    assert await bench.ids() == []
