@@ -123,6 +123,8 @@ class ConsumeSettings(Settings):
     """`package.module:name` of the handler, or UNNAMED_HANDLER. It is empty without a handler."""
     auto_replay: bool | None = None
     """RECEIVER_AUTO_REPLAY, or None if it is not set. `replays_automatically` applies the default."""
+    batch_size: int | None = None
+    """The most results in a transaction, or None if the user has set no limit."""
     chosen_retention: Retention | Literal["off"] | None = None
     """What the user has set, or None. `retention` applies the default."""
     chosen_message_retention: timedelta | Literal["off"] | None = None
@@ -229,6 +231,7 @@ def load_consume_settings(variables: Mapping[str, str]) -> ConsumeSettings:
         handler=(handler := _load_handler(variables)),
         handler_name=_find_handler_name(handler, variables),
         auto_replay=_load_auto_replay(variables),
+        batch_size=load_batch_size(variables),
         mistakes=load_mistakes(variables),
         max_connections=(limit := load_max_connections(variables)),
         allowance=_make_allowance(limit, embedded=settings.embedded),
@@ -269,6 +272,7 @@ def settings_from_arguments(
             handler=handler,
             handler_name=_find_handler_name(handler, variables),
             auto_replay=_load_auto_replay(variables),
+            batch_size=load_batch_size(variables),
             mistakes=load_mistakes(variables),
             max_connections=(
                 limit := load_max_connections(variables)
@@ -324,6 +328,7 @@ def find_wrong_settings(variables: Mapping[str, str]) -> dict[str, str]:
         _load_handler,
         wants_details,
         _load_auto_replay,
+        load_batch_size,
         load_mistakes,
         load_max_connections,
         _load_retention,
@@ -346,6 +351,7 @@ def check_optional_settings(variables: Mapping[str, str]) -> None:
         _load_subscription_id,
         wants_details,
         _load_auto_replay,
+        load_batch_size,
         load_mistakes,
         load_max_connections,
         _load_retention,
@@ -409,6 +415,17 @@ def _find_handler_name(handler: OnResult | None, variables: Mapping[str, str]) -
 
 def _load_auto_replay(variables: Mapping[str, str]) -> bool | None:
     return _load_flag(variables, "RECEIVER_AUTO_REPLAY")
+
+
+def load_batch_size(variables: Mapping[str, str]) -> int | None:
+    """Read RECEIVER_BATCH_SIZE, or return None if it is not set."""
+    name = "RECEIVER_BATCH_SIZE"
+    text = Environment(variables).optional(name)
+    if text is None:
+        return None
+    if not text.isdecimal() or len(text) > 6 or int(text) == 0:
+        raise SettingsError(name, "must be a whole number from 1 to 999999")
+    return int(text)
 
 
 def _load_retention(variables: Mapping[str, str]) -> Retention | Literal["off"] | None:

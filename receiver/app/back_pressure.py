@@ -5,8 +5,8 @@ task's function, its *body*, in the transaction that stores that result. Handing
 so the backlog would pile up at the receiver.
 
 So a task keeps its worker slot, and its report to Orbit waits, while the receiver of this process has two *rounds* of
-work: one that runs, and one that is ready. In a round, each of the receiver's transactions runs one slow body, or a
-batch of short ones that together take `GROUP_TARGET_S` (0.25 s), the time that the receiver aims at for a transaction.
+work: one that runs, and one that is ready. In a round, each of the receiver's connections runs one slow body, or short
+ones that together take `GROUP_TARGET_S` (0.25 s).
 So a body counts with its mean duration, but at most with that time.
 
 For example, with 4 transactions the limit is 2 * 4 * 0.25 s = 2 s. That is 200 bodies of 10 ms, or 8 slow ones.
@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.celery_names import CARRIERS, TASK_LABEL
 from receiver.app.exactly_once import awaits_body
-from receiver.inbox.calls import GROUP_TARGET_S
+from receiver.inbox.sizing import GROUP_TARGET_S
 
 if TYPE_CHECKING:
     from collections.abc import Callable

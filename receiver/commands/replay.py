@@ -117,7 +117,7 @@ async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], 
         subscription = await find_subscription(client, settings)
         await _check_database(client, lane, settings, subscription, dry_run=dry_run)
         fence = Fence(settings)  # detects a restore of the database, and pauses the storing
-        admission = Admission(settings, fence.check, fence.check_server)  # the checks in each storing transaction
+        admission = Admission(settings, fence.require, fence.check_server)
         await admission.prepare(lane, subscription, subscription.binding or None)
         if not dry_run:
             await _warn_of_dangers(lane, settings, subscription, selections[0].source)

@@ -41,7 +41,7 @@ from receiver.repair import RepairRefused
 from receiver.repair.reprocess.index import SubjectIndex
 from receiver.repair.reprocess.run import BUDGET_S, Position, ReprocessRun
 from receiver.repair.verify.reading import TableReader
-from receiver.settings import load_mistakes, load_settings, warn_of_weak_tls
+from receiver.settings import load_batch_size, load_mistakes, load_settings, warn_of_weak_tls
 from receiver.setup.startup import check_essentials
 
 if TYPE_CHECKING:
@@ -64,9 +64,9 @@ def reprocess(name: str, function: str) -> None:
         # `load_handler` blames RECEIVER_HANDLER in its errors, but here the name came from --handler.
         fail(str(error).replace(HANDLER_VARIABLE, "--handler"), EXIT_USAGE)
     warn_of_weak_tls(settings.dsn)
-    mistakes = read_settings(load_mistakes)
+    mistakes, batch_size = read_settings(load_mistakes), read_settings(load_batch_size)
     warn_of_missing_app(handler, settings.dsn, mistakes)
-    counts = run_or_exit(_reprocess(settings, name, handler, mistakes, show_traceback=show_traceback))
+    counts = run_or_exit(_reprocess(settings, name, handler, mistakes, batch_size, show_traceback=show_traceback))
     write_lines(f"processed={counts.processed} stale={counts.stale} pruned={counts.pruned}")
     if counts.pruned:
         print_stderr(f"results that `receiver prune` has removed, and the function did not get: {counts.pruned}")
@@ -82,7 +82,13 @@ def reprocess(name: str, function: str) -> None:
 
 
 async def _reprocess(
-    settings: Settings, name: str, function: OnResult, mistakes: Mistakes, *, show_traceback: bool
+    settings: Settings,
+    name: str,
+    function: OnResult,
+    mistakes: Mistakes,
+    batch_size: int | None,
+    *,
+    show_traceback: bool,
 ) -> Position:
     """Run the function over the events. Return the final position, which also has the counts.
 
@@ -111,7 +117,7 @@ async def _reprocess(
                 # tasks that the function submits, so that they differ from those of the receiver and of other runs.
                 handler = Handler(function, mistakes, f"reprocess {settings.consumer_name} {name}")
                 return await _run_to_completion(
-                    ReprocessRun(lane, index, settings.scope, name, handler), index, row_count
+                    ReprocessRun(lane, index, settings.scope, name, handler, batch_size=batch_size), index, row_count
                 )
     except HandlerFailed as failure:
         if show_traceback and failure.error is not None:

@@ -145,7 +145,7 @@ async def consume(
     # When a restore begins, the receiver pauses. It exits instead if an embedded Orbit's tables are restored too.
     fence = Fence(settings, halt_after_restore if settings.embedded else None)
     # The fence looks for a restore at the end of each transaction that stores events, and on each new connection.
-    admission = Admission(settings, check_fence=fence.check, check_server=fence.check_server)
+    admission = Admission(settings, require_fence=fence.require, check_server=fence.check_server)
     # The lanes share `hosts`, so that they agree on the database's primary server, and run the same checks on it.
     # With an embedded Orbit, `guard` also makes transactions begin by reading the fence.
     hosts = Hosts(dsn.hosts, admit=admission.admit_connection, guard=fence.guard)
@@ -166,6 +166,7 @@ async def consume(
         queue = InboxQueue(
             store,
             concurrency,
+            batch_size=settings.batch_size,
             draining=shutdown.drain,
             find_discarded=quarantine.discarded_among,
             observer=_apply_back_pressure(settings.handler, concurrency),

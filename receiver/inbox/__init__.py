@@ -7,6 +7,7 @@ store             the transaction, and what a duplicate key (error 1062) means i
 statements        its SQL
 calls             the calls of the handler in it
 queue             forms groups of events, and repeats their transactions, also after an unconfirmed COMMIT
+sizing            no I/O: how many events share a transaction
 decision          no I/O: what becomes of an event after a try
 health            whether the database works, and which COMMITs got no answer
 outcome, record   no I/O: the possible outcomes, and the rows of an event

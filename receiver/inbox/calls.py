@@ -1,9 +1,9 @@
 """Runs the calls of the user's handler in one transaction of the inbox, and enforces their time limit.
 
 The inbox stores each task's result (an *event*), and calls the user's *handler* for it in the same transaction.
-`HandlerCalls` times the calls for a group, which is the batch of events that share the transaction. `GroupSizer`
-chooses the size of later groups from those times. The handler itself is behind `Dispatcher`. An event's *type* is the
-name of its task, which is in the field `event.handler`, and has nothing to do with the user's handler.
+`HandlerCalls` times the calls for a group, which is the batch of events that share the transaction. The handler itself
+is behind `Dispatcher`. An event's *type* is the name of its task, which is in the field `event.handler`, and has
+nothing to do with the user's handler.
 A *lane* is a MySQL connection that runs transactions.
 
 After a call was stuck, as on a locked row, the events behind it may be stuck too. So the module `queue` first gives
@@ -31,7 +31,6 @@ from orbit.mysql.errors import BUDGET_SPENT, LOCK_WAIT_TIMEOUT, CommitUnconfirme
 from orbit.mysql.statement import Statement
 from orbit.runtime.exceptions import line_of
 from orbit.runtime.logs import get_logger
-from receiver.inbox.decision import LARGEST_GROUP
 from receiver.inbox.outcome import HandlerFailed
 
 if TYPE_CHECKING:
@@ -44,23 +43,13 @@ T = TypeVar("T")
 
 MIN_HANDLER_TIME_S: Final = 4.0
 """A timeout only counts as the handler's failure if the call had at least this many seconds."""
-GROUP_TARGET_S: Final = 0.25
 GROUP_LIMIT_S: Final = 1.0
-"""The handler should need GROUP_TARGET_S for a whole group, and is interrupted after GROUP_LIMIT_S. The limit is short,
-because other transactions wait only 2 s for the rows that the handler has locked."""
-MAX_CALLS: Final = 64
-"""The most calls of the handler in one transaction. A handler waits for the answer to each statement, so several small
-groups at once are faster: MySQL works for one group while the handler runs for another."""
-SHORT_TRY_S: Final = 0.05
-"""The least time for an event in a short try. Our timer enforces it, because MySQL's lock timeout is at least 1 s."""
+"""The calls for a group are interrupted after this time, because other transactions wait only 2 s for their rows."""
 COMMIT_RESERVE_S: Final = 0.25
 """The end of the transaction's time that is kept for the COMMIT, and that the handler may not use."""
 KILL_TIMEOUT_S: Final = 2.0
 IDLE_SESSION_S: Final = 2
 """If a session was idle for so long while its client waited for an answer, the network has lost something."""
-
-_MAX_TYPES: Final = 10_000
-"""Anybody who submits a task chooses its type, so the times by type need a bound."""
 
 _UPTIME: Final = Statement("SHOW GLOBAL STATUS LIKE 'Uptime'")
 _SESSIONS: Final = Statement("SHOW PROCESSLIST")
@@ -92,13 +81,19 @@ class NeedsSavepoint(Exception):
     """
 
 
+class Function(Protocol):
+    """A user's function. With `batch`, one call takes all of its events in a group."""
+
+    batch: bool
+
+
 class Dispatcher(Protocol):
     """Passes events to the user's functions, within the transaction that stores them.
 
     `receiver.handler.call.Handler` implements this. A parameter or attribute named `on_result` holds one.
     """
 
-    def function_for(self, event: Event) -> object:
+    def function_for(self, event: Event) -> Function | None:
         """Return the function for an event, without calling it. Raises HandlerFailed for an unknown type of task."""
 
     def split(self, events: Sequence[Event]) -> Sequence[Sequence[Event]]:
@@ -126,6 +121,14 @@ class Dispatcher(Protocol):
         """
 
 
+def function_of(on_result: Dispatcher | None, event: Event) -> Function | None:
+    """Return the function for an event, or None if it needs no call or its type is unknown."""
+    try:
+        return None if on_result is None else on_result.function_for(event)
+    except HandlerFailed:
+        return None
+
+
 def unknown_type_failure(on_result: Dispatcher | None, event: Event) -> HandlerFailed | None:
     """Return the failure of an event whose type of task the handler does not know, or None. This calls nothing."""
     try:
@@ -144,7 +147,7 @@ class HandlerCalls:
     calls that have asked for it how the transaction has ended.
 
     `grouped` says that the transaction has several events. In a short try, `short_s` gives the time that the handler
-    has for an event. `returned_calls` and `handled_events` count what has succeeded, and `took_s` is the time for that.
+    has for an event. `handled_events` counts what has succeeded, and `took_s` is the time for that.
     `current` has the events of the call that is running or has failed.
     """
 
@@ -174,10 +177,10 @@ class HandlerCalls:
         self._undoable = False
         """Whether each call begins with a savepoint. This is only set for the second try, after NeedsSavepoint."""
         self.current: Sequence[Event] = ()
-        self.returned_calls = self.handled_events = 0
+        self.handled_events = 0
         self.took_s = 0.0
-        self.last_s_by_type: dict[str | None, float] = {}
-        """For each type of task, the time for one event in its last call that has returned."""
+        self.returned: list[tuple[Event, float]] = []
+        """For each call that has returned, its first event and the seconds for one event."""
         self.durations: list[tuple[Event, float]] = []
         """The first event and the seconds of each call, also of one that has failed."""
 
@@ -285,10 +288,9 @@ class HandlerCalls:
             self.overrun = TimeoutError()
             raise self.overrun
         self.current = ()
-        self.returned_calls += 1
         self.handled_events += len(events)
         self.took_s += took_s
-        self.last_s_by_type[events[0].handler] = took_s / len(events)
+        self.returned.append((events[0], took_s / len(events)))
 
     def was_stuck(self, error: Exception) -> bool:
         """Whether the failed call was stuck: it has hit MySQL's lock timeout, or has run out of time.
@@ -337,39 +339,3 @@ class HandlerCalls:
                 # has been idle for long, the statement or its answer was lost on the way.
                 return bool(command != "Sleep" or time_s < IDLE_SESSION_S)
         return True
-
-
-class GroupSizer:
-    """Measures how fast the handler is, and chooses from that how many events share a transaction."""
-
-    def __init__(self) -> None:
-        self.group_size = 8
-        self._s_per_event = 0.0
-        self._last_s_by_type: dict[str | None, float] = {}
-
-    def short_try_s(self, event: Event) -> float:
-        """Return the time after which the call for an event is unusually long.
-
-        That is four times the recent average, or four times the last time for this event's type if that is longer. With
-        the average alone, quick results of other tasks would make every call of a slow function look blocked.
-        """
-        return max(SHORT_TRY_S, 4 * max(self._s_per_event, self._last_s_by_type.get(event.handler, 0.0)))
-
-    def update(self, calls: HandlerCalls, error: Exception | None) -> None:
-        """Learn from a transaction that has ended, perhaps with an error."""
-        if len(self._last_s_by_type) > _MAX_TYPES:
-            self._last_s_by_type.clear()
-        self._last_s_by_type |= calls.last_s_by_type
-        if calls.handled_events:
-            self._s_per_event = calls.took_s / calls.handled_events
-        if error is None and calls.handled_events:
-            # One call can handle several events, so convert the limit for calls into one for events.
-            limit_by_calls = MAX_CALLS * calls.handled_events // max(calls.returned_calls, 1)
-            limit_by_time = int(GROUP_TARGET_S / max(self._s_per_event, 1e-6))
-            self.group_size = min(LARGEST_GROUP, limit_by_calls, limit_by_time, 2 * self.group_size)
-        elif calls.overrun is not None:
-            # The group ran out of time. Scale what it managed within the limit down to the target.
-            self.group_size = int(calls.handled_events * GROUP_TARGET_S / GROUP_LIMIT_S)
-        elif calls.current:  # all calls before the failing one were in vain
-            self.group_size //= 2
-        self.group_size = max(1, self.group_size)

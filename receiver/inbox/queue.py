@@ -3,7 +3,6 @@
 The consumer receives an *event*, a task's result, from Orbit, the task server, and puts it here. It has a *lease* on
 the event: for that time, Orbit gives it to no other consumer. The *store* writes a *group* of events to the database in
 one transaction, in which it calls the application's *handler* for each. That is one *try* for each of these events.
-The store does not repeat a try that has failed; only this queue does.
 
 `put` adds an `Entry` for each event to `_waiting`, and `_start_transactions` moves a group from there to `_running`.
 The try gives each event a *verdict*: `Applied`, or an exception. `decide` turns that into one of four decisions. All
@@ -23,7 +22,7 @@ The rules for groups are:
 2. The events of one task are stored one after the other, in the order in which they arrived.
 3. An event has a low priority if it was delivered before, must run alone, or is of a task whose name (its *type*) the
    handler does not know. Such events share no transaction with the others, and get at most half of the transactions.
-4. After a deadlock, there is one transaction at a time for a while.
+4. After a deadlock, all groups are smaller, and grow slowly; see `sizing`.
 5. A queue that is `in_order` runs one transaction at a time, and no event overtakes another that is still undecided.
 
 A handler can get stuck, as on a row that a batch job has locked. Its event is then *blocked*: when the lock's timeout
@@ -53,14 +52,15 @@ from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Final, Protocol, Self
 
 from orbit.mysql.errors import DEADLOCK, CommitUnconfirmed, Kind, NotCommitted, Stage, unconfirmed_behind
 from orbit.mysql.group_commit import GroupLimits, GroupTally
 from orbit.runtime import lease_clock
-from orbit.runtime.logs import log_each
+from orbit.runtime.logs import get_logger, log_each
 from receiver.inbox.attempts import ATTEMPTS
-from receiver.inbox.calls import GroupSizer, HandlerCalls, unknown_type_failure
+from receiver.inbox.calls import HandlerCalls, function_of, unknown_type_failure
 from receiver.inbox.decision import (
     LARGEST_GROUP,
     Acknowledge,
@@ -75,21 +75,27 @@ from receiver.inbox.decision import (
 )
 from receiver.inbox.health import Health
 from receiver.inbox.outcome import Applied, Discarded, EventRefused, Outcome, Undecided, failure_log_fields
+from receiver.inbox.sizing import DeadlockLimit, GroupSizer
 from receiver.inbox.store import STORE_TIMEOUT_S
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Sequence
 
     from orbit.protocol.events.event import Event
+    from receiver.inbox.calls import Function
     from receiver.inbox.store import Store, Verdict
 
 LIMITS: Final = GroupLimits(commands=LARGEST_GROUP)
 """The limits for forming groups. While a transaction runs, another one only begins once a full group, `enough` events
 or `enough_bytes` are waiting, or after `patience_s`. `size_bytes` limits one group."""
-SERIAL_AFTER_DEADLOCK_S: Final = 5.0
+_FULL: Final = 1 + 1e-9
+"""The sum of the entries' shares in a full group, with room for rounding."""
+_DEADLOCK_ADVICE: Final = "if your application gets error 1213 on the handler's rows, set RECEIVER_BATCH_SIZE=1"
 
 FinalDecision = Acknowledge | Release | Pause
 FindDiscarded = Callable[[list[str]], Awaitable[set[str]]]
+
+_log: Final = get_logger(__name__)
 
 
 @dataclass(slots=True, eq=False)
@@ -121,6 +127,9 @@ class Entry(RetryState):
     low_priority: bool = False
     is_requested: bool = False
     """Whether an operator has asked for this try, so that the event is stored even if it was discarded before."""
+    is_discarded: bool | None = None
+    """None until the queue has asked."""
+    function: Function | None = None
     sent: bool = False
     """Whether its transaction is running, or has committed."""
     not_before: float = 0.0
@@ -158,6 +167,8 @@ class Observer(Protocol):
 class InboxQueue:
     """Stores events with up to `transactions` at a time. Its callers limit how many wait. Use it with `async with`.
 
+    `batch_size` is the user's limit for the events in a transaction.
+
     `budget_s` is the time limit of one transaction. When `draining` is set, as at shutdown, running transactions
     finish, and events that wait are released. `find_discarded` returns those of some event ids that an operator has
     given up (*discarded*) in the dead-letter table. Orbit may still deliver these, but they are not stored.
@@ -172,6 +183,7 @@ class InboxQueue:
         store: Store,
         transactions: int = 1,
         *,
+        batch_size: int | None = None,
         budget_s: float = STORE_TIMEOUT_S,
         draining: asyncio.Event | None = None,
         find_discarded: FindDiscarded | None = None,
@@ -187,13 +199,14 @@ class InboxQueue:
         self._budget_s = budget_s
         self._draining = draining or asyncio.Event()
         self._find_discarded = find_discarded
+        self._batch_size = min(batch_size or LARGEST_GROUP, LARGEST_GROUP)
+        self._deadlock_limit = DeadlockLimit(self._batch_size)
         # A sizer adapts the size of groups to the handler's speed (rule 1). There is one for each value of
         # `low_priority`, so that failing events do not shrink the groups of new ones.
-        self._sizers = {False: GroupSizer(), True: GroupSizer()}
+        self._sizers = {False: GroupSizer(self._deadlock_limit), True: GroupSizer(self._deadlock_limit)}
         self._waiting: deque[Entry] = deque()
         self._running: dict[asyncio.Task[list[Verdict]], list[Entry]] = {}
         self._timer: asyncio.TimerHandle | None = None
-        self._serial_until = 0.0
         self._closed = False
 
     async def __aenter__(self) -> Self:
@@ -226,7 +239,8 @@ class InboxQueue:
         caller, undecided, now = _Caller(), len(entries), lease_clock.now()
         for entry in entries:
             entry.caller = caller
-            entry.low_priority |= not self.knows_task_type(entry.event)
+            entry.function = function_of(self._store.on_result, entry.event)
+            entry.low_priority |= entry.function is None and not self.knows_task_type(entry.event)
             entry.schedule(now)
             if self._observer is not None and not entry.low_priority:
                 self._observer.arrived(entry.event)
@@ -276,8 +290,7 @@ class InboxQueue:
     def _start_transactions(self, *, overdue: bool = False) -> None:
         """Begin transactions up to the limit. Unless `overdue`, a small group waits while another transaction runs."""
         loop, now = asyncio.get_running_loop(), lease_clock.now()
-        max_running = self._max_running(now)
-        while self._waiting and len(self._running) < max_running:
+        while self._waiting and not self._closed and len(self._running) < self._transactions:
             if self._running and not overdue and not self._has_enough_for_group():
                 break
             if not (group := self._next_group(now)):
@@ -291,12 +304,6 @@ class InboxQueue:
         if self._waiting and self._timer is None:
             self._timer = loop.call_later(LIMITS.patience_s, self._on_timer)
 
-    def _max_running(self, now: float) -> int:
-        """Return how many transactions may run at once."""
-        if self._closed:
-            return 0
-        return 1 if now < self._serial_until else self._transactions
-
     def _on_timer(self) -> None:
         self._timer = None
         self._expire_waiting_entries()
@@ -304,15 +311,17 @@ class InboxQueue:
 
     def _has_enough_for_group(self) -> bool:
         """Whether so many events wait that they should not wait for the end of a running transaction."""
-        if len(self._waiting) >= min(self._largest_group(self._waiting[0]), LIMITS.enough):
+        first = self._waiting[0]
+        if len(self._waiting) >= min(first.largest_group, self._full_group(first), LIMITS.enough):
             return True
         # The size counts twice, as in `_next_group`.
         return 2 * sum(len(entry.event.text) for entry in self._waiting) >= LIMITS.enough_bytes
 
-    def _largest_group(self, entry: Entry) -> int:
+    def _full_group(self, entry: Entry) -> int:
+        """Return how many entries like this one fill a group. In a mixed group, each takes its share."""
         if self._store.on_result is None:
-            return entry.largest_group
-        return min(entry.largest_group, self._sizers[entry.low_priority].group_size)
+            return self._batch_size
+        return min(self._batch_size, self._sizers[entry.low_priority].largest_group(entry.event, entry.function))
 
     def _next_group(self, now: float) -> list[Entry]:
         """Take the oldest entry that can begin, and the next ones that can go with it."""
@@ -327,7 +336,7 @@ class InboxQueue:
 
         group: list[Entry] = []
         skipped: list[Entry] = []
-        max_entries, size_bytes = LARGEST_GROUP, 0
+        max_entries, size_bytes, shares = self._batch_size, 0, 0.0
         while self._waiting and len(group) < max_entries:
             entry = self._waiting.popleft()
             if entry.caller.has_left:
@@ -340,10 +349,11 @@ class InboxQueue:
             if priority_fits and entry.not_before <= now and busy_ids.isdisjoint(ids):
                 # The size counts twice, because the result is written to the inbox and to the task's row in the views.
                 size_bytes += 2 * len(entry.event.text.encode())
-                if group and (size_bytes > LIMITS.size_bytes or len(group) >= entry.largest_group):
+                shares += 1 / self._full_group(entry)
+                if group and (shares > _FULL or size_bytes > LIMITS.size_bytes or len(group) >= entry.largest_group):
                     skipped.append(entry)
                     break
-                max_entries = min(max_entries, entry.largest_group if group else self._largest_group(entry))
+                max_entries = min(max_entries, entry.largest_group)
                 entry.sent = True
                 group.append(entry)
             else:
@@ -364,18 +374,32 @@ class InboxQueue:
         return HandlerCalls(self._store.on_result, deadline, grouped=len(group) > 1, short_s=short_s)
 
     async def _store_group(self, group: list[Entry], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
-        events = [entry.event for entry in group]
         # This lets the handler read the number of its attempt. The context variable needs no reset, because this
         # coroutine has an asyncio task of its own.
         ATTEMPTS.set({entry.event.event_id: entry.attempt for entry in group})
-        discarded: set[str] = set()
-        # Without a handler, the first delivery of an event skips this query, because storing it changes none of the
-        # user's rows. Events that were delivered before have a low priority, so they are checked.
-        if self._find_discarded is not None and (calls is not None or group[0].low_priority):
-            discarded = await self._find_discarded([entry.event.event_id for entry in group if not entry.is_requested])
-        wanted = [event for event in events if event.event_id not in discarded]
+        await self._mark_discarded(group)
+        discarded = {entry for entry in group if entry.is_discarded}
+        wanted = [entry.event for entry in group if entry not in discarded]
         verdicts = iter(await self._store.apply_group(wanted, deadline, calls))
-        return [Discarded() if event.event_id in discarded else next(verdicts) for event in events]
+        return [Discarded() if entry in discarded else next(verdicts) for entry in group]
+
+    async def _mark_discarded(self, group: list[Entry]) -> None:
+        """Set `is_discarded` for a group's entries. Safe to cancel."""
+        if self._find_discarded is None:
+            return
+        if group[0].low_priority:
+            # An operator can discard an event that has failed before at any moment, so each try asks again.
+            asked = [entry for entry in group if not entry.is_requested]
+        elif self.has_handler and any(entry.is_discarded is None for entry in group):
+            # Other events can only have been discarded before they arrived, so one query serves later groups too.
+            # Without a handler they need none, because storing them changes none of the user's rows.
+            upcoming = (*group, *islice(self._waiting, LARGEST_GROUP - len(group)))
+            asked = [entry for entry in upcoming if entry.is_discarded is None and not entry.low_priority]
+        else:
+            return
+        discarded = await self._find_discarded([entry.event.event_id for entry in asked])
+        for entry in asked:
+            entry.is_discarded = bool(entry.is_discarded) or entry.event.event_id in discarded
 
     def _on_transaction_done(self, calls: HandlerCalls | None, task: asyncio.Task[list[Verdict]]) -> None:
         # A transaction that has committed gives one verdict for each event: `Applied`, or the error that refuses that
@@ -406,8 +430,8 @@ class InboxQueue:
             fields = {"errno": error.errno, "connection_id": error.connection_id, "reason": str(error)}
             rows = [{"event_id": entry.event.event_id, "task_id": entry.event.task_id, **fields} for entry in group]
             log_each(__name__, "warning", "commit unconfirmed", rows)
-        elif isinstance(error, NotCommitted) and error.errno == DEADLOCK:
-            self._serial_until = lease_clock.now() + SERIAL_AFTER_DEADLOCK_S
+        elif isinstance(error, NotCommitted) and error.errno == DEADLOCK and calls is not None:
+            self._shrink_groups(group)
         # The suspects are the events for which the handler was running when the transaction failed.
         suspects = set() if calls is None else {event.event_id for event in calls.current}
         waiting_task_ids = {entry.event.task_id for entry in self._waiting}
@@ -422,6 +446,12 @@ class InboxQueue:
             results.append(TryResult(error, group_size=len(group), suspect=suspect, has_later_event=has_later_event))
         self._decide(group, results)
         self._expire_waiting_entries()  # if an outage has begun, no other event is tried
+
+    def _shrink_groups(self, victim: list[Entry]) -> None:
+        before = self._deadlock_limit.events
+        self._deadlock_limit.note_deadlock(sum(entry.function is not None for entry in victim) or len(victim))
+        if (after := self._deadlock_limit.events) < before:
+            _log.warning("smaller batches after a deadlock", batch_size=after, todo=_DEADLOCK_ADVICE)
 
     def _expire_waiting_entries(self) -> None:
         """Decide about the entries that are past their `start_by`, or whose try a drain or an outage forbids."""

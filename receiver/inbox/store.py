@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit.mysql.checks.tables import judge_shape, read_tables
 from orbit.mysql.errors import DUPLICATE_KEY, DuplicateKey, Kind, NotCommitted, Stage
-from receiver.inbox.calls import HandlerCalls, unknown_type_failure
+from receiver.inbox.calls import HandlerCalls, function_of, unknown_type_failure
 from receiver.inbox.outcome import Applied, EventConflict, InvalidEvent, VersionConflict
 from receiver.inbox.record import Record, record_of
 from receiver.inbox.statements import (
@@ -288,14 +288,17 @@ class Store:
             writes.append((ADVANCE_MANY if calls is None else ADVANCE_UNLESS_SUCCEEDED).of(views))
         if views := [record.view for record in newer if record.task_id in succeeded_tasks]:
             writes.append(ADVANCE_MANY.of(views))
-        # One round trip. `report_duplicate` applies to the first statement, which is the INSERT unless that was sent.
-        await transaction.together(*((write, {}) for write in writes), report_duplicate=not reads_views)
-
         events = [record.event for record in newer if record.event_id not in handled_earlier]
+        for_handler = [event for event in events if event.task_id not in succeeded_tasks]
+        # One round trip. `report_duplicate` applies to the first statement, which is the INSERT unless that was sent.
+        await transaction.together(
+            *((write, {}) for write in writes),
+            report_duplicate=not reads_views,
+            then_application=calls is not None and any(function_of(self.on_result, event) for event in for_handler),
+        )
+
         if calls is not None:
-            await self._call_handler(
-                calls, transaction, [event for event in events if event.task_id not in succeeded_tasks]
-            )
+            await self._call_handler(calls, transaction, for_handler)
         if self._admit is not None and (refused := await self._admit(transaction, events)):
             raise _Conflicts(refused)
         return not_newer | handled_earlier | {event.event_id: _APPLIED for event in events}

@@ -14,7 +14,7 @@ rules for both the beginning and the end.
 An example, for a receiver with a handler:
 
 1. `advance` has raised the fence to 12:00. Then a dump from 09:00 begins to load, and puts its own row there.
-2. `check` reads 09:00, sets `restoring` in this process's memory, and raises `Refusal`. Its transaction rolls back.
+2. `require` reads 09:00, sets `restoring` in this process's memory, and raises `Refusal`. Its transaction rolls back.
 3. `advance` marks the row as `paused`, so that other processes pause too, and puts its time back up to 12:00.
 4. When the dump is loaded, the operator runs a replay. Its `resume` clears the mark, and raises the fence.
 5. The next `advance` finds the row unmarked and above 12:00. It forgets `restoring`, and the receiver stores again.
@@ -146,14 +146,31 @@ class Fence:
 
         transaction.require(Precondition((fence.READ, self._scope), halt_if_restored))
 
-    async def check(self, transaction: Transaction) -> None:
-        """Raise Refusal if a restore has begun. Call it last in a transaction that stores events. It locks no row."""
+    def require(self, transaction: Transaction) -> None:
+        """Make the transaction's next statement read the fence, and raise Refusal if a restore has begun.
+
+        Call it after the last write of a transaction that stores events. It locks no row.
+        """
         self._events_stored.set()
-        if self._can_pause and (fence_state := self._state) is not None:
-            with self._noting_errors(fence_state):
-                await self._read_and_note(transaction, fence_state)
+        if not self._can_pause or (fence_state := self._state) is None:
+            return
+        before = fence_state.seen  # see `_read_and_note`
+
+        def refuse_if_restored(rows: list[tuple[Any, ...]] | None) -> None:
+            fence_state.note(before, None if rows is None else fence.parse_reading(rows))
             if fence_state.restoring:
                 raise Refusal(_RESTORING_REASON)
+
+        def note_error(error: DatabaseError) -> None:
+            with self._noting_errors(fence_state):
+                raise error
+
+        transaction.require(Precondition((fence.READ, self._scope), refuse_if_restored, note_error))
+
+    async def check(self, transaction: Transaction) -> None:
+        """Like `require`, but read the fence now."""
+        self.require(transaction)
+        await transaction.check_precondition()
 
     async def check_server(self, transaction: Transaction) -> None:
         """Raise Refusal if a new connection leads to a server that has come back without the receiver's tables.

@@ -190,7 +190,12 @@ async def open_replay(client: OrbitClient, settings: ConsumeSettings, admission:
     async with (
         pool(settings.transactions, name="receiver-replay") as lanes,
         pool(1, name="receiver-replay-aside") as side_lanes,  # a slow handler can occupy all of `lanes`
-        InboxQueue(Store(lanes, **for_store), settings.transactions, in_order=handler is not None) as queue,
+        InboxQueue(
+            Store(lanes, **for_store),
+            settings.transactions,
+            batch_size=settings.batch_size,
+            in_order=handler is not None,
+        ) as queue,
     ):
         yield Replay(client, settings, queue, side_lanes, admission.earlier_names, handler=handler)
 

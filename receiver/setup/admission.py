@@ -70,10 +70,12 @@ class Admission:
     that writes its own rows for each event (a task's result).
     """
 
-    def __init__(self, settings: ConsumeSettings, check_fence: Check, check_server: Check | None = None) -> None:
+    def __init__(
+        self, settings: ConsumeSettings, require_fence: Callable[[Transaction], None], check_server: Check | None = None
+    ) -> None:
         """Take the fence's checks for a restore: one for each storing transaction, and one for each new connection."""
         self._settings = settings
-        self._check_fence = check_fence
+        self._require_fence = require_fence
         self._check_server = check_server
         self._has_state = False
         """Whether the table `receiver_state` can be used. If not, there are no notes to check."""
@@ -125,8 +127,11 @@ class Admission:
 
     async def check(self, transaction: Transaction) -> datetime | None:
         """Raise Refusal if this receiver must not store anything now. Return what `check_notes` does."""
-        await self._check_fence(transaction)  # first, because a restore may have dropped the table of the notes
-        return await self.check_notes(transaction)
+        # The fence is read ahead of the notes, because a restore may have dropped their table.
+        self._require_fence(transaction)
+        pruned_until = await self.check_notes(transaction)
+        await transaction.check_precondition()  # without that table, no query has taken the fence along
+        return pruned_until
 
     async def _admit_events(self, transaction: Transaction, events: Sequence[Event]) -> dict[str, Exception]:
         """Run `check`, and return an error by event id for each event that is too old to be stored."""

@@ -30,9 +30,10 @@ import msgspec
 from orbit.backoff import backoff
 from orbit.mysql.checks.server import read_version
 from orbit.mysql.connection.session import is_oceanbase
-from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
+from orbit.mysql.errors import DEADLOCK, CommitUnconfirmed, NotCommitted
 from orbit.protocol.events.event import Event
 from receiver.inbox.calls import HandlerCalls
+from receiver.inbox.sizing import HOLD_TARGET_S, DeadlockLimit
 from receiver.inbox.store import STORE_TIMEOUT_S
 from receiver.records import event_sql, state
 from receiver.records.access import NOW, RowReader
@@ -53,8 +54,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 BUDGET_S: Final = 60.0
-_MAX_CALLS_S: Final = 0.5
-"""Once its calls have taken this long, a transaction takes no further subject, as receivers may wait for its locks."""
 _MAX_SUBJECTS: Final = 1000
 _BATCH_CHARACTERS: Final = 4 * 1024 * 1024
 _PAGE_SIZE: Final = 100
@@ -116,13 +115,23 @@ class ReprocessRun:
     HandlerFailed and DatabaseError, and are safe to cancel.
     """
 
-    def __init__(self, lane: Lane, index: SubjectIndex, scope: dict[str, str], name: str, handler: Handler) -> None:
+    def __init__(
+        self,
+        lane: Lane,
+        index: SubjectIndex,
+        scope: dict[str, str],
+        name: str,
+        handler: Handler,
+        *,
+        batch_size: int | None = None,
+    ) -> None:
         self._lane = lane
         self._index = index
         self._scope = scope
         self._name = f"reprocess:{name}"
         self._handler = handler
         self._subjects_per_batch = 16
+        self._limit = DeadlockLimit(min(batch_size or _MAX_SUBJECTS, _MAX_SUBJECTS))
         self._position_scope = scope
         """The scope of the run's position. A run keeps the receiver's name under which it was begun."""
         self._scopes = [scope]
@@ -167,7 +176,14 @@ class ReprocessRun:
 
         async def attempt() -> Position:
             calls = HandlerCalls(self._handler, asyncio.get_running_loop().time() + BUDGET_S)
-            return await calls.transact(self._lane, partial(self._advance, calls))
+            try:
+                position = await calls.transact(self._lane, partial(self._advance, calls))
+            except NotCommitted as error:
+                if error.errno == DEADLOCK:
+                    self._limit.note_deadlock(len(calls.durations))
+                raise
+            self._limit.note_commit()
+            return position
 
         return await self._with_retries(attempt)
 
@@ -183,7 +199,7 @@ class ReprocessRun:
         await self._index_new_events(tx, event_sql.IDS_SINCE_LOCKING)
         self._since = max(self._started_at, now - _MAX_INSERT_TIME)
         # `batch` has an item for each of the next subjects: {turn: {event id: whether that event is due}}.
-        batch = self._index.batch(position.after, self._subjects_per_batch, _BATCH_CHARACTERS)
+        batch = self._index.batch(position.after, min(self._subjects_per_batch, self._limit.events), _BATCH_CHARACTERS)
         rows = await self._read_rows(tx, [event_id for event_ids in batch.values() for event_id in event_ids])
         called: list[Event] = []
         subjects_done = 0
@@ -195,6 +211,8 @@ class ReprocessRun:
             # The index finds an event's subject by the task's idempotency key. Older versions of Orbit put no key into
             # their events, so a newer result of the same task can be under another subject. Skip the older one then.
             events = [event for event in candidates if not self._index.has_newer_result_elsewhere(event)]
+            if called and len(called) + len(events) > self._limit.events:
+                break
             for event in events:
                 await calls.handle(tx, [event])  # one by one even for a batch function, because the order matters
             called += events
@@ -206,7 +224,7 @@ class ReprocessRun:
             position.stale += len(is_due_by_id) - len(events) - pruned
             position.after = turn
             subjects_done += 1
-            if calls.took_s > _MAX_CALLS_S:
+            if calls.took_s > HOLD_TARGET_S:
                 break
         # Has a receiver committed a newer event of these subjects meanwhile? This query must not wait for receivers,
         # because they may be waiting for the user's rows that the calls have locked.
@@ -214,7 +232,7 @@ class ReprocessRun:
             raise _Superseded
         position.finished = not batch
         await state.write(tx, self._position_scope, self._name, msgspec.json.encode(position).decode())
-        self._subjects_per_batch = min(2 * subjects_done + 1, _MAX_SUBJECTS)
+        self._subjects_per_batch = 2 * subjects_done + 1
         return position
 
     async def _index_new_events(self, tx: Transaction, recent: Statement) -> list[Event]:

@@ -39,8 +39,8 @@ async def lost(application, api, variables):
     return make
 
 
-async def calls_after_start(application, handler, count):
-    async with Receiver(handler, variables=application.variables | {"RECEIVER_AUTO_REPLAY": "1"}):
+async def calls_after_start(application, handler, count, **variables):
+    async with Receiver(handler, variables=application.variables | {"RECEIVER_AUTO_REPLAY": "1", **variables}):
         rows = await eventually(
             lambda: application.sql("SELECT name FROM calls ORDER BY place"), lambda rows: len(rows) >= count
         )
@@ -72,6 +72,16 @@ async def test_a_batch_function_overtakes_no_other_function(application, lost):
 
     assert await calls_after_start(application, router, 6) == keys
     assert sizes == [2, 1, 1]
+
+
+async def test_a_replay_keeps_to_the_batch_size(application, lost):
+    keys, router = await lost(["pay"] * 3), Router()
+
+    @router.on("pay", batch=True)
+    async def pay(tx, events):
+        await tx.execute("INSERT INTO calls (name) VALUES (:size)", [{"size": len(events)}] * len(events))
+
+    assert await calls_after_start(application, router, len(keys), RECEIVER_BATCH_SIZE="1") == ["1"] * 3
 
 
 async def test_a_receiver_that_replays_at_its_start_takes_new_results_afterwards(application, lost, api, variables):

@@ -145,3 +145,12 @@ async def test_what_a_receiver_writes_during_the_call_stays(ran, receiver, store
     assert (answer.code, [line.split()[0] for line in answer.said]) == (0, ["1"] if old.key else [])  # both have had
     assert await orders(receiver) == {key: new.result, "later": "3"}
     assert await calls(receiver) == ([old.event_id, new.event_id] if old.key else [])
+
+
+async def test_with_a_batch_size_of_1_each_result_commits_alone(ran, receiver, store):
+    events = [await store(number) for number in range(6)]
+    await receiver.sql(f"ALTER TABLE calls ADD CHECK (event_id <> '{events[-1].event_id}')")
+    variables = variables_without_orbit(receiver.dsns.run) | {"RECEIVER_BATCH_SIZE": "1"}
+    (failed,) = await ran(f"{RUN}counted", variables=variables)
+    assert failed.code == 1
+    assert await calls(receiver) == [event.event_id for event in events[:-1]]

@@ -6,8 +6,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from receiver import Receiver
 from receiver.inbox.outcome import Applied, VersionConflict
+from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.database import PATIENT, Bench
+from tests.support.receiver.fixtures.process import cancelled_task
 from tests.support.wire.events import an_event
 from toxiproxy.mysql.proxy import MySQLProxy
 
@@ -43,3 +46,26 @@ async def _trips(proxy: MySQLProxy, store: Store, event: Event) -> tuple[int, Ap
     before = proxy.round_trips(1)
     answer = await store.apply(event)
     return proxy.round_trips(1) - before, answer
+
+
+@pytest.mark.parametrize(("text", "added"), [("plain", 3), ("a;b", 5)])
+async def test_the_round_trips_that_a_receiver_adds_to_its_handler(receiver, api, variables, text, added):
+    """They are the INSERTs, the checks and COMMIT. A semicolon also switches several statements off, and on again."""
+    tasks, transactions = [], []
+
+    async def handler(transaction, _):
+        ((thread_id, _),) = await transaction.fetch("SELECT CONNECTION_ID(), :text", {"text": text})
+        connection = proxy.connection_of(thread_id)
+        transactions.append((connection, len(proxy.transactions(connection)) - 1))
+
+    async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
+        dsn = receiver.dsns.run.with_host("127.0.0.1", proxy.port).render()
+        async with Receiver(handler, variables=variables | {"ORBIT_RECEIVER_DSN": dsn}):
+            # The first result on a connection also asks for the server's settings.
+            while len(dict(transactions)) == len(transactions):
+                tasks.append(await cancelled_task(api))
+                await eventually(receiver.inbox, lambda rows: len(rows) == len(tasks))
+        connection, number = transactions[-1]
+        trace = proxy.transactions(connection)[number]
+    # The statements are two INSERTs, SET, the handler's own, SET back, the fence and the notes.
+    assert (trace.round_trips, trace.statements, trace.ended) == (1 + added, 7, "COMMIT")

@@ -163,3 +163,17 @@ async def test_events_without_a_lease_begin_no_outage_because_nothing_would_end_
     async with InboxQueue(Scripted(DOUBT, DOUBT, DOUBT, DENIED)) as queue:
         await decisions(queue, entry(1))
     assert not queue.health.outage
+
+
+async def test_one_query_finds_the_discarded_events_of_several_groups():
+    queries = []
+
+    async def discarded(event_ids):
+        queries.append(event_ids)
+        return {an_id(3)} & {*event_ids}
+
+    script = Scripted(FIRST, FIRST, FIRST)
+    script.on_result = Handler(lambda tx, event: None)
+    async with InboxQueue(script, batch_size=1, find_discarded=discarded) as queue:
+        *stored, last = await decisions(queue, entry(1), entry(2), entry(3))
+    assert (stored, type(last.error), len(queries)) == ([Acknowledge(FIRST)] * 2, Discarded, 1)

@@ -1,0 +1,97 @@
+"""The sizes of the groups that the queue forms, with a store that only pretends that calls take time."""
+
+import asyncio
+
+import pytest
+
+from orbit.mysql.errors import DEADLOCK, Kind, NotCommitted, Stage
+from orbit.runtime import lease_clock
+from receiver import Router
+from receiver.handler.call import Handler
+from receiver.inbox.decision import LARGEST_GROUP
+from receiver.inbox.outcome import Applied
+from receiver.inbox.queue import InboxQueue
+from receiver.inbox.sizing import COMMITS_TO_DOUBLE, HOLD_TARGET_S
+from tests.support.wire.events import an_event, an_id
+
+CALL_S = {"quick": HOLD_TARGET_S / 16.5, "slow": 2 * HOLD_TARGET_S, "batch": 2 * HOLD_TARGET_S}
+
+
+class TimedStore:
+    def __init__(self):
+        router = Router()
+        router.on("quick", "slow")(lambda transaction, event: None)
+        router.on("batch", batch=True)(lambda transaction, events: None)
+        router.ignore("ignored")
+        self.on_result = Handler(router)
+        self.deadlocks = self.running = self.most_running = 0
+        self.groups = []
+
+    async def apply_group(self, events, deadline, calls):
+        self.running += 1
+        self.most_running = max(self.most_running, self.running)
+        await asyncio.sleep(0)
+        self.running -= 1
+        if self.deadlocks:
+            self.deadlocks -= 1
+            raise NotCommitted(DEADLOCK, Kind.RETRY, Stage.WORKING)
+        for first, *others in self.on_result.split(events):
+            calls.took_s += CALL_S[first.handler]
+            calls.returned.append((first, CALL_S[first.handler] / (1 + len(others))))
+        calls.handled_events = len(events)
+        self.groups.append([event.handler for event in events])
+        return [Applied(applied=True, duplicate=False)] * len(events)
+
+
+@pytest.fixture
+def store():
+    return TimedStore()
+
+
+@pytest.fixture
+async def drain(store):
+    """Store a backlog with these types of task, and return the size of its largest group."""
+
+    async def drain(types):
+        store.groups, store.most_running = [], 0
+        events = [an_event(number, task_id=an_id(number, kind="c"), handler=name) for number, name in enumerate(types)]
+        await asyncio.gather(*(queue.apply(event, deadline=lease_clock.now() + 3600) for event in events))
+        return max(map(len, store.groups))
+
+    async with InboxQueue(store, 4) as queue:
+        yield drain
+
+
+@pytest.mark.parametrize(
+    ("name", "size"), [("quick", 16), ("slow", 1), ("batch", LARGEST_GROUP), ("ignored", LARGEST_GROUP)]
+)
+async def test_groups_follow_the_time_of_their_calls(drain, name, size):
+    await drain([name] * 600)
+    assert await drain([name] * 3000) == size
+
+
+async def test_a_quick_call_keeps_no_lock_during_a_slow_one(store, drain):
+    await drain(["quick", "slow"])
+    await drain((["quick"] * 20 + ["slow"]) * 5)
+    assert [group for group in store.groups if "slow" in group] == [["slow"]] * 5
+
+
+async def test_a_deadlock_halves_the_groups_on_all_connections(store, drain):
+    await drain(["quick"] * 200)
+    store.deadlocks = 3  # of groups that run at the same time
+    await drain(["quick"] * 64)
+    assert await drain(["quick"] * 64) == 8
+    assert store.most_running == 4
+
+
+async def test_groups_grow_slowly_after_a_deadlock(store, drain):
+    store.deadlocks = 1
+    await drain(["batch"] * 2)
+    assert await drain(["batch"] * (COMMITS_TO_DOUBLE - 10)) == 1
+    assert await drain(["batch"] * 40) == 2
+
+
+async def test_a_deadlock_does_not_slow_results_without_a_call(store, drain):
+    store.deadlocks = 1
+    await drain(["quick"] * 2)
+    assert await drain(["ignored"] * 1000) == LARGEST_GROUP
