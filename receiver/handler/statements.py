@@ -6,6 +6,8 @@ from collections.abc import Mapping, Sequence
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from sqlalchemy import UpdateBase
+
 from receiver.handler.values import adapt_parameter, text_clause
 
 if TYPE_CHECKING:
@@ -17,8 +19,11 @@ Parameters: TypeAlias = Mapping[str, Any] | Sequence[Mapping[str, Any]]
 def execute_statement(connection: Connection, statement: str | Executable, parameters: Parameters) -> int:
     """Run a statement, and return the number of matched or new rows."""
     rows = _adapt_rows(statement, parameters)
-    if getattr(statement, "is_dml", False):
+    if isinstance(statement, UpdateBase) and len(rows) > 1:
         # SQLAlchemy takes the columns from the first dict of a list, and ignores further keys of the others.
+        # Those that name no column stay ignored, because they would raise an error in the first dict of a batch.
+        known = {*statement.table.c.keys(), *rows[0]}
+        rows = [{name: value for name, value in row.items() if name in known} for row in rows]
         batches = [list(batch) for _, batch in groupby(rows, key=dict.keys)]
     else:
         batches = [rows] if rows else []

@@ -158,7 +158,7 @@ async def test_a_long_list_is_split_by_its_bytes(lane):
 
 async def test_a_column_that_the_first_dict_lacks_is_written(lane):
     def write(tx):
-        return tx.execute(CORE, [{"id": 3}, {"id": 4, "n": 40}, {"id": 5}]), tx.fetch(SELECT)[2:]
+        return tx.execute(CORE, [{"id": 3}, {"id": 4, "n": 40}, {"id": 5, "other": 1}]), tx.fetch(SELECT)[2:]
 
     assert await in_handler(lane, write) == (3, [(3, None, None), (4, 40, None), (5, None, None)])
 
