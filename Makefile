@@ -21,7 +21,7 @@ export PATH := $(CURDIR)/$(venv)/bin:$(PATH)
 # Tests start hundreds of processes. Without bytecode, each would compile the project again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv lint test test-all test-failed compat chaos bench docs docs-serve demo demo-lost-commit demo-shop clean
+.PHONY: help venv lint test-inbox test test-all test-failed compat chaos bench docs docs-serve demo demo-lost-commit demo-shop clean
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "%-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -53,8 +53,11 @@ lint: $(installed) ## Check style, types, imports, and the place of SQL
 	@python -m tests.support.misplaced_sql
 	@lint-imports
 
+test-inbox: $(installed) ## Test only the inbox, with a lost COMMIT and SIGKILL
+	@pytest --numprocesses=2 --size=inbox
+
 test: $(installed) ## Run the quick tests on a real MySQL
-	@pytest --numprocesses=4 -m 'not medium and not long'
+	@pytest --numprocesses=4 --size=quick
 
 # With CI=true, a test whose program is missing fails, and is not skipped.
 test-all test-failed: export CI = true

@@ -4,6 +4,8 @@ from functools import cache
 
 import pytest
 
+pytest_plugins = ("tests.support.sizes",)  # it relies on this check too
+
 SEARCHED = ("medium", "lowest", "older_mysql", "oceanbase", "django_site", "django_tasks", "mysqlclient")
 
 
