@@ -40,7 +40,6 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 # The tests are bound by CPU, and each pytest process has its own MySQL. Four keep two cores busy while some wait.
 # A session that does not use these may run beside another one (`allow_parallel`).
 FOUR_PROCESSES = "--numprocesses=4"
-QUICK = "not medium and not long"
 IN_CI = "medium or not long"
 
 
@@ -242,15 +241,15 @@ def lowest(session: nox.Session) -> None:
 
 @nox.session(python=NEWEST_PYTHON, requires=["python({python})"])
 def newest_python(session: nox.Session) -> None:
-    """Run the tests of `make test` with the newest Python."""
+    """Run the tests that are marked neither `medium` nor `long` with the newest Python."""
     install_locked(session)
-    pytest(session, FOUR_PROCESSES, "-m", QUICK)
+    pytest(session, FOUR_PROCESSES, "-m", "not medium and not long")
 
 
 @nox.session(python=False, default=False, tags=["ci"])
 def medium(session: nox.Session) -> None:
-    """Run the tests marked `medium`."""
-    pytest(session, FOUR_PROCESSES, *marked("medium"))
+    """Run the tests that are marked `medium`, or that tests/sizes.toml leaves out of `make test`."""
+    pytest(session, FOUR_PROCESSES, "--size=medium")
 
 
 @nox.session(python=OLDEST_PYTHON, requires=["python({python})"])
