@@ -257,6 +257,7 @@ async def consume(
             queue_id=settings.credentials.queue_id,
             consumer_name=settings.consumer_name,
             handler=_name_in_log(settings.handler),
+            batch_size=settings.batch_size,
         )
         # Last, consume until the shutdown, with the background loops beside the consumer.
         try:

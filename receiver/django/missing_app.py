@@ -48,12 +48,13 @@ def describe_missing_app(handler: object, dsn: DSN, mistakes: Mistakes) -> tuple
     if database_alias() not in aliases:
         todo += f' and {ALIAS_SETTING} = "{aliases[0]}"'
     if isinstance(handler, Router):
-        effect = "is refused, and its result fails"
+        effect, harmless = "is refused, and its result fails", "makes no such write"
     else:
         effect = "does not commit with the result, and can be applied twice"
+        harmless = "needs no such write to commit with a result"
     return (
         f'Django is set up without "{RECEIVER_APP}", so a write of its ORM in your handler {effect}',
-        f"{todo}; if your handler needs no such write to commit with a result, set {ACCEPT_VARIABLE}=1 instead",
+        f"{todo}; if your handler {harmless}, set {ACCEPT_VARIABLE}=1 instead",
     )
 
 
