@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import hypothesis
 import pytest
@@ -17,7 +17,7 @@ from tests.support.database.servers import ReceiverDSNs, receiver_accounts
 from tests.support.platform.databases import fresh_platform
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from orbit.mysql.dsn import DSN
 
@@ -25,16 +25,18 @@ pytest_plugins = (
     "tests.support.browser",  # chromium
     "tests.support.database.lanes",  # bench
     "tests.support.database.proxied",  # table
+    "tests.support.database.start_limit",
+    "tests.support.database.summary",  # note_server
     "tests.support.jitter",  # --jitter; before the next one, which imports it
     "tests.support.event_loop",
     "tests.support.markers",
     "tests.support.platform.nodes",  # node, credentials, api
     "tests.support.platform.spans",  # spans
+    "tests.support.processes.leftovers",
     "tests.support.processes.sandbox_runs",  # runs
     "tests.support.receiver.fixtures.database",  # receiver
+    "tests.support.wire.reserved_names",
 )
-
-_WAY = pytest.StashKey[str]()
 
 # The same examples in every run, and no failure because the machine is slow.
 hypothesis.settings.register_profile(
@@ -56,18 +58,19 @@ def pytest_configure() -> None:
 
 
 @pytest.fixture(scope="session")
-def mysql(pytestconfig: pytest.Config) -> Iterator[MySQLServer]:
+def mysql(pytestconfig: pytest.Config, note_server: Callable[[MySQLServer], None]) -> Iterator[MySQLServer]:
     """One MySQL server for the whole session. Tests never stop it; see `own_mysql`."""
     program = pytestconfig.getoption("--seekdb")
     with seekdb(program) if program else mysql_server(os.environ) as server:
-        pytestconfig.stash[_WAY] = server.way
+        note_server(server)
         yield server
 
 
 @pytest.fixture
-def own_mysql() -> Iterator[MySQLServer]:
+def own_mysql(note_server: Callable[[MySQLServer], None]) -> Iterator[MySQLServer]:
     """A server for this test only. The test can kill, pause and restart it with `.control`."""
     with mysql_server(os.environ, own=True) as server:
+        note_server(server)
         yield server
 
 
@@ -94,22 +97,3 @@ def platform_dsn(mysql: MySQLServer) -> Iterator[DSN]:
     """A migrated platform database for one test file. Each test bootstraps its own names in it."""
     with fresh_platform(mysql) as dsn:
         yield dsn
-
-
-def pytest_sessionfinish(session: pytest.Session) -> None:
-    """In an xdist worker: send the way to MySQL to the process that writes the summary."""
-    if hasattr(session.config, "workeroutput"):
-        session.config.workeroutput["mysql"] = session.config.stash.get(_WAY, None)
-
-
-@pytest.hookimpl(optionalhook=True)  # xdist's; without it there are no nodes
-def pytest_testnodedown(node: Any) -> None:
-    """Keep what a worker has sent. A crashed worker has sent nothing."""
-    if (way := getattr(node, "workeroutput", {}).get("mysql")) is not None:
-        node.config.stash[_WAY] = way
-
-
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
-    """Print which MySQL the tests used. Every worker has its own server, but of the same kind."""
-    if _WAY in config.stash:
-        terminalreporter.write_line(f"MySQL: {config.stash[_WAY]}")

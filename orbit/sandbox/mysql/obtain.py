@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 
 from orbit.mysql.dsn import DSN, InvalidDSN
 from orbit.sandbox.errors import NoMySQL, SandboxError
-from orbit.sandbox.mysql import conda, container, debian, mysqld
+from orbit.sandbox.mysql import conda, container, debian, mysqld, reaper
 from orbit.sandbox.mysql.cache import Cache, cache_root
 from orbit.sandbox.mysql.server import MySQLServer, connect_existing, read_version
-from orbit.sandbox.mysql.sources import DSN_VARIABLE, VERSION_VARIABLE, Finding, ServerSource, plan, report
+from orbit.sandbox.mysql.sources import DSN_VARIABLE, VERSION_VARIABLE, Finding, ServerSource, passed_over, plan, report
 from orbit.sandbox.mysql.systems import helpful_command, system_names
 from orbit.sandbox.mysql.versions import DEFAULT_SERIES, parse_version, version_to_download
 
@@ -54,6 +54,7 @@ def mysql_server(
             said[way] = str(error)
             on_progress(f"{way.value} does not work: {error}")
         else:
+            server.passed_over = passed_over(said, way)
             if data is not None:
                 data.keep(way=way.name)
             on_progress(f"MySQL: {server.way}")
@@ -129,6 +130,7 @@ class _Obtain:
             case ServerSource.DOCKER:
                 image = f"mysql:{self._download}"
                 self._on_progress(f"starting {image} in a container")
+                reaper.start()
                 return _started(way, container.MySQLContainer(image))
             case ServerSource.PATH:
                 program = self._path_program()

@@ -106,7 +106,7 @@ class MySQLServer:
     """A real MySQL server. At the end of the context, the databases and accounts made with this object are dropped.
 
     `way` is a text that says where the server came from. `control` is set if the sandbox started the server itself. It
-    can kill, pause and restart it for fault tests.
+    can kill, pause and restart it for fault tests. `passed_over` has each preferred way, with the reason against it.
     """
 
     way: str
@@ -114,6 +114,7 @@ class MySQLServer:
     version: str
     control: Control | None = None
     _accounts: dict[str, list[str]] = field(default_factory=dict, repr=False)
+    passed_over: tuple[str, ...] = ()
 
     @property
     def pid(self) -> int | None:

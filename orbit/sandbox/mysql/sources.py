@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum
+from itertools import takewhile
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -51,6 +52,12 @@ def plan(findings: Mapping[ServerSource, Finding]) -> Plan:
         tuple(way for way in ServerSource if way in findings and findings[way].usable),
         {way: finding.says for way, finding in findings.items() if not finding.usable},
     )
+
+
+def passed_over(said: Mapping[ServerSource, str], taken: ServerSource) -> tuple[str, ...]:
+    """Return each way before `taken` with its reason. A DSN is left out, because there is no fallback from it."""
+    preferred = takewhile(lambda way: way is not taken, ServerSource)
+    return tuple(f"{way.value}: {said[way]}" for way in preferred if way is not ServerSource.ENVIRONMENT)
 
 
 def report(said: Mapping[ServerSource, str], command: str | None = None) -> str:

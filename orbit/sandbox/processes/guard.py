@@ -153,7 +153,8 @@ class Orphans:
     """The descendants of this process whose parents have ended.
 
     On Linux, they become its children. Elsewhere, it notes its descendants from ps(1) while their parents still run.
-    That misses a process which starts and loses its parent between two looks.
+    That misses a process which starts and loses its parent between two looks. Children that this process
+    already has are left alone: after `server & exec program`, they are not the program's.
     """
 
     def __init__(self) -> None:
@@ -163,6 +164,9 @@ class Orphans:
         )
         self._known: dict[int, tuple[int, str]] = {}
         self._looked = float("-inf")
+        self._inherited: set[int] = set()
+        self._inherited = self._find()
+        self._known.clear()
 
     def track(self, *, every_s: float = 0) -> None:
         """Note the descendants, unless the kernel does, or this was done within `every_s`."""
@@ -172,7 +176,7 @@ class Orphans:
         # With another start time, the id now belongs to a stranger.
         family = {pid for pid, (_, started) in self._known.items() if pid in table and table[pid][1] == started}
         family.add(os.getpid())
-        while born := {pid for pid, (parent, _) in table.items() if parent in family} - family:
+        while born := {pid for pid, (parent, _) in table.items() if parent in family} - family - self._inherited:
             family |= born
         self._known = {pid: table[pid] for pid in family - {os.getpid()}}
         self._looked = time.monotonic()
@@ -200,7 +204,7 @@ class Orphans:
 
     def _find(self) -> set[int]:
         if self._adopts:
-            return _children(os.getpid())
+            return _children(os.getpid()) - self._inherited
         self.track()
         return {pid for pid, (parent, _) in self._known.items() if parent not in self._known}
 
