@@ -4,6 +4,8 @@
 SHELL := /usr/bin/env sh
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
+# Several targets install into the same environment.
+.NOTPARALLEL:
 
 # The first interpreter that is new enough and can make environments; PYTHON=... chooses another.
 new_enough := -c 'import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 11))'
@@ -13,8 +15,13 @@ PYTHON := $(shell for python in $(candidates); do $$python $(new_enough) 2>/dev/
 endif
 
 venv := .venv
+created := $(venv)/.created
 locked := $(venv)/.locked
 installed := $(venv)/.installed
+for_demo := $(venv)/.demo
+for_shop := $(venv)/.shop
+pip_install := $(venv)/bin/python -m pip --disable-pip-version-check install --quiet
+install_project := $(pip_install) --no-deps --no-build-isolation -e .
 # The commands of the environment come first, for the recipes and for what they start.
 export PATH := $(CURDIR)/$(venv)/bin:$(PATH)
 
@@ -30,21 +37,34 @@ help: ## List these targets
 venv: $(installed) ## Create .venv from requirements.lock
 
 # Only the programs may print on stdout, because `make demo` must end with their lines.
-$(locked): requirements.lock
+$(created): requirements.lock
 	@if [ -z "$(PYTHON)" ] || ! $(PYTHON) $(new_enough) 2>/dev/null; then \
 	  echo "This needs Python 3.11 or newer with venv (apt-get install python3-venv, brew install python). Not usable:" \
 	    "$(or $(PYTHON),$(candidates)). Set PYTHON=/path/to/python." >&2; \
 	  exit 1; \
 	fi
-	@echo "creating $(venv) with $(PYTHON); this takes a minute or two, only once" >&2
+	@echo "creating $(venv) with $(PYTHON)" >&2
 	@$(PYTHON) -m venv --clear $(venv) >&2
-	@$(venv)/bin/python -m pip --disable-pip-version-check install --quiet --require-hashes -r requirements.lock >&2
+	@touch $@
+
+$(locked): $(created)
+	@echo "installing the packages for development; this takes a minute or two, only once" >&2
+	@$(pip_install) --require-hashes -r requirements.lock >&2
 	@touch $@
 
 # The project itself. A change of pyproject.toml only repeats this step, which takes seconds.
 $(installed): $(locked) pyproject.toml
-	@$(venv)/bin/python -m pip --disable-pip-version-check install --quiet --no-deps --no-build-isolation -e . >&2
-	@touch $@
+	@$(install_project) >&2
+	@touch $@ $(for_demo) $(for_shop)
+
+# A demo installs only its part of the lock file, and compiles only what it imports. hatchling and editables install the project.
+$(for_shop): more_packages := fastapi
+$(for_demo) $(for_shop): $(created) pyproject.toml
+	@echo "installing the packages for the demo, only once" >&2
+	@$(venv)/bin/python tools/locked.py 'result-inbox[sandbox]' hatchling editables $(more_packages) > $@.txt
+	@$(pip_install) --no-compile --require-hashes -r $@.txt >&2
+	@$(install_project) >&2
+	@touch $@ $(for_demo)
 
 lint: $(installed) ## Check style, types, imports, and the place of SQL
 	@ruff check .
@@ -98,14 +118,14 @@ docs: $(installed) ## Build the manual as a site in build/site
 docs-serve: $(installed) ## Serve that site at http://127.0.0.1:8000
 	@nox --session docs -- serve
 
-demo: $(installed) ## Run the receiver with a temporary MySQL and Orbit
-	@orbit-sandbox run -- sh -c 'receiver init && receiver demo'
+demo: $(for_demo) ## Run the receiver with a temporary MySQL and Orbit
+	@orbit-sandbox run -- sh -c 'receiver init --log-level warning && receiver demo'
 
-demo-lost-commit: $(installed) ## The same, but drop MySQL's answer to the first COMMIT
-	@orbit-sandbox run -- sh -c 'receiver init && python -m toxiproxy run --dsn-env ORBIT_RECEIVER_DSN \
+demo-lost-commit: $(for_demo) ## The same, but drop MySQL's answer to the first COMMIT
+	@orbit-sandbox run -- sh -c 'receiver init --log-level warning && python -m toxiproxy run --dsn-env ORBIT_RECEIVER_DSN \
 	  --fault drop-commit-ok --nth 1 -- receiver demo'
 
-demo-shop: $(installed) ## Run the example shop: orders, results and webhooks
+demo-shop: $(for_shop) ## Run the example shop: orders, results and webhooks
 	@orbit-sandbox run -- sh examples/shop/demo.sh
 
 clean: ## Remove everything that these targets created

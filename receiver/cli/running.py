@@ -76,7 +76,8 @@ _ADVICE_FOR_CELERY_OPTIONS: Final = {
 def init() -> None:
     """Create the receiver's tables.
 
-    The database may already have your application's tables. The account needs the privilege CREATE.
+    The database may already have your application's tables. The account needs the privilege CREATE. With
+    --log-level warning, the command does not suggest the next steps.
 
     With --embedded, the commands need no ORBIT_URL and no credentials from then on. It is safe to repeat. The account
     needs all privileges on its database.

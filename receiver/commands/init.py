@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit.runtime.logs import configured_level
 from orbit.runtime.output import write_lines
 from receiver.commands.run import exit_on_error, print_stderr, read_settings, run_or_exit
 from receiver.embedded import install
@@ -41,17 +42,23 @@ def init_command(*, subscribing: bool, embedded: bool = False, switch: bool = Fa
         with exit_on_error():
             install.forget_embedded(os.environ)
         write_lines("embedded=false")
-        print_stderr("next: set ORBIT_URL and ORBIT_CREDENTIALS_FILE, and start the workers")
+        _advise("next: set ORBIT_URL and ORBIT_CREDENTIALS_FILE, and start the workers")
     elif subscribing:
         settings = read_settings(load_settings)
         run_or_exit(_create_tables(settings.dsn, exist_ok=True))
         _subscribe(settings)
     else:
         run_or_exit(_create_tables(read_settings(load_dsn)))
-        print_stderr("if you only use `first_time`, nothing more is needed")
-        print_stderr(
+        _advise("if you only use `first_time`, nothing more is needed")
+        _advise(
             "next: run `receiver work` for an App; otherwise `receiver init --subscribe`, and then `receiver consume`"
         )
+
+
+def _advise(text: str) -> None:
+    """Suggest a next step. A script that takes the next steps itself turns this off with --log-level warning."""
+    if configured_level() in {"DEBUG", "INFO"}:
+        print_stderr(text)
 
 
 def _init_embedded(*, switch: bool) -> None:
@@ -63,7 +70,7 @@ def _init_embedded(*, switch: bool) -> None:
     with exit_on_error():
         install.install(os.environ, switch=switch)
     write_lines("embedded=true")
-    print_stderr("next, run: receiver work")
+    _advise("next, run: receiver work")
 
 
 async def _create_or_migrate(dsn: DSN) -> None:
@@ -96,13 +103,11 @@ def _subscribe(settings: Settings) -> None:
     # The window limits how many results Orbit has in delivery at a time. The advice is to widen a small one.
     if advice := window_advice(subscription):
         print_stderr(advice)
-    print_stderr(
-        "if results are to update your own tables, set RECEIVER_HANDLER first: it is not called for stored results"
-    )
+    _advise("if results are to update your own tables, set RECEIVER_HANDLER first: it is not called for stored results")
     if other_receivers := run_or_exit(list_other_receivers(settings)):
         print_stderr(
             f"note: {settings.consumer_name} is a receiver beside {', '.join(other_receivers)}, and each one gets every"
             " result; if you meant one of these, correct RECEIVER_NAME; to rename one, see `receiver bind --help`"
         )
     name_prefix = "" if settings.consumer_name == DEFAULT_NAME else f"RECEIVER_NAME={settings.consumer_name} "
-    print_stderr(f"next, run: {name_prefix}receiver consume")
+    _advise(f"next, run: {name_prefix}receiver consume")

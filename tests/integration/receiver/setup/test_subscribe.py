@@ -82,6 +82,13 @@ async def test_init_alone_says_where_a_subscription_comes_from(ran: Commands, re
     assert "receiver init --subscribe" in said[-1]
 
 
+async def test_init_suggests_nothing_at_the_level_warning(ran: Commands, receiver_dsns: ReceiverDSNs) -> None:
+    variables = {"ORBIT_RECEIVER_DSN": receiver_dsns.init.render()}
+    code, out, said, _ = await ran.one("init", "--log-level", "warning", variables=variables)
+
+    assert (code, out, said) == (0, "receiver_schema_initialized=true foreign_keys=0\n", [])
+
+
 @pytest.fixture
 def unset(variables):
     """The settings without the id, beside a subscription that somebody has made by hand."""
