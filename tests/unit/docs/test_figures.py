@@ -24,9 +24,9 @@ class Source(NamedTuple):
 
 
 ROWS = [
-    Source("django_handler", "ORM", "events/s", "Django"),
-    Source("first_time", "beside get_or_create", "messages/s", "get_or_create"),
-    Source("once", "beside DBOS at 20/s", "CPU ms", "DBOS"),
+    Source("shared_rows", "unshared rows", "events/s", "SQLAlchemy"),
+    Source("shared_rows", "busy rows", "events/s", "SQLAlchemy"),
+    Source("shared_rows", "batch function", "events/s", "SQLAlchemy"),
     Source("steady", "beside Celery on Redis at 2/s", "CPU ms", "Redis"),
 ]
 """In the order of the table."""
@@ -34,7 +34,8 @@ ROWS = [
 
 def measured(source):
     """Our value, the other's, and the median, worst and best ratio, each rounded to two digits."""
-    (result,) = (result for result in FILES[source.benchmark]["results"] if result["case"] == source.case)
+    # A later result of the same case compares with an earlier release.
+    result = next(result for result in FILES[source.benchmark]["results"] if result["case"] == source.case)
     (line,) = (line for line in lines(result) if line.unit == source.unit)
     return [float(f"{value:.2g}") for value in (line.subject.median, line.reference.median, *line.times_as_good)]
 
