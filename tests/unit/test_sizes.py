@@ -28,7 +28,8 @@ MARKED_MEDIUM = {(folder, name) for folder in FOLDERS for name in ("medium", "bo
 
 
 @pytest.fixture
-def project(tmp_path):
+def project(tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)
     (tmp_path / "tests/support").mkdir(parents=True)
     (tmp_path / "tests/__init__.py").touch()
     for file in ("tests/support/checkout.py", "tests/support/sizes.py"):
