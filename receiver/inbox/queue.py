@@ -75,7 +75,7 @@ from receiver.inbox.decision import (
 )
 from receiver.inbox.health import Health
 from receiver.inbox.outcome import Applied, Discarded, EventRefused, Outcome, Undecided, failure_log_fields
-from receiver.inbox.sizing import DeadlockLimit, GroupSizer
+from receiver.inbox.sizing import CallTimes, DeadlockLimit, GroupSizer
 from receiver.inbox.store import STORE_TIMEOUT_S
 
 if TYPE_CHECKING:
@@ -203,7 +203,8 @@ class InboxQueue:
         self._deadlock_limit = DeadlockLimit(self._batch_size)
         # A sizer adapts the size of groups to the handler's speed (rule 1). There is one for each value of
         # `low_priority`, so that failing events do not shrink the groups of new ones.
-        self._sizers = {False: GroupSizer(self._deadlock_limit), True: GroupSizer(self._deadlock_limit)}
+        mean_times = CallTimes()
+        self._sizers = {is_low: GroupSizer(self._deadlock_limit, mean_times) for is_low in (False, True)}
         self._waiting: deque[Entry] = deque()
         self._running: dict[asyncio.Task[list[Verdict]], list[Entry]] = {}
         self._timer: asyncio.TimerHandle | None = None

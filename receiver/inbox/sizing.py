@@ -56,14 +56,35 @@ class DeadlockLimit:
         self._limit = min(self._largest, self._limit * 2 ** (1 / COMMITS_TO_DOUBLE))
 
 
-class GroupSizer:
-    """Measures how fast the handler is, and says from that how much of a group an event fills."""
+class CallTimes(dict[str | None, float]):
+    """The seconds for one event, by type of task. `weight` is the share of the newest call in each value."""
 
-    def __init__(self, deadlock_limit: DeadlockLimit) -> None:
+    def __init__(self, weight: float = _SMOOTHING) -> None:
+        super().__init__()
+        self._weight = weight
+
+    def note(self, calls: HandlerCalls) -> None:
+        """Add the calls that have returned."""
+        if len(self) > _MAX_TYPES:
+            self.clear()
+        for event, took_s in calls.returned:
+            before_s = self.get(event.handler, took_s)
+            self[event.handler] = before_s + self._weight * (took_s - before_s)
+
+
+class GroupSizer:
+    """Measures how fast the handler is, and says from that how much of a group an event fills.
+
+    The sizers of a queue share `mean_times`, because a call that outlasts GROUP_LIMIT_S only returns when it is
+    repeated alone, at a low priority.
+    """
+
+    def __init__(self, deadlock_limit: DeadlockLimit, mean_times: CallTimes) -> None:
         self._deadlock_limit = deadlock_limit
         self._group_size = FIRST_GROUP
         self._s_per_event = 0.0
-        self._mean_s_by_type: dict[str | None, float] = {}
+        self._mean_times = mean_times
+        self._last_times = CallTimes(weight=1)
 
     def largest_group(self, event: Event, function: Function | None) -> int:
         """Return how many events like this one make a full group. One without a `function` locks no user's row."""
@@ -72,24 +93,21 @@ class GroupSizer:
         size = min(self._group_size, self._deadlock_limit.events)
         if function.batch:
             return size
-        mean_s = self._mean_s_by_type.get(event.handler)
+        mean_s = self._mean_times.get(event.handler)
         return min(size, FIRST_GROUP if mean_s is None else _count_within(HOLD_TARGET_S, mean_s))
 
     def short_try_s(self, event: Event) -> float:
         """Return the time after which the call for an event is unusually long.
 
-        That is four times the recent average, or four times the mean for this event's type if that is longer. With
+        That is four times the recent average, or four times the last time for this event's type if that is longer. With
         the average alone, quick results of other tasks would make every call of a slow function look blocked.
         """
-        return max(SHORT_TRY_S, 4 * max(self._s_per_event, self._mean_s_by_type.get(event.handler, 0.0)))
+        return max(SHORT_TRY_S, 4 * max(self._s_per_event, self._last_times.get(event.handler, 0.0)))
 
     def update(self, calls: HandlerCalls, error: Exception | None) -> None:
         """Learn from a transaction that has ended, perhaps with an error."""
-        if len(self._mean_s_by_type) > _MAX_TYPES:
-            self._mean_s_by_type.clear()
-        for event, took_s in calls.returned:
-            mean_s = self._mean_s_by_type.get(event.handler, took_s)
-            self._mean_s_by_type[event.handler] = mean_s + _SMOOTHING * (took_s - mean_s)
+        self._mean_times.note(calls)
+        self._last_times.note(calls)
         if error is None and calls.returned:
             self._deadlock_limit.note_commit()
         if calls.handled_events:

@@ -52,10 +52,10 @@ def store():
 async def drain(store):
     """Store a backlog with these types of task, and return the size of its largest group."""
 
-    async def drain(types):
+    async def drain(types, **options):
         store.groups, store.most_running = [], 0
         events = [an_event(number, task_id=an_id(number, kind="c"), handler=name) for number, name in enumerate(types)]
-        await asyncio.gather(*(queue.apply(event, deadline=lease_clock.now() + 3600) for event in events))
+        await asyncio.gather(*(queue.apply(event, deadline=lease_clock.now() + 3600, **options) for event in events))
         return max(map(len, store.groups))
 
     async with InboxQueue(store, 4) as queue:
@@ -74,6 +74,11 @@ async def test_a_quick_call_keeps_no_lock_during_a_slow_one(store, drain):
     await drain(["quick", "slow"])
     await drain((["quick"] * 20 + ["slow"]) * 5)
     assert [group for group in store.groups if "slow" in group] == [["slow"]] * 5
+
+
+async def test_a_call_that_was_slow_alone_joins_no_group(drain):
+    await drain(["slow"], is_requested=True)
+    assert await drain(["quick", "slow"]) == 1
 
 
 async def test_a_deadlock_halves_the_groups_on_all_connections(store, drain):
