@@ -61,7 +61,7 @@ $(installed): $(locked) pyproject.toml
 $(for_shop): more_packages := fastapi
 $(for_demo) $(for_shop): $(created) pyproject.toml
 	@echo "installing the packages for the demo, only once" >&2
-	@$(venv)/bin/python tools/locked.py 'result-inbox[sandbox]' hatchling editables $(more_packages) > $@.txt
+	@$(venv)/bin/python -m tests.support.locked 'result-inbox[sandbox]' hatchling editables $(more_packages) > $@.txt
 	@$(pip_install) --no-compile --require-hashes -r $@.txt >&2
 	@$(install_project) >&2
 	@touch $@ $(for_demo)
@@ -73,11 +73,12 @@ lint: $(installed) ## Check style, types, imports, and the place of SQL
 	@python -m tests.support.misplaced_sql
 	@lint-imports
 
+# With `exec`, a SIGTERM that make passes on reaches pytest.
 test-inbox: $(installed) ## Test only the inbox, with a lost COMMIT and SIGKILL
-	@pytest --numprocesses=2 --size=inbox
+	@exec pytest --numprocesses=2 --size=inbox
 
 test: $(installed) ## Run the quick tests on a real MySQL
-	@pytest --numprocesses=4 --size=quick
+	@exec pytest --numprocesses=4 --size=quick
 
 # With CI=true, a test whose program is missing fails, and is not skipped.
 test-all test-failed: export CI = true

@@ -1,4 +1,4 @@
-"""Print the entries of requirements.lock that some requirements need: `python tools/locked.py 'result-inbox[web]'`.
+"""Print the entries of requirements.lock that the arguments need, such as `result-inbox[web]`.
 
 pip cannot do this with the lock file as a constraint, because with hashes it refuses any requirement that is not
 pinned itself. So this follows the file's `# via` comments. It runs before any package is installed.
@@ -11,7 +11,7 @@ import sys
 import tomllib
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[1]
+ROOT = Path(__file__).resolve().parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 
 
