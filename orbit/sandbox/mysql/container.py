@@ -76,7 +76,9 @@ class MySQLContainer:
         self._container = DockerContainer(image, env={"MYSQL_ROOT_PASSWORD": self._password})
         # If the command starts with a dash, the image's entry point passes it to mysqld as options.
         self._container.with_command(list(SETTINGS))
-        self._host = self._container.get_docker_client().host()
+        host = self._container.get_docker_client().host()
+        # For mysqlclient and MySQL's own programs, "localhost" means a unix socket, and they ignore the port.
+        self._host = "127.0.0.1" if host == "localhost" else host
         self._port = free_port()
         # Use a fixed port, because a port chosen by the engine changes when the container is restarted.
         published: dict[str, Any] = self._container.ports

@@ -47,8 +47,13 @@ SETTINGS = (
     "--character-set-server=utf8mb4",
     # The accounts allow any host. Without this option, every connection would wait for a DNS lookup.
     "--skip-name-resolve",
+    # MySQL 9.7 has GTIDs by default, but 8.0 and 8.4 do not. Without them, the outbox's relay has to poll.
+    "--gtid-mode=ON",
+    "--enforce-gtid-consistency=ON",
+    # No second port, and no access to files through SQL.
+    "--mysqlx=OFF",
+    "--secure-file-priv=NULL",
 )
-_LOCAL_ONLY = ("--bind-address=127.0.0.1", "--mysqlx=OFF", "--secure-file-priv=NULL")
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,7 +130,7 @@ def _command(program: MysqldProgram, data: Path) -> list[str]:
     user = ("--user=root",) if os.geteuid() == 0 else ()
     return [
         *program.command, "--no-defaults", *program.options, f"--datadir={data}",
-        *_LOCAL_ONLY, *SETTINGS, *user,
+        "--bind-address=127.0.0.1", *SETTINGS, *user,
     ]  # fmt: skip
 
 
