@@ -20,6 +20,8 @@ import nox
 
 OLDEST_PYTHON = "3.11"
 NEWEST_PYTHON = "3.14"
+DOCKER_PYTHON = "3.12"
+PYTHONS = [OLDEST_PYTHON, DOCKER_PYTHON, NEWEST_PYTHON]
 OLDEST_DJANGO = "Django==4.2.*"
 OLDEST_MYSQL = "8.0.28"
 
@@ -77,7 +79,7 @@ def marked(marker: str, expression: str | None = None) -> list[str]:
 
 
 @nox.session(python=False, default=False, allow_parallel=True)
-@nox.parametrize("version", [OLDEST_PYTHON, NEWEST_PYTHON], ids=[OLDEST_PYTHON, NEWEST_PYTHON])
+@nox.parametrize("version", PYTHONS, ids=PYTHONS)
 def python(session: nox.Session, version: str) -> None:
     """Get this version of Python from conda-forge. Without a conda client, the machine must have it.
 
@@ -217,6 +219,17 @@ def oldest_mysql_quick(session: nox.Session) -> None:
 def mysql(session: nox.Session, version: str) -> None:
     """Run the tests marked `older_mysql` on this version, which Docker or a conda client provides."""
     pytest(session, FOUR_PROCESSES, *marked("older_mysql"), ORBIT_SANDBOX_MYSQL_VERSION=version)
+
+
+@nox.session(python=DOCKER_PYTHON, requires=["python({python})"])
+def docker(session: nox.Session) -> None:
+    """Run the inbox's tests as a user who has only Docker, and test deploy/compose.yaml. The engine needs root."""
+    install_locked(session)
+    if obstacle := session.run("python", "-m", "tests.support.database.docker_engine", silent=True):
+        session.skip(f"NOT TESTED HERE: {str(obstacle).strip()}")
+    inbox = ["pytest", "--override-ini=cache_dir=~/pytest", "--numprocesses=2", "--size=inbox", *session.posargs]
+    session.run("python", "-m", "tests.support.database.only_docker", *inbox)
+    pytest(session, "tests/docker")
 
 
 @nox.session(python=False)

@@ -3,6 +3,7 @@
 import pytest
 
 from receiver.testing import apply, make_event
+from tests.support.checkout import ROOT
 from tests.support.contract.pages import Page
 from tests.support.database.admin import sql
 from tests.support.processes.sandbox_shell import shell_of
@@ -15,6 +16,10 @@ START, HANDLER, FOLLOW = PAGE.blocks("Ten minutes on a laptop")
 def test_the_readme_has_the_steps_of_the_guide():
     _diagram, handler, commands, _output = Page("../README.md").blocks("The inbox")
     assert (handler, commands) == (HANDLER, START + FOLLOW)
+
+
+def test_the_compose_file_has_the_handler_of_the_guide():
+    assert (ROOT / "deploy/trial/results.py").read_text().endswith(HANDLER)
 
 
 @pytest.mark.medium

@@ -1,16 +1,17 @@
-"""Way 2, with a real Docker engine where there is one or one can be started; otherwise the test says so."""
+"""Way 2, with a real Docker engine where one can be started; otherwise the test says so."""
 
 from __future__ import annotations
 
 import json
-import os
-import subprocess
 import sys
 from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.support.database.docker_engine import Engine, NoEngine, docker_engine
+from tests.support.checkout import ROOT
+from tests.support.database.docker_engine import Engine, engine_or_skip
+from tests.support.database.docker_images import add_mysql
+from tests.support.processes.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -42,6 +43,7 @@ def refused():
 with mysql_server(os.environ, own=True, on_progress=lambda text: print(text, file=sys.stderr)) as server:
     seen = {"way": server.way, "version": server.version, "address": server.admin.hosts[0]}
     seen["visible"] = os.path.exists(f"/proc/{server.pid}")
+    seen["settings"] = ask("SELECT @@gtid_mode, @@secure_file_priv")
     uuid = ask("SELECT @@server_uuid")
     with admin_cursor(server.admin) as cursor:
         cursor.execute("CREATE DATABASE kept")
@@ -73,34 +75,22 @@ print(json.dumps(seen))
 
 @pytest.fixture(scope="module")
 def engine() -> Iterator[Engine]:
-    try:
-        with docker_engine() as found:
-            yield found
-    except NoEngine as reason:
-        # The one reported exception to "no skips": the outcome is in the summary, with its reason.
-        pytest.skip(f"NOT TESTED HERE: MySQL in a Docker container: {reason}")
+    with engine_or_skip() as engine:
+        add_mysql(engine)
+        yield engine
 
 
 @pytest.mark.timeout(600)
 def test_a_container_is_a_server_like_any_other_and_is_removed(engine: Engine) -> None:
-    before = engine.containers()
+    seen = json.loads(engine.run(sys.executable, "-c", FAULTS, folder=ROOT))
 
-    answer = subprocess.run(
-        [sys.executable, "-c", FAULTS],
-        env={**os.environ, **engine.environ, "ORBIT_SANDBOX_MYSQL_VERSION": ""},
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=500,
-    )
-
-    assert answer.returncode == 0, answer.stderr
-    seen = json.loads(answer.stdout)
     host, port = seen.pop("address")
+    assert host == "127.0.0.1"
     version = seen.pop("version")
     assert seen == {
         "way": f"a Docker container: MySQL {version} at {host}:{port}",
         "visible": True,
+        "settings": ["ON", "NULL"],
         "pid_after_kill": None,
         "refused_after_kill": True,
         "row": 7,
@@ -109,5 +99,20 @@ def test_a_container_is_a_server_like_any_other_and_is_removed(engine: Engine) -
         "refused_after_stop": True,
         "same_server": True,
         "refused_after_close": True,
-    }, answer.stderr
-    assert engine.containers() == before
+    }
+    assert engine.leftovers() == []
+
+
+@pytest.mark.timeout(600)
+def test_the_check_of_session_variables_passes_with_the_x_plugin(engine: Engine) -> None:
+    options = ("--detach", "--env=MYSQL_ROOT_PASSWORD=secret", "--publish=127.0.0.1:3306:3306")
+    container = engine.run("docker", "run", *options, "mysql:8.4").strip()
+    try:
+        ask = f"docker exec {container} mysql -h127.0.0.1 -psecret -e 'SELECT @@SESSION.mysqlx_wait_timeout' || true"
+        wait_until(lambda: bool(engine.run("sh", "-c", ask)), "the X plugin", deadline_s=300)
+        check = ("tests/integration/mysql/connection/test_session_variables.py", "-k", "every_session_variable")
+        dsn = "mysql://root:secret@127.0.0.1:3306"
+        printed = engine.run(sys.executable, "-m", "pytest", *check, folder=ROOT, ORBIT_SANDBOX_MYSQL_DSN=dsn)
+    finally:
+        engine.run("docker", "rm", "--force", "--volumes", container)
+    assert "1 passed" in printed
