@@ -19,6 +19,7 @@ from orbit.sandbox.mysql import debian
 from orbit.sandbox.mysql.cache import Cache, cache_root
 from orbit.sandbox.mysql.ports import free_port
 from tests.support.checkout import ROOT
+from tests.support.database.local import need_apt
 from tests.support.processes.waiting import wait_until
 
 _PATHS = re.compile(r"/opt/|/etc/(?:result-inbox|mysql|nginx|systemd)\b")
@@ -29,7 +30,7 @@ def debian_program(package: str, path: str) -> tuple[str, ...]:
     """Return the command for a program of a Debian package, which is unpacked into the sandbox's cache once."""
     root = Cache(cache_root(os.environ)).keep(
         f"programs/{package}",
-        lambda folder: debian.install(folder, debian.read_facts(os.environ), print, package=package),
+        lambda folder: debian.install(folder, need_apt(package), print, package=package),
     )
     return debian.with_loader(root, path)
 

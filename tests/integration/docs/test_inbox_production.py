@@ -1,16 +1,14 @@
 """docs/inbox-production.md, run as printed against the Orbit of docs/separate.md, with its own accounts and unit."""
 
-import os
 import re
 import sys
 from contextlib import ExitStack
 
 import pytest
 
-from orbit.sandbox import mysql_server
 from tests.integration.docs.host import Host
 from tests.support.contract.pages import Page
-from tests.support.database.servers import WITHOUT_DOCKER
+from tests.support.database.local import local_server
 from tests.support.processes.waiting import wait_until
 
 pytestmark = [
@@ -28,7 +26,7 @@ SET_UP_ORBIT = Page("separate.md").blocks("Install")[1:4]
 
 @pytest.fixture(scope="module")
 def host(tmp_path_factory):
-    with mysql_server({**os.environ, **WITHOUT_DOCKER}, own=True) as server, ExitStack() as stack:
+    with local_server() as server, ExitStack() as stack:
         installed = Host(tmp_path_factory.mktemp("host"), server.admin, stack)
         installed.lend_installation()  # for Orbit's host, whose installation test_separate.py runs
         for commands in [*SET_UP_ORBIT, CREDENTIALS]:

@@ -1,6 +1,5 @@
 """The backups and restores of docs/separate.md, run as printed, with real dumps and the page's own accounts."""
 
-import os
 import re
 import sys
 import textwrap
@@ -10,12 +9,11 @@ from itertools import count
 
 import pytest
 
-from orbit.sandbox import mysql_server
 from orbit.sandbox.mysql.server import admin_cursor
 from tests.integration.docs.host import Host
 from tests.support.contract.pages import Page
 from tests.support.database.binlog import reset_statement
-from tests.support.database.servers import WITHOUT_DOCKER
+from tests.support.database.local import local_server
 from tests.support.processes.waiting import wait_until
 
 pytestmark = [
@@ -118,7 +116,7 @@ END""")
 @pytest.fixture(scope="module")
 def shop(tmp_path_factory):
     with ExitStack() as stack:
-        server = stack.enter_context(mysql_server({**os.environ, **WITHOUT_DOCKER}, own=True))
+        server = stack.enter_context(local_server())
         host = Host(tmp_path_factory.mktemp("host"), server.admin, stack)
         (host.checkout / "shop.py").write_text(SHOP)
         host.lend_installation()  # test_separate.py runs the first step, which installs the package

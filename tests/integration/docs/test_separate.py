@@ -1,6 +1,5 @@
 """The installation in docs/separate.md, run as printed: from an empty host to a result in the application's table."""
 
-import os
 import re
 import stat
 import sys
@@ -8,11 +7,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from orbit.sandbox import mysql_server
 from orbit.sandbox.mysql.server import admin_cursor
 from tests.integration.docs.host import Host
 from tests.support.contract.pages import Page
-from tests.support.database.servers import WITHOUT_DOCKER
+from tests.support.database.local import local_server
 from tests.support.processes.waiting import wait_until
 
 pytestmark = [
@@ -34,7 +32,7 @@ SHOP, _ = Page("trial.md").blocks("A first task")
 @pytest.fixture(scope="module")
 def server():
     """A MySQL of its own, because the page changes its certificate, which it must be able to read here."""
-    with mysql_server({**os.environ, **WITHOUT_DOCKER}, own=True) as own:
+    with local_server() as own:
         yield own
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import shutil
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -18,11 +17,10 @@ from orbit.mysql.errors import Kind, NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.protocol.json.values import Secret
-from orbit.sandbox import mysql_server
 from orbit.sandbox.mysql.server import admin_cursor
 from orbit.sdk import ClientCertificate, Credentials, InvalidConfiguration, OrbitClient, TransportError
 from orbit.sdk.http import access
-from tests.support.database.servers import WITHOUT_DOCKER
+from tests.support.database.local import local_server
 from tests.support.wire.tls import Authority, tls_front
 
 if TYPE_CHECKING:
@@ -51,7 +49,7 @@ async def _user(dsn: DSN) -> str:
 def plain(authority: Authority) -> Iterator[str]:
     """The DSN of an account that requires a certificate, without one."""
     # As a process of this machine, because the server must read the files.
-    with mysql_server({**os.environ, **WITHOUT_DOCKER}, own=True) as server:
+    with local_server() as server:
         with admin_cursor(server.admin) as cursor:
             cursor.execute("SELECT @@datadir")
             ((folder,),) = cursor.fetchall()

@@ -32,6 +32,7 @@ def start(runs):
 
 @pytest.mark.long
 def test_rows_tasks_and_variables_survive_a_kill(runs):
+    runs.take_docker_away()
     folder, app = runs.folder / "here" / FOLDER, runs.folder / "here/app.py"
     app.write_text(APP % "oops")
     assert rest(runs.launch(*ORBIT, "dev", "--app", "app.py", "--data", FOLDER)) == (1, "")
@@ -79,6 +80,7 @@ def test_databases_stay_on_the_server_of_the_variable(runs):
 
 @pytest.mark.medium
 def test_half_a_copy_is_replaced_but_files_of_another_series_are_refused(runs):
+    runs.take_docker_away()
     with open_data(runs.folder / "data") as data:
         (data.path / "mysql").mkdir()
         (data.path / "mysql/ibdata1").write_text("half")

@@ -67,6 +67,7 @@ def ports_are_closed(stderr: str, *, servers: int) -> None:
 @pytest.mark.parametrize("linux", [True, pytest.param(False, marks=pytest.mark.long)], ids=["linux", "without_linux"])
 def test_make_demo_prints_its_three_lines_and_leaves_nothing(runs: Runs, linux: bool) -> None:
     if not linux:
+        runs.take_docker_away()
         runs.take_linux_away()
     process = runs.launch("sh", "-c", recipe("demo"))
 

@@ -116,6 +116,7 @@ def test_without_a_command_the_end_of_the_node_is_an_error_that_says_so(runs: Ru
 
 @pytest.mark.medium
 def test_a_signal_before_everything_is_up_ends_the_start_and_leaves_nothing(runs: Runs) -> None:
+    runs.take_docker_away()
     process = runs.start("echo", "never")
     wait_until(lambda: len(runs.processes()) > 1, "the sandbox to start its first process")
 
@@ -277,6 +278,7 @@ def test_a_command_that_does_not_exist_is_said_as_a_shell_says_it(runs: Runs) ->
 
 
 def test_the_folders_of_the_project_and_the_cache_may_have_any_name(runs: Runs) -> None:
+    runs.take_docker_away()
     odd = runs.folder / "50% sure; a b"
     (runs.folder / "cache").rename(odd)
     shutil.copytree(ROOT / "orbit", odd / "project" / "orbit", ignore=shutil.ignore_patterns("__pycache__"))
@@ -288,6 +290,7 @@ def test_the_folders_of_the_project_and_the_cache_may_have_any_name(runs: Runs) 
 
 
 def test_a_folder_that_cannot_be_used_is_said_in_one_line(runs: Runs) -> None:
+    runs.take_docker_away()
     (runs.folder / "file").touch()
     runs.environ["ORBIT_SANDBOX_CACHE"] = str(runs.folder / "file" / "cache")
     process = runs.start("echo", "never")

@@ -28,7 +28,7 @@ from orbit.sandbox.processes import tether
 from orbit.sandbox.processes.child import spawn
 from tests.support.database import wall
 from tests.support.database.binlog import reset_statement
-from tests.support.database.held_flush import local_program
+from tests.support.database.local import local_program
 from tests.support.processes.waiting import wait_until
 
 if TYPE_CHECKING:

@@ -8,17 +8,16 @@ import shutil
 import subprocess
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import pytest
 
-from orbit.sandbox import MySQLServer, mysql_server
+from orbit.sandbox import MySQLServer
 from orbit.sandbox.mysql.cache import Cache, cache_root
-from orbit.sandbox.mysql.mysqld import MysqldProcess, MysqldProgram
+from orbit.sandbox.mysql.mysqld import MysqldProcess
 from tests.support.database import admin
-from tests.support.database.servers import WITHOUT_DOCKER
+from tests.support.database.local import local_program
 from tests.support.processes.waiting import until
 
 if TYPE_CHECKING:
@@ -96,14 +95,6 @@ def compile_shim(folder: Path) -> Path:
     done = subprocess.run(command, capture_output=True, text=True, check=False, stdin=subprocess.DEVNULL)
     assert done.returncode == 0, f"{done.stderr}\non Debian, the C headers are in libc6-dev"
     return library
-
-
-@cache
-def local_program() -> MysqldProgram:
-    """The mysqld of this machine, as the sandbox finds it. In a container, the shim would have no effect."""
-    with mysql_server({**os.environ, **WITHOUT_DOCKER}, own=True) as server:
-        assert isinstance(server.control, MysqldProcess)
-        return server.control.program
 
 
 @contextmanager

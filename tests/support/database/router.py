@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.dsn import DSN, SSLMode, SSLOptions
 from orbit.sandbox.mysql import debian
 from orbit.sandbox.mysql.cache import Cache, cache_root
+from tests.support.database.local import need_apt
 from tests.support.processes.waiting import until
 from tests.support.wire.tls import Authority
 
@@ -29,7 +30,7 @@ MODES: Final = {
 
 
 def _install(folder: Path) -> None:
-    debian.install(folder, debian.read_facts(os.environ), print, package="mysql-router")
+    debian.install(folder, need_apt("mysql-router"), print, package="mysql-router")
 
 
 def _listens(port: int) -> bool:

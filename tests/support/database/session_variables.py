@@ -209,12 +209,18 @@ _READ_ONLY: Final = 1238
 
 
 def names(server: DSN) -> set[str]:
-    """Every session variable that the server has."""
+    """Every session variable of the server itself. Those of optional plugins and of components are left out."""
     with admin_cursor(server) as cursor:
+        cursor.execute(
+            "SELECT PLUGIN_NAME FROM information_schema.PLUGINS"
+            " WHERE LOAD_OPTION <> 'FORCE' OR PLUGIN_LIBRARY IS NOT NULL"
+        )
+        # MySQL names them `plugin_variable` and `component.variable`.
+        prefixes = tuple(f"{plugin.lower()}_" for (plugin,) in cursor.fetchall())
         cursor.execute(
             "SELECT VARIABLE_NAME FROM performance_schema.variables_by_thread WHERE THREAD_ID = PS_CURRENT_THREAD_ID()"
         )
-        return {row[0] for row in cursor.fetchall()}
+        return {name for (name,) in cursor.fetchall() if not name.startswith(prefixes) and "." not in name}
 
 
 def worsen(server: DSN) -> dict[str, str]:

@@ -15,6 +15,7 @@ import pytest
 
 from orbit.sandbox.mysql.cache import cache_root
 from tests.support.checkout import ROOT
+from tests.support.database.local import local_program
 from tests.support.database.servers import WITHOUT_DOCKER
 from tests.support.processes.linux import need, pytest_runtest_setup  # noqa: F401 - a hook of this plugin
 from tests.support.processes.waiting import DEADLINE_S, is_alive
@@ -51,7 +52,8 @@ class Runs:
             "TMPDIR": str(folder / "tmp"),
             "ORBIT_SANDBOX_CACHE": str(folder / "cache"),
             "PYTHONPATH": str(CHECKOUT),
-            **WITHOUT_DOCKER,
+            # Docker's context, which names the engine, is in the real home.
+            "DOCKER_CONFIG": os.environ.get("DOCKER_CONFIG", str(Path.home() / ".docker")),
             MARK: self.mark,
         }
 
@@ -75,6 +77,11 @@ class Runs:
             )
         self.started.append(process)
         return process
+
+    def take_docker_away(self) -> None:
+        """From now on, MySQL is a process of the run. Skips the test if this machine has only Docker."""
+        local_program()
+        self.environ |= WITHOUT_DOCKER
 
     def take_linux_away(self) -> None:
         """From now on, start programs without what only Linux has."""

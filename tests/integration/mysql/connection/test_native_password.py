@@ -16,8 +16,8 @@ from orbit.mysql.statement import Statement
 from orbit.sandbox.mysql.cache import Cache, cache_root
 from orbit.sandbox.mysql.mysqld import MysqldProcess
 from orbit.sandbox.mysql.server import admin_cursor
-from tests.support.database.held_flush import local_program
 from tests.support.database.lanes import PATIENCE_S, PATIENT, closing
+from tests.support.database.local import local_program
 
 pytestmark = [pytest.mark.long, pytest.mark.older_mysql]
 

@@ -23,6 +23,7 @@ from orbit.sandbox.mysql.mysqld import MysqldProcess, identify, template
 from orbit.sandbox.mysql.ports import free_port
 from orbit.sandbox.mysql.server import Control, MySQLServer, admin_cursor
 from orbit.sandbox.mysql.systems import helpful_command, system_names
+from tests.support.database.local import local_server, need_apt
 from tests.support.database.servers import WITHOUT_DOCKER
 from tests.support.processes.waiting import wait_until, wait_until_gone
 
@@ -62,8 +63,12 @@ def connect_refused(dsn: DSN) -> bool:
 
 def test_the_settings_that_durability_rests_on_are_set(own_mysql: MySQLServer) -> None:
     with admin_cursor(own_mysql.admin) as cursor:
-        cursor.execute("SELECT @@innodb_flush_log_at_trx_commit, @@log_bin, @@sync_binlog, @@bind_address")
-        assert cursor.fetchone() == (1, 1, 1, "127.0.0.1")
+        cursor.execute("SELECT @@innodb_flush_log_at_trx_commit, @@log_bin, @@sync_binlog, @@gtid_mode")
+        assert cursor.fetchone() == (1, 1, 1, "ON")
+
+
+def test_a_process_listens_only_on_loopback(local: MysqldProcess) -> None:
+    assert ask(local.admin, "SELECT @@bind_address") == "127.0.0.1"
 
 
 def test_nobody_gets_in_without_the_password_of_this_run(own_mysql: MySQLServer) -> None:
@@ -129,7 +134,7 @@ def test_a_paused_server_can_be_ended(own_mysql: MySQLServer) -> None:
 def test_a_package_that_the_archive_did_not_sign_is_refused(tmp_path: Path) -> None:
     nobodys_keys = tmp_path / "keyring.gpg"
     nobodys_keys.touch()
-    facts = replace(debian.read_facts(os.environ), keyring=nobodys_keys)
+    facts = replace(need_apt(debian.PACKAGE), keyring=nobodys_keys)
     folder = tmp_path / "program"
     folder.mkdir()
 
@@ -148,7 +153,7 @@ def test_two_servers_are_two_servers(own_mysql: MySQLServer) -> None:
 @pytest.fixture
 def local() -> Iterator[MysqldProcess]:
     """A server that is a process of this machine; these tests look at its files."""
-    with mysql_server({**os.environ, **WITHOUT_DOCKER}, own=True) as server:
+    with local_server() as server:
         assert isinstance(server.control, MysqldProcess)
         yield server.control
 
