@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.checkout import ROOT
+from tests.support.database.local import local_program
 from tests.support.database.servers import WITHOUT_DOCKER
 
 pytestmark = pytest.mark.medium
@@ -89,6 +90,7 @@ def test_the_tests_limit_holds_after_a_start(tmp_path: Path) -> None:
 
 
 def test_the_summary_names_one_workers_fallback(tmp_path: Path) -> None:
+    local_program()  # the way to fall back to
     (tmp_path / "mysqld").write_text(BROKEN_MYSQLD)
     (tmp_path / "mysqld").chmod(0o700)
     output = output_of(FALLING_BACK, tmp_path, "--numprocesses=2", "--dist=each")

@@ -18,7 +18,7 @@ from tests.support.checkout import ROOT
 from tests.support.database.local import local_program
 from tests.support.database.servers import WITHOUT_DOCKER
 from tests.support.processes.linux import need, pytest_runtest_setup  # noqa: F401 - a hook of this plugin
-from tests.support.processes.waiting import DEADLINE_S, is_alive
+from tests.support.processes.waiting import DEADLINE_S, is_alive, wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -117,8 +117,17 @@ class Runs:
         }
 
     def nothing_is_left(self) -> None:
+        # It only begins to look for containers when its owner has ended.
+        wait_until(lambda: not any(map(_is_reaper, self.processes())), "the reaper to end")
         assert self.processes() == set()
         assert self.files() == set()
+
+
+def _is_reaper(pid: int) -> bool:
+    try:
+        return b"mysql/reaper.py" in Path(f"/proc/{pid}/cmdline").read_bytes()
+    except OSError:
+        return False
 
 
 @pytest.fixture
