@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
@@ -46,6 +47,10 @@ def test_a_unit_starts_a_command_with_known_options_and_variables(unit: Path) ->
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="only systemd can check the rest of a unit")
+@pytest.mark.skipif(
+    not os.access("/run/systemd", os.F_OK) and not os.access("/run", os.W_OK),
+    reason="systemd does not run here, and this user cannot create the folder that systemd-analyze needs",
+)
 @pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.name)
 def test_systemd_accepts_a_unit(unit: Path, tmp_path: Path) -> None:
     copy = tmp_path / unit.name
