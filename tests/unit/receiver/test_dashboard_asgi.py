@@ -1,6 +1,7 @@
 """What the ASGI app decides without a database: who may enter, which page is meant, and which forms count."""
 
 import asyncio
+import socket
 import threading
 
 import httpx
@@ -69,10 +70,16 @@ async def test_a_form_needs_its_cookie_and_its_own_origin_in_any_process():
     assert await post(note="x" * 70_000) == 413
 
 
-async def test_during_an_outage_every_request_ends_in_time_even_if_others_have_left(monkeypatch):
-    accepted = asyncio.Queue()
-    silent = await asyncio.start_server(lambda _, writer: accepted.put_nowait(writer), "127.0.0.1", 0)
-    monkeypatch.setenv("ORBIT_RECEIVER_DSN", f"mysql://shop:secret@127.0.0.1:{silent.sockets[0].getsockname()[1]}/shop")
+@pytest.fixture
+def silent():
+    """A port that never answers. asyncio's server would leak the connections that it is accepting when it is closed."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setblocking(False)
+        yield listener
+
+
+async def test_during_an_outage_every_request_ends_in_time_even_if_others_have_left(monkeypatch, silent):
+    monkeypatch.setenv("ORBIT_RECEIVER_DSN", f"mysql://shop:secret@127.0.0.1:{silent.getsockname()[1]}/shop")
     monkeypatch.setattr(site, "REQUEST_TIMEOUT_S", 1)
     http = mounted()
     await http.get("/tasks/missing")  # imports the pages
@@ -80,10 +87,7 @@ async def test_during_an_outage_every_request_ends_in_time_even_if_others_have_l
         first, *others = (
             asyncio.create_task(http.get("/tasks/list")) for _ in range(10 * asgi.MAX_CONCURRENT_REQUESTS)
         )
-        writer = await accepted.get()
-        first.cancel()
-        assert {answer.status_code for answer in await asyncio.gather(*others)} == {503}
-    silent.close()
-    writer.close()
-    while not accepted.empty():
-        accepted.get_nowait().close()
+        connection, _ = await asyncio.get_running_loop().sock_accept(silent)
+        with connection:
+            first.cancel()
+            assert {answer.status_code for answer in await asyncio.gather(*others)} == {503}
