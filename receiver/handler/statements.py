@@ -19,10 +19,10 @@ Parameters: TypeAlias = Mapping[str, Any] | Sequence[Mapping[str, Any]]
 def execute_statement(connection: Connection, statement: str | Executable, parameters: Parameters) -> int:
     """Run a statement, and return the number of matched or new rows."""
     rows = _adapt_rows(statement, parameters)
-    if isinstance(statement, UpdateBase) and len(rows) > 1:
+    if isinstance(statement, UpdateBase) and any(row.keys() != rows[0].keys() for row in rows):
         # SQLAlchemy takes the columns from the first dict of a list, and ignores further keys of the others.
-        # Those that name no column stay ignored, because they would raise an error in the first dict of a batch.
-        known = {*statement.table.c.keys(), *rows[0]}
+        # Those that name no column or parameter stay ignored, because they would raise an error in a first dict.
+        known = {*statement.table.c.keys(), *statement.compile(connection, column_keys=list(rows[0])).binds, *rows[0]}
         rows = [{name: value for name, value in row.items() if name in known} for row in rows]
         batches = [list(batch) for _, batch in groupby(rows, key=dict.keys)]
     else:

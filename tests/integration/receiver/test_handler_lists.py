@@ -4,6 +4,7 @@ import random
 
 import pytest
 import sqlalchemy as sa
+from sqlalchemy import bindparam
 from sqlalchemy.dialects.mysql import insert
 
 from receiver import testing
@@ -161,6 +162,14 @@ async def test_a_column_that_the_first_dict_lacks_is_written(lane):
         return tx.execute(CORE, [{"id": 3}, {"id": 4, "n": 40}, {"id": 5, "other": 1}]), tx.fetch(SELECT)[2:]
 
     assert await in_handler(lane, write) == (3, [(3, None, None), (4, 40, None), (5, None, None)])
+
+
+async def test_a_later_dict_overrides_the_default_of_a_parameter(lane):
+    def write(tx):
+        tx.execute(CORE.values(n=bindparam("amount", 7)), [{"id": 3}, {"id": 4, "amount": 40}])
+        return tx.fetch(SELECT)[2:]
+
+    assert await in_handler(lane, write) == [(3, 7, None), (4, 40, None)]
 
 
 async def test_fetch_returns_the_rows_for_each_dict(lane):
