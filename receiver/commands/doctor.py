@@ -25,6 +25,7 @@ from orbit.terminal.lines import line, members
 from receiver.commands.diagnosis.check import Check, CheckState, check_ignored_settings
 from receiver.commands.diagnosis.database import diagnose_database
 from receiver.commands.diagnosis.first_time import diagnose_first_time
+from receiver.commands.diagnosis.routing import check_routing
 from receiver.commands.errors import expected_errors, explain_error
 from receiver.commands.ignored import describe_ambiguous_retention
 from receiver.commands.orbit_access import get_orbit_variables
@@ -35,6 +36,7 @@ from receiver.consume.run import find_subscription
 from receiver.django.installed import has_embedded_app
 from receiver.django.missing_app import describe_missing_app
 from receiver.embedded.child import EmbeddedFailed
+from receiver.repair.prune.messages import describe_ambiguous_period
 from receiver.repair.prune.requirements import find_unmet_requirements
 from receiver.settings import SETTINGS_ERRORS, find_wrong_settings, load_consume_settings, load_dsn
 from receiver.setup import advice
@@ -130,6 +132,8 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     async for check in diagnose_database(dsn, settings, subscribed=subscribed):
         can_start &= check.state is not CheckState.FAILED
         yield check
+    for check in await check_routing():
+        yield check
     if settings is not None and can_start:
         for check in await _check_retention(settings, variables):
             yield check
@@ -175,8 +179,9 @@ async def _check_retention(settings: ConsumeSettings, variables: Mapping[str, st
             ]
     except expected_errors() as error:
         return [Check(CheckState.FAILED, "retention", explain_error(error))]
-    if not failures and (ambiguity := describe_ambiguous_retention(variables, settings.retention)):
-        return [Check(CheckState.WARNING, "retention", ambiguity)]
+    ambiguities = describe_ambiguous_retention(variables, settings.retention), describe_ambiguous_period(settings)
+    if not failures and any(ambiguities):
+        return [Check(CheckState.WARNING, "retention", ambiguity) for ambiguity in ambiguities if ambiguity]
     keep_finished, keep_failed = map(in_words, settings.retention)
     return failures or [
         Check(CheckState.OK, "retention", f"`receiver work` keeps tasks for {keep_finished}, if failed {keep_failed}")

@@ -45,6 +45,7 @@ from receiver.records.outbox.pruning import remove_entries
 from receiver.records.outbox.rows import CALL_TIMEOUT_S, Outbox
 from receiver.repair import RepairRefused
 from receiver.repair.prune.common import split_outbox_entries
+from receiver.repair.prune.databases import other_aliases, remove_messages_in
 from receiver.repair.prune.dependencies import Dependencies
 from receiver.repair.prune.expiry import remove_expired
 from receiver.repair.prune.horizon import read_horizon
@@ -94,7 +95,18 @@ def _prune_messages(older_than: timedelta, *, dry_run: bool) -> None:
     dsn, variable = (read_settings(load_dsn), DSN_VARIABLE) if dsn is None else (dsn, PRUNE_DSN_VARIABLE)
     warn_of_weak_tls(dsn, variable)
     count = run_or_exit(_remove_messages(dsn, older_than, dry_run=dry_run), variable)
+    for alias in other_aliases():
+        count += run_or_exit(_remove_other_messages(alias, older_than, dry_run=dry_run))
     write_lines(f"{'would_remove' if dry_run else 'removed'}_messages={count}")
+
+
+async def _remove_other_messages(alias: str, older_than: timedelta, *, dry_run: bool) -> int:
+    """A failure does not fail the command, because the project may never call `first_time` in this database."""
+    try:
+        return await remove_messages_in(alias, older_than, dry_run=dry_run)
+    except RepairRefused as error:
+        print_stderr(str(error))
+        return 0
 
 
 async def _remove_messages(dsn: DSN, older_than: timedelta, *, dry_run: bool) -> int:

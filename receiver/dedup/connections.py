@@ -23,9 +23,10 @@ from receiver.outbox.autocommit import has_autocommit
 from receiver.outbox.tenants import qualify_tables
 
 _DUPLICATE: Final = 1062
+_NO_TABLE: Final = 1146
 _ADVICE: Final = {
     1142: "first_time needs SELECT and INSERT on this table",
-    1146: "first_time needs this table; run `python manage.py migrate`, `receiver init` or `receiver migrate`",
+    _NO_TABLE: "first_time needs this table; run `python manage.py migrate`, `receiver init` or `receiver migrate`",
 }
 _NO_TRANSACTION: Final = "first_time needs an open transaction, so that its key commits together with your rows"
 
@@ -46,6 +47,9 @@ def default_django_connection() -> Connection:
     """Return the calling thread's connection to the receiver's database. Raises TypeError without Django."""
     if "django.db" not in sys.modules:
         raise TypeError("without Django, first_time needs a session or a connection, as in first_time(session, ...)")
+    from receiver.django.routing import warn_of_routed_writes
+
+    warn_of_routed_writes("first_time")
     return _DjangoConnection(sys.modules["django.db"].connections[database_alias()])
 
 
@@ -54,10 +58,11 @@ def wrap_connection(candidate: Any) -> Connection:
     if _is_instance(candidate, "sqlalchemy.orm", "scoped_session"):
         candidate = candidate()
     if _is_instance(candidate, "sqlalchemy.orm", "Session"):
-        from receiver.receipts.default_bind import bind_of
+        from receiver.receipts.default_bind import bind_of, warn_of_other_binds
 
-        # A session can have several engines. `bind_of` returns its default engine, or else its only one.
-        candidate = candidate.connection(bind_arguments={"bind": bind_of(candidate)})
+        bind = bind_of(candidate)
+        warn_of_other_binds(candidate, bind.engine)
+        candidate = candidate.connection(bind_arguments={"bind": bind})
     if _is_instance(candidate, "sqlalchemy.engine", "Connection"):
         return _SQLAlchemyConnection(candidate)
     if _is_instance(candidate, "django.db.backends.base.base", "BaseDatabaseWrapper") or _is_instance(
@@ -106,7 +111,7 @@ class _DjangoConnection:
             except DatabaseError as error:
                 if _is_duplicate(error.__cause__):
                     return False
-                if advice := _advice_for(error):
+                if advice := self._advice_for(error):
                     error.args = (error.args[0], f"{advice} ({error.args[1]})")
                 raise
         return True
@@ -115,6 +120,14 @@ class _DjangoConnection:
         with self._connection.cursor() as cursor:
             cursor.execute(_qualify_tables(sql, self._database), values or None)
             return list(cursor.fetchall()) if cursor.description else []
+
+    def _advice_for(self, error: Exception) -> str | None:
+        alias = self._connection.alias
+        if alias == database_alias() or error.args[:1] != (_NO_TABLE,):
+            return _advice_for(error)
+        from receiver.django.routing import advice_to_migrate
+
+        return f"in {alias!r}, first_time needs a source and the table receiver_messages; {advice_to_migrate(alias)}"
 
 
 class _SQLAlchemyConnection:

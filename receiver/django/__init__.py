@@ -7,6 +7,7 @@ transaction that stores a task's result (an *event*), and the *App* is our regis
 apps          installs the hooks and checks when Django starts
 lending       makes Django's ORM use the event's transaction inside a handler
 installed     whether and where the project has installed the receiver
+routing       what the project's routers declare about its other databases
 missing_app   warns if Django is set up without this app
 config        the receiver's settings from Django's
 management/   `manage.py receiver` and `manage.py orbit`
@@ -24,7 +25,7 @@ task_apis     tells `django.tasks` from its backport
 checks        the system check for misspelt settings and task options
 migrations/   the versions of the receiver's tables
 tables        creates these tables
-models        is empty, but makes Django send the signals of `migrate` for this app
+models        has no models; makes `migrate` create the table of `first_time` in other databases
 under_test    the same tables in Django's tests
 """
 

@@ -191,11 +191,20 @@ def register_database(database: Mapping[str, Any], explicit_dsn: str | None) -> 
     return {DSN_VARIABLE: django_dsn} if explicit_dsn is None else {}
 
 
-def _build_dsn_from_backend() -> str:
+def load_alias_dsn(alias: str) -> DSN:
+    """Return the DSN for another entry of DATABASES. Raises SettingsError and InvalidDSN. No I/O."""
+    database = import_module("django.db").connections.settings[alias]
+    if _has_option_file(database):
+        raise SettingsError("OPTIONS in DATABASES", "names an option file, which the receiver does not read")
+    dsn = DSN.parse(build_dsn(database), source=f"DATABASES[{alias!r}]")
+    return dsn.following(lambda: _build_dsn_from_backend(alias), BACKEND_DESCRIPTION)
+
+
+def _build_dsn_from_backend(alias: str | None = None) -> str:
     """Return the DSN with which Django would connect now. This may block. Raises SettingsError."""
     try:
         # Create a new backend object, as Django does for each thread. This opens no connection.
-        backend = import_module("django.db").connections.create_connection(database_alias())
+        backend = import_module("django.db").connections.create_connection(alias or database_alias())
         arguments = backend.get_connection_params()
     except Exception as error:  # noqa: BLE001 - the project's code can raise anything, and its text may have a secret
         raise SettingsError(
@@ -206,8 +215,7 @@ def _build_dsn_from_backend() -> str:
 
 def build_dsn(database: Mapping[str, Any]) -> str:
     """Return the DSN for an entry of DATABASES. Raises SettingsError. No I/O."""
-    options = database.get("OPTIONS", {})
-    if options.get("read_default_file") or options.get("option_files"):
+    if _has_option_file(database):
         raise SettingsError(DSN_VARIABLE, "must be in Django's settings, because the receiver reads no option file")
     user = quote(_connection_parameter(database, "USER", "user"), safe="")
     password = quote(_connection_parameter(database, "PASSWORD", "password", "passwd"), safe="")
@@ -215,6 +223,11 @@ def build_dsn(database: Mapping[str, Any]) -> str:
     address = _dsn_address(database)
     query = _dsn_query(database)
     return f"mysql://{user}:{password}@{address}/{name}?{urlencode(query)}"
+
+
+def _has_option_file(database: Mapping[str, Any]) -> bool:
+    options = database.get("OPTIONS", {})
+    return bool(options.get("read_default_file") or options.get("option_files"))
 
 
 def _dsn_address(database: Mapping[str, Any]) -> str:

@@ -6,15 +6,19 @@ init` and `receiver migrate`.
 
 from __future__ import annotations
 
-from typing import Any
+from logging import getLogger
+from typing import Any, Final
 
-from django.db import connections
+from django.db import DatabaseError, connections
 from django.db.migrations.loader import MigrationLoader
 
 from receiver.django.installed import database_alias
+from receiver.django.routing import may_have_messages
 from receiver.records.dialect import ddl_for
 from receiver.records.migrate import STEPS, table_created_by
-from receiver.records.schema import ddl
+from receiver.records.schema import ddl, receiver_messages
+
+_standard_log: Final = getLogger("receiver.once")
 
 
 def create_tables(version: int, _apps: Any, editor: Any) -> None:
@@ -33,6 +37,22 @@ def create_tables(version: int, _apps: Any, editor: Any) -> None:
     for sql in (*ddl(), *later_tables):
         if table_created_by(sql) not in existing_tables:
             editor.execute(ddl_for(sql, connection.mysql_server_info), params=None)
+
+
+def create_messages_table(using: str) -> None:
+    """Create `receiver_messages` in another MySQL database than the receiver's, if the project's routers allow it."""
+    connection = connections[using]
+    if not may_have_messages(using) or connection.mysql_is_mariadb:
+        return
+    if receiver_messages.name in connection.introspection.table_names():
+        return
+    (step,) = (step for step in STEPS if receiver_messages.name in step.shapes)
+    try:
+        with connection.schema_editor(atomic=False) as editor:
+            editor.execute(ddl_for(step.statement.sql().decode(), connection.mysql_server_info), params=None)
+    except DatabaseError as error:
+        # The project may never call `first_time` there, so its own migrations must go on.
+        _standard_log.warning("first_time cannot be used in %r, because its table was not created: %s", using, error)
 
 
 def create_unless_migrated(using: str) -> None:

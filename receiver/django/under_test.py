@@ -26,20 +26,21 @@ def create_test_tables(using: str, **_: object) -> None:
 def empty_test_outbox(using: str, **_: object) -> None:
     """Empty our tables between tests, which may reuse idempotency keys. Django only empties those of models."""
     connection = connections[using]
-    if is_under_test(using) or _is_sqlite_test_database(using):
+    if _is_mysql_test_database(using) or _is_sqlite_test_database(using):
+        tables = set(DELETE_ALL) if using == database_alias() else {"receiver_messages"}
         with connection.cursor() as cursor:
-            for table in set(DELETE_ALL).intersection(connection.introspection.table_names(cursor)):
+            for table in tables.intersection(connection.introspection.table_names(cursor)):
                 cursor.execute(DELETE_ALL[table])
 
 
 def is_under_test(using: str) -> bool:
     """Whether this is the alias of the receiver's database, and Django's tests have replaced that."""
+    return using == database_alias() and _is_mysql_test_database(using)
+
+
+def _is_mysql_test_database(using: str) -> bool:
     connection = connections[using]
-    return (
-        _is_receiver_alias_in_tests(using)
-        and connection.vendor == "mysql"
-        and is_test_database(connection.settings_dict)
-    )
+    return _is_testing() and connection.vendor == "mysql" and is_test_database(connection.settings_dict)
 
 
 def _is_sqlite_test_database(using: str) -> bool:
@@ -48,13 +49,12 @@ def _is_sqlite_test_database(using: str) -> bool:
     Django's tests have that database in memory, unless it is named.
     """
     connection = connections[using]
-    if not _is_receiver_alias_in_tests(using) or connection.vendor != "sqlite":
+    if not _is_testing() or connection.vendor != "sqlite":
         return False
     database = connection.settings_dict
     return bool(connection.is_in_memory_db() or database["NAME"] == database["TEST"]["NAME"])
 
 
-def _is_receiver_alias_in_tests(using: str) -> bool:
+def _is_testing() -> bool:
     # Only Django's test environment sets `mail.outbox`, its list of sent emails. That is unrelated to our outbox table.
-    testing = hasattr(sys.modules.get("django.core.mail"), "outbox")
-    return testing and using == database_alias()
+    return hasattr(sys.modules.get("django.core.mail"), "outbox")

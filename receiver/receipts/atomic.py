@@ -25,6 +25,7 @@ from django.db import Error, connections, transaction
 
 from receiver.app.extension import EXTENSIONS
 from receiver.django.installed import configured_database_name, database_alias, has_transaction
+from receiver.django.routing import warn_of_routed_writes
 from receiver.outbox import outages
 from receiver.outbox.tenants import qualify_tables
 
@@ -48,6 +49,7 @@ class AtomicTransaction:
     """How to wait without blocking an event loop. Django's transactions never run on one, so they need no such way."""
 
     def __init__(self, connection: Any = None) -> None:
+        warn_of_routed_writes("once")
         self.connection = connection or connections[database_alias()]
         self._atomic: Any = None
         self._hooks: list[Any] = []

@@ -14,6 +14,7 @@ from orbit.mysql.errors import COLUMN_DENIED, NO_SUCH_TABLE, TABLE_DENIED, Datab
 from orbit.mysql.lane import Lane
 from orbit.runtime.settings import unless_blank
 from receiver.commands.diagnosis.check import Check, CheckState, check_ignored_settings
+from receiver.commands.diagnosis.routing import check_routing
 from receiver.commands.errors import explain_error
 from receiver.config.retention import MESSAGES_VARIABLE
 from receiver.django.installed import is_django_app_ready
@@ -66,6 +67,8 @@ async def diagnose_first_time(variables: Mapping[str, str]) -> AsyncIterator[Che
         # If the application wrote to a table without transactions, a rollback would undo the id but keep that write.
         if tables := await lane.read(tables_without_rollback, budget_s=CALL_TIMEOUT_S):
             yield Check(CheckState.WARNING, "your function", f"MySQL cannot roll back changes of {tables}", USE_INNODB)
+    for check in await check_routing():
+        yield check
 
 
 async def _check_messages_table(lane: Lane) -> Check:

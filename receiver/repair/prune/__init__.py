@@ -19,6 +19,7 @@ joins           deletes the joins of finished tasks and of abandoned chords
 chords          finds the chords that no task can complete any more
 receipts        deletes the receipts of `once`
 messages        deletes the messages that `first_time` has recorded
+databases       does so in the other databases of a Django project
 expiry          deletes the expired rows of Celery's result backend
 leftovers       deletes large messages, revocations and control messages
 common          the base class of these cleanups, and the pauses between their transactions

@@ -37,11 +37,12 @@ from receiver.records.access import RowReader, if_migrated
 from receiver.records.outbox import pruning as outbox
 from receiver.repair import RepairRefused
 from receiver.repair.prune.common import run_paced
+from receiver.repair.prune.databases import other_aliases, remove_messages_in
 from receiver.repair.prune.dependencies import Dependencies
 from receiver.repair.prune.expiry import remove_expired
 from receiver.repair.prune.joins import JoinCleanup
 from receiver.repair.prune.leftovers import LeftoverCleanup
-from receiver.repair.prune.messages import OldMessages
+from receiver.repair.prune.messages import OldMessages, describe_ambiguous_period
 from receiver.repair.prune.receipts import ReceiptCleanup, may_write_receipts
 from receiver.repair.prune.removal import Cutoffs
 from receiver.repair.prune.requirements import advice_to_grant
@@ -115,10 +116,13 @@ class RetentionJob:
 
     async def run(self, retention: Retention | None) -> Never:
         """Make passes until this is cancelled."""
+        if reason := describe_ambiguous_period(self._settings):
+            _log.warning("retention may not be as meant", reason=reason)
         every_s = min(PASS_INTERVAL, retention.finished if retention else PASS_INTERVAL).total_seconds()
         await asyncio.sleep(min(every_s, FIRST_PASS_WITHIN_S) * random.uniform(0.5, 1))  # noqa: S311 - spreads the workers
         # Each kind of failure is only logged when it begins, and not again in every pass.
         tasks_failed = results_failed = messages_failed = False
+        failed_by_alias: dict[str, bool] = {}
         while True:
             reason = await _run_and_explain_failure(self.run_once(retention)) if retention else None
             if reason is not None and not tasks_failed:
@@ -132,6 +136,11 @@ class RetentionJob:
             if reason is not None and not messages_failed:
                 _log.warning("old messages not removed", reason=reason)
             messages_failed = reason is not None
+            for alias in other_aliases():
+                reason = await _run_and_explain_failure(self._remove_other_messages(alias))
+                if reason is not None and not failed_by_alias.get(alias):
+                    _log.warning("old messages not removed", reason=reason)
+                failed_by_alias[alias] = reason is not None
             await asyncio.sleep(every_s * random.uniform(0.75, 1))  # noqa: S311
 
     async def expire(self) -> None:
@@ -165,6 +174,11 @@ class RetentionJob:
             raise RepairRefused(f"the account lacks SELECT or DELETE on receiver_messages; {advice}") from error
         if count:
             _log.info("old messages removed", messages=count)
+
+    async def _remove_other_messages(self, alias: str) -> None:
+        period = self._settings.message_retention
+        if period is not None and (count := await remove_messages_in(alias, period)):
+            _log.info("old messages removed", messages=count, database=alias)
 
     async def run_once(self, retention: Retention) -> None:
         """Remove what is too old now. Raises RepairRefused, OrbitError and DatabaseError. Safe to cancel."""
