@@ -27,6 +27,7 @@ from receiver.dedup.direct_calls import is_direct_call
 from receiver.handler.origin import ORIGIN
 from receiver.receipts import values
 from receiver.receipts.functions import identity_of_frame
+from receiver.receipts.keyless import Choice, KeylessCalls
 from receiver.receipts.notes import Note, describe_key
 from receiver.receipts.runs import Run, current_run, logged_error
 from receiver.records import receipts
@@ -78,17 +79,22 @@ class Step:
         # Two lines without a key would share that receipt too, so the run remembers the first line that has called.
         if not self._key and run.places_without_key.setdefault(run.scope, self._call_site) != self._call_site:
             raise logged_error(f"first_time got no key in two places of this task; {_GIVE_KEYS}")
+        if self._note.function is not None:
+            self._note = KeylessCalls.of(run).begin(self._note.function, self._note.content)
         # A call with a key is one of several steps. So if the worker is shutting down, an idempotent task can stop
         # here, and go on in another worker.
         run.check_before_call(is_step=bool(self._key))
-        return self._insert(run, connection, self._key, self._note)
+        return self._insert(run, connection, Choice(self._key), self._note)
 
-    def _insert(self, run: Run, connection: Connection, key: str, note: Note) -> bool:
+    def _insert(self, run: Run, connection: Connection, choice: Choice, note: Note) -> bool:
         """Insert the receipt, with its note unless that is empty. Return False if the caller must skip the step."""
+        key, entry = choice
         step = receipts.step_of(run.scope, key)
         # `value` is where `once` stores the return value, as JSON. `first_time` has none.
         row = run.columns | {"step": step, "value": "null"} | note.columns(step)
         if connection.insert(receipts.INSERT_WITH_NOTE if any(note) else receipts.INSERT, row):
+            if entry is not None:
+                connection.fetch(receipts.INSERT, entry)  # here, a duplicate key is an error
             # A worker that was frozen may have lost the task long ago, and retention may have deleted the receipts of
             # the attempt that finished it. So the INSERT only proves anything if this attempt still has its lease now,
             # the time for which Orbit has given it the task. Otherwise, this check raises.
@@ -100,14 +106,10 @@ class Step:
         value_by_step = {row_step: value for row_step, _, value in rows}
         stored = Note.parse(value_by_step.get(receipts.note_step_of(step)))
         is_from_this_attempt = attempt_by_step[step] == run.context.attempt_id
-        # Without a key, the stored note can name another function. Usually a deploy has renamed it, so the step is
-        # skipped. But in two cases it was other work, and `separate_key` gives this call a receipt of its own:
-        # - `once` wrote the note after a failure. Skipping `charge()` because `record_failure()` has committed would
-        #   lose the charge.
-        # - The task or an operator has asked for this retry, and the other function still exists, so it was not
-        #   renamed. A new attempt after a crash is not such a retry.
-        if separate_key := note.separate_key(stored, is_retry=run.is_retry and not is_from_this_attempt):
-            return self._insert(run, connection, separate_key, Note(content=note.content))
+        if note.function is not None:
+            other = KeylessCalls.of(run).choose(note, stored, connection.fetch, locks=True)
+            if other.key:
+                return self._insert(run, connection, other, Note(content=note.content))
         # This attempt has already written or skipped the step, so the task uses one key for two pieces of work.
         # `mark_used` remembers that the step is skipped now, and returns False if it was skipped before.
         if is_from_this_attempt or not run.receipt_cache.mark_used(step):

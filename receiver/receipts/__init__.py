@@ -11,6 +11,7 @@ call             one call with a receipt: skip it, commit it, or repeat it
 stale_sessions   kills the MySQL session of an earlier attempt that still locks a receipt
 content          no I/O: the digest of the argument `content`, which detects a key that is reused for other data
 notes            the note, a second row beside a receipt, with that digest and the name of the function
+keyless          which receipt a function without a key gets, if the task has several
 functions        names a function in a note, and tells whether the application still has it
 transaction      the interface of a call's transaction
 atomic           that transaction on Django's connection
@@ -25,7 +26,8 @@ deferred_tasks   the tasks that the function has sent, until its COMMIT
 receipt_cache    a local copy of the receipts that earlier attempts have left
 runs             what the calls of one attempt share, and when they must stop
 values           no I/O: how keys and return values are stored
+lost_value       stands in for a return value that cannot come back
 comparison       no I/O: whether a stored value comes back as it was
 unset            no I/O: which fields of a stored Pydantic model were never set
-eager            warns in an eager Celery task, which has no receipt, about a value that storing would change or refuse
+eager            warns in an eager Celery task, which has no receipt, about what would go wrong in a worker
 """

@@ -22,21 +22,6 @@ before each COMMIT.
 A task with several calls of `once` gives each a `key`, and each is then a *step* with a receipt of its own. The user
 can also pass `content`, the data that the call works on. A receipt's *note* is a second row, with the digest of that
 data and, without a key, the function's name. By it, a later attempt checks that it is skipping the same work.
-
-A task has just one receipt for calls WITHOUT a key, whatever their function, so that a deploy can rename the function.
-Suppose that `charge()` is called without a key, and an earlier attempt has committed that receipt. The first row that
-fits applies:
-
-| the receipt is that of | and                                                                   | `charge()` |
-| ---------------------- | --------------------------------------------------------------------- | ---------- |
-| `charge()`             |                                                                       | is skipped |
-| `record_failure()`     | that was called in an `except` block, or after `charge()` rolled back | runs       |
-| `reserve()`            | `charge()` is in an `except` block, or follows another one's rollback | runs       |
-| `reserve()`            | the task or an operator asked for a retry; `reserve` is still defined | runs       |
-| `bill()`               | anything else, as when a deploy has renamed `bill` to `charge`        | is skipped |
-
-Where it runs, it gets a key made from its name, and so a receipt of its own, by which later attempts skip it. The last
-row logs a warning, because the rename is only assumed: it also applies after a crash, even if `bill` is still defined.
 """
 
 from __future__ import annotations
@@ -46,7 +31,7 @@ import random
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
-from functools import lru_cache
+from functools import lru_cache, partial
 from logging import getLogger
 from typing import TYPE_CHECKING, Any, Final
 
@@ -56,7 +41,8 @@ from orbit.sdk.usercode.functions import called, close, is_awaitable
 from receiver.handler.encryption_scope import has_decrypted
 from receiver.outbox import outages
 from receiver.receipts import values
-from receiver.receipts.functions import identity_of
+from receiver.receipts.keyless import Choice, KeylessCalls
+from receiver.receipts.lost_value import lost_value
 from receiver.receipts.notes import NO_NOTE, SEPARATE_KEY_PREFIX, Note, describe_key
 from receiver.receipts.runs import AFTER_END_MESSAGE, Run, logged_error
 from receiver.receipts.stale_sessions import kill_stale_session
@@ -94,7 +80,7 @@ def name_of(function: Callable[..., object]) -> str:
 def _warn_of_unstorable_value(name: str, loss: str) -> None:
     _standard_log.warning(
         "once: the return value of %s cannot be stored as it is: %s. This call returns the original, but a later"
-        " attempt that skips it raises RuntimeError, even if it ignores the value; return plain data, or nothing",
+        " attempt that skips it gets RuntimeError if it uses the value; return plain data, or nothing",
         name,
         loss,
     )
@@ -107,10 +93,8 @@ class OnceCall:
 
     There are two retry loops. `_begin_with_retries` repeats BEGIN and the INSERT until MySQL says whether a receipt
     exists. Around it, `_commit_with_retries` calls the function whenever none exists, at most MAX_CALLS times. Both end
-    with a committed receipt, and `call_or_skip` then asks who has written it. The first case that fits applies:
+    with a committed receipt, and `call_or_skip` then asks who has written it:
 
-    - Another function, in a row of the module's second table that says "runs": this call starts again, with a key made
-      from its function's name. The two rows about a failure also apply to a receipt of this same attempt.
     - Another attempt: the function is skipped, and the stored value is returned. Other `content` is an error.
     - This call, even if the answer to its COMMIT was lost: the function's own value is returned.
     - An earlier call in this attempt: the task has used one key twice, or made two calls without one. That is an error.
@@ -120,14 +104,8 @@ class OnceCall:
         self, run: Run, transaction: Transaction, function: Callable[..., Any], key: str, note: Note = NO_NOTE
     ) -> None:
         self._run, self._transaction, self._function = run, transaction, function
-        self._key, self._note = key, note
-        # `step` is the receipt's id within its task. `run.scope` is hashed into it to tell apart two tasks with the
-        # same idempotency key. Outside of Celery, it is the task's name and the digest of its payload.
-        self._step = receipts.step_of(run.scope, key)
-        self._parameters = run.columns | {"step": self._step, "value": None} | note.columns(self._step)
-        """The parameters of the statements about this call's receipt."""
-        self._stored_note = NO_NOTE
-        """The note of the committed receipt, once that has been read."""
+        self._keyless_function = note.function
+        self._select_receipt(Choice(key), note)
         self._has_sent_commit = False
         """Whether this call has sent a COMMIT that has succeeded, or may have.
 
@@ -138,6 +116,13 @@ class OnceCall:
         self._earlier_interruption = run.attempt.interruption
         self._last_result: values.Stored | None = None
         """What the function has returned in its latest call."""
+
+    def _select_receipt(self, choice: Choice, note: Note) -> None:
+        self._key, self._entry, self._note = choice.key, choice.entry, note
+        self._step = receipts.step_of(self._run.scope, self._key)
+        self._parameters = self._run.columns | {"step": self._step, "value": None} | note.columns(self._step)
+        self._stored_note = NO_NOTE
+        """The note of the committed receipt, once that has been read."""
 
     def call_or_skip(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Return the function's value, from a call that has committed now or in an earlier attempt."""
@@ -171,15 +156,7 @@ class OnceCall:
                 " can be neither skipped nor repeated; check its rows, move that statement out, and send a new task"
             )
 
-        # `separate_key` implements the module's second table. It returns the generated key for the rows that say
-        # "runs", and otherwise None, as it does for every call that has a key.
-        is_from_this_attempt = receipt.attempt_id == self._run.context.attempt_id
-        is_retry = self._run.is_retry and not is_from_this_attempt
-        if separate_key := self._note.separate_key(self._stored_note, is_retry=is_retry):
-            note = Note(content=self._note.content)
-            separate_call = OnceCall(self._run, self._transaction, self._function, separate_key, note)
-            return separate_call.call_or_skip(args, kwargs)
-        if not is_from_this_attempt:
+        if receipt.attempt_id != self._run.context.attempt_id:
             return self._skip_call(receipt.value)
         if not self._has_sent_commit:  # an earlier call in this attempt has written the receipt
             raise self._reused_key_error()
@@ -190,6 +167,8 @@ class OnceCall:
         assert self._last_result is not None
         if self._last_result.loss is not None:  # the reason why a later attempt could not restore the value
             _warn_of_unstorable_value(name_of(self._function), self._last_result.loss)
+        if self._keyless_function is not None:
+            KeylessCalls.of(self._run).note_commit(self._keyless_function)
         self._transaction.run_commit_hooks()
         return self._last_result.value
 
@@ -204,9 +183,8 @@ class OnceCall:
                 try:
                     return self._commit_with_retries(args, kwargs)
                 except BaseException as error:
-                    if not self._key:
-                        # The note of the next function without a key then says that it follows a rollback.
-                        self._run.failed_without_key.add(identity_of(self._function))
+                    if self._keyless_function is not None:
+                        KeylessCalls.of(self._run).note_rollback(self._keyless_function, error)
                     self._handle_stop(error)
                     raise
                 finally:
@@ -390,6 +368,8 @@ class OnceCall:
             if self._transaction.errno_of(error) != _DUPLICATE:
                 raise
         else:
+            if self._entry is not None:
+                self._transaction.execute(receipts.INSERT, self._entry)
             return None
         # Still in the transaction, so that no proxy sends these queries to a replica.
         (row,) = self._transaction.fetch(receipts.READ, self._parameters)
@@ -397,8 +377,16 @@ class OnceCall:
             note_row = self._parameters | {"step": receipts.note_step_of(self._step)}
             for *_, text in self._transaction.fetch(receipts.READ, note_row):
                 self._stored_note = Note.parse(text)
+        receipt = receipts.Receipt(*row)
+        if self._note.function is not None and receipt.value is not None:
+            choice = KeylessCalls.of(self._run).choose(self._note, self._stored_note, self._transaction.fetch)
+            if choice.key:
+                self._select_receipt(choice, Note(content=self._note.content))
+                self._transaction.roll_back()  # frees the lock on the shared receipt
+                self._transaction.begin()
+                return self._insert_receipt()
         self._run.receipt_cache.load(self._receipts_of_other_attempts())
-        return receipts.Receipt(*row)
+        return receipt
 
     def _receipts_of_other_attempts(self) -> Iterator[list[tuple[str, str]]]:
         """Yield pages of steps with their stored values, for the cache that lets later steps skip without a query.
@@ -426,21 +414,15 @@ class OnceCall:
         description = f"once: {name_of(self._function)} got {describe_key(self._key)}"
         # This raises, and stops the attempt, if the earlier attempt has committed the step with other `content`.
         self._run.require_same_content(self._stored_note.content, self._note.content, description)
-        if self._note.is_of_other_function(self._stored_note):  # `call_or_skip` has taken it for a renamed function
-            _standard_log.warning(
-                "%s, and is skipped because %s has committed without one; unless a deploy has replaced that function,"
-                " the task's work is missing, and each call needs a key",
-                description,
-                self._stored_note.function,
-            )
         try:
             return values.load(stored_value, self._function)
         except values.Unreadable as error:
-            raise self._usage_error(
+            problem = (
                 f"has committed in an earlier attempt, but its return value cannot be restored: {error}; its rows are"
-                " written, so do not send the task anew. Let the function return nothing, annotate it with `-> None`,"
-                " read what the task needs from its rows, and retry the task"
-            ) from None
+                " written, so do not send the task anew. Let the task read what it needs from those rows instead of"
+                " using the value, and retry it"
+            )
+            return lost_value(partial(self._usage_error, problem), values.declared_class(self._function))
 
     def _reused_key_error(self) -> RuntimeError:
         if not self._key or self._key.startswith(SEPARATE_KEY_PREFIX):

@@ -29,8 +29,9 @@ from receiver.receipts import eager
 from receiver.receipts.call import CURRENT_TRANSACTION, OnceCall, name_of
 from receiver.receipts.content import digest_of
 from receiver.receipts.functions import identity_of
+from receiver.receipts.keyless import KeylessCalls
 from receiver.receipts.notes import Note
-from receiver.receipts.runs import Run, current_run, logged_error
+from receiver.receipts.runs import current_run, logged_error
 from receiver.receipts.values import key_text
 
 if TYPE_CHECKING:
@@ -81,7 +82,7 @@ def once(
 
     Outside of a task, it is a plain transaction. A use that could skip or double a write raises RuntimeError, and so
     does a return value that cannot be stored. Nothing of such a call is committed. A value that would come back changed
-    is returned by the first call, with a warning, and a later attempt raises RuntimeError.
+    is returned by the first call, with a warning, and a later attempt gets RuntimeError if it uses that value.
     """
     if function is None:
         return partial(once, key=key, content=content, session=session)
@@ -137,7 +138,7 @@ def once(
 def _call_while_handling(error: BaseException | None, call: Callable[[], Any]) -> Any:
     """Make a call as if in the `except` block for `error`.
 
-    `_note_without_key` reads `sys.exception()`, and a new greenlet does not know what its caller is handling.
+    `KeylessCalls` reads `sys.exception()`, and a new greenlet does not know what its caller is handling.
     """
     if error is None:
         return call()
@@ -167,6 +168,8 @@ def _dispatch_call(
         # An eager Celery task runs in its caller's process, as in tests. If this call would get a receipt in a worker,
         # also warn if the worker could not store the return value as it is.
         if eager.is_outermost_call():
+            if not key:
+                eager.check_call_without_key(function)
             return eager.call_and_check_value(
                 partial(transaction.call_without_receipt, function, args, kwargs), function
             )
@@ -175,7 +178,10 @@ def _dispatch_call(
         _refuse_iterators(function, (*args, *kwargs.values()))
         # The note only needs to name the function if several functions could compete for the task's one receipt without
         # a key. That is impossible with a key, or if the task's whole function is inside `once`.
-        note = Note(content=digest) if key or run.is_wholly_in_once else _note_without_key(run, function, digest)
+        if key or run.is_wholly_in_once:
+            note = Note(content=digest)
+        else:
+            note = KeylessCalls.of(run).begin(identity_of(function), digest)
         return OnceCall(run, transaction, function, key, note).call_or_skip(args, kwargs)
     elif key or not transaction.is_part_of(outer):
         # An inner call can only join the outer transaction. It cannot be a step, which must commit by itself.
@@ -184,20 +190,6 @@ def _dispatch_call(
             " or engine, so it cannot commit by itself; remove the outer once, and give each step a key"
         )
     return transaction.call_without_receipt(function, args, kwargs)  # the receipt of an outer call also covers this one
-
-
-def _note_without_key(run: Run, function: Callable[..., Any], digest: str | None) -> Note:
-    """Return the note for a call without a key. It names the function, and says whether the call follows a failure.
-
-    All calls without a key normally share the task's one receipt. Suppose that `charge()` is rolled back, and the task
-    then commits `record_failure()`. A retry would find that receipt and skip `charge()`. By the note, the retry sees
-    that the receipt is that of other work, and gives `charge()` one of its own; see `notes`.
-
-    A call follows a failure if it is in an `except` block, or if another function without a key has been rolled back.
-    """
-    identity = identity_of(function)
-    follows_failure = sys.exception() is not None or bool(run.failed_without_key - {identity})
-    return Note(identity, follows_failure, digest)
 
 
 def _create_session_source(session: object, function: Callable[..., Any]) -> SessionSource:

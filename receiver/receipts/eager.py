@@ -1,10 +1,4 @@
-"""Checks the return value of a function of `once` in an eager task of Celery, as tests run them.
-
-In a worker, `once` commits a *receipt* with the function's writes: a row that proves the call and stores its return
-value for later attempts. Storing can convert the value, as from a subclass to its base, or refuse it. An eager task
-runs in its caller's process without a receipt, and just gets the original. So that a test still shows the difference,
-this module warns about it.
-"""
+"""Warns in an eager Celery task, which has no receipts, about calls of `once` that would go wrong in a worker."""
 
 from __future__ import annotations
 
@@ -14,19 +8,31 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from orbit.sdk.usercode.definitions import warn
 from receiver.receipts.call import name_of
+from receiver.receipts.functions import identity_of
+from receiver.receipts.keyless import describe_two_functions
 from receiver.receipts.values import difference_in_worker
 
 _OUTER_REQUEST: Final[ContextVar[object]] = ContextVar("receiver_eager_once", default=None)
 """The request of the eager task in which a call of `once` is running."""
+
+_first_function_by_request: Final[WeakKeyDictionary[object, str]] = WeakKeyDictionary()
 
 
 def is_outermost_call() -> bool:
     """Whether the caller is in an eager task, and in no other `once` of it. A worker gives such a call a receipt."""
     request = _eager_request()
     return request is not None and request is not _OUTER_REQUEST.get()
+
+
+def check_call_without_key(function: Callable[..., Any]) -> None:
+    """Warn if the task has already called another function without a key."""
+    identity = identity_of(function)
+    if (first := _first_function_by_request.setdefault(_eager_request(), identity)) != identity:
+        _warn(describe_two_functions(first, identity))
 
 
 def call_and_check_value(call: Callable[[], Any], function: Callable[..., Any]) -> Any:
@@ -40,12 +46,15 @@ def call_and_check_value(call: Callable[[], Any], function: Callable[..., Any]) 
     with suppress(Exception):  # the call has committed, and the value's own code can raise anything
         difference = difference_in_worker(value, function)
     if difference is not None:
-        try:
-            warn(f"once: {name_of(function)} works in this eager task, but a worker would {difference}")
-        except RuntimeWarning as warning:  # a filter has made it an error
-            # Only show it. Raising would fail a call whose writes have already committed.
-            warnings.showwarning(warning, RuntimeWarning, __file__, 0)
+        _warn(f"once: {name_of(function)} works in this eager task, but a worker would {difference}")
     return value
+
+
+def _warn(text: str) -> None:
+    try:
+        warn(text)
+    except RuntimeWarning as warning:  # a filter has made it an error, which must not change what the task writes
+        warnings.showwarning(warning, RuntimeWarning, __file__, 0)
 
 
 def _eager_request() -> object:

@@ -1,11 +1,4 @@
-"""Gives a function a name that can be stored, and tells whether the application still has a function of that name.
-
-`once` and `first_time` commit a *receipt* with a function's rows, so that a later attempt of the task skips the
-function. A call can pass a key that names its work. Without one, the function's name is stored beside the receipt.
-A later attempt may call a function of another name, and the module `notes` must then decide whether to skip it. If the
-stored function is gone, a deploy has renamed it, and its work is done. If it still exists, the new one may be a second
-function of the same task.
-"""
+"""Gives a function a name that can be stored, and tells whether the application still has a function of that name."""
 
 from __future__ import annotations
 
@@ -31,6 +24,11 @@ def identity_of(function: Callable[..., Any]) -> str:
 def identity_of_frame(frame: FrameType) -> str:
     """Like `identity_of`, for the function that is running in a frame."""
     return f"{frame.f_globals.get('__name__')}:{_name_of(frame.f_code)}"
+
+
+def short_name(identity: str) -> str:
+    """Return the function's own name, short enough for two of them to fit into a task's cause."""
+    return identity.partition(":")[2].rpartition(".")[2][:48]
 
 
 def still_exists(identity: str) -> bool:

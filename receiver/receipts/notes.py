@@ -1,19 +1,4 @@
-"""The note that is stored beside a receipt, so that a later attempt can tell whether it makes the same call.
-
-A receipt is the row by which `once` and `first_time` know that a call has committed. Its note is a second row, with the
-digest of the call's content and, for a call without a key, the name of the function. Both `key` and `content` are
-optional arguments of the call: the key names the piece of work, and the content is the data that it was done for.
-
-Normally, all calls without a key share the task's one receipt, whatever their function. If a deploy renames the
-function between two attempts, the second attempt must still skip it.
-
-But two functions can also be different work. Suppose that `charge()` fails and is rolled back, and the task then
-commits `record_failure()`. With a shared receipt, a retry would skip `charge()`. So the note names the function, and
-another function gets a receipt of its own in two cases:
-
-- one of the two calls has followed a failure: it was in an `except` block, or another function had been rolled back;
-- the task or an operator has asked for a retry, and the application still has both functions, so neither was renamed.
-"""
+"""The note that is stored beside a receipt, so that a later attempt can tell whether it makes the same call."""
 
 from __future__ import annotations
 
@@ -21,7 +6,6 @@ import json
 from typing import Final, NamedTuple
 
 from receiver.handler.encryption_scope import has_decrypted
-from receiver.receipts.functions import still_exists
 from receiver.records.receipts import note_step_of
 
 SEPARATE_KEY_PREFIX: Final = "function "
@@ -37,6 +21,8 @@ class Note(NamedTuple):
     """Whether the call was made in an `except` block, or after another function had been rolled back."""
     content: str | None = None
     """The digest of the argument `content`, by which a later attempt notices that the same key now means other data."""
+    attempt_failed: bool | None = None
+    """Whether the failure that the function followed has ended its attempt. It is stored later, in its own row."""
 
     @classmethod
     def parse(cls, text: str | None) -> Note:
@@ -46,21 +32,15 @@ class Note(NamedTuple):
 
     def columns(self, step: str) -> dict[str, str]:
         """Return the INSERT's values for the note, or none if it is empty. `step` is the receipt's id in its task."""
-        members = {name: value for name, value in self._asdict().items() if value}
-        # The note's row needs an id of its own, which `note_step_of` derives from the receipt's.
-        return {"note_step": note_step_of(step), "note": json.dumps(members)} if members else {}
+        return {"note_step": note_step_of(step), "note": self.text()} if any(self) else {}
+
+    def text(self) -> str:
+        """Return the stored form."""
+        return json.dumps({name: value for name, value in self._asdict().items() if value})
 
     def is_of_other_function(self, stored: Note) -> bool:
         """Whether both notes name a function, and not the same."""
         return None not in {self.function, stored.function} and self.function != stored.function
-
-    def separate_key(self, stored: Note, *, is_retry: bool) -> str | None:
-        """Return a key for this call's own receipt if the stored note is that of other work, or else None."""
-        if not self.is_of_other_function(stored):
-            return None
-        if self.follows_failure or stored.follows_failure or (is_retry and still_exists(str(stored.function))):
-            return f"{SEPARATE_KEY_PREFIX}{self.function}"
-        return None
 
 
 NO_NOTE: Final = Note()

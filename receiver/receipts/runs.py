@@ -5,7 +5,7 @@ commits a *receipt*, a row in the application's database, and a call that finds 
 says under which name the receipts are stored, and when the attempt must stop instead of committing more.
 
 Here, only a call to which the application gives a key of its own is a *step*, and each key has its own receipt. Calls
-without a key share one receipt, so once one has committed, later ones are skipped; `notes` has the exceptions.
+without a key share one receipt, so once one has committed, later ones are skipped; `keyless` has the exceptions.
 
 Receipts belong to a history: a task together with all its retries. A history is named by the operation key (the
 idempotency key) of its first task, which is `task_key` here, and is not the key of a step. An operator's retry keeps
@@ -40,6 +40,7 @@ from orbit.sdk.runner.current import ATTEMPT, RUNNING, CancelledOnRequest, GaveW
 from orbit.sdk.runner.handlers import StopReason, WorkerInterrupted
 from receiver.app.exactly_once import CELERY
 from receiver.config.names import DSN_VARIABLE
+from receiver.django.installed import is_django_app_configured
 from receiver.handler.origin import ORIGIN
 from receiver.receipts.content import Conflict, differs
 from receiver.receipts.receipt_cache import ReceiptCache
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit.sdk.runner.current import RunningAttempt
+    from receiver.outbox.connections import OwnConnections
 
 IN_HOOK_MESSAGE: Final = (
     "{} cannot be used in this hook or errback, which Celery calls after its task has ended; send a task from it, or"
@@ -77,21 +79,12 @@ class Run:
         self.task_key = self.context.key
         self.celery_id: str | None = None
         self.receipt_cache = ReceiptCache()
-        self.is_retry = self.context.retry_of is not None
-        """Whether the task or an operator has asked for a retry. It is false for a new attempt after a crash or a
-        deploy."""
         self.is_wholly_in_once = False
         """Whether `@once` is known to wrap the task's whole function. No other function can then claim the receipt
         without a key, so `once` need not store the function's name with it. Only Celery's subclass sets this."""
         self.places_without_key: dict[str, object] = {}
         """Maps `scope` to the first place that has called `first_time` without a key, as (code object, line number).
         A call from another place is refused, because it would find the first one's receipt and skip its own work."""
-        self.failed_without_key: set[str] = set()
-        """The names of the `once` functions whose calls without a key were rolled back.
-
-        If `charge()` fails and the task then commits `record_failure()`, a retry finds the shared receipt, but must not
-        skip `charge()`. So that receipt is marked as following a failure, and the retry gives `charge()` its own.
-        """
 
     @cached_property
     def scope(self) -> str:
@@ -122,6 +115,16 @@ class Run:
             return DSN.parse(Environment(self._variables()).secret(DSN_VARIABLE), source=DSN_VARIABLE).database
         except ValueError:
             return None
+
+    def own_connections(self) -> OwnConnections:
+        """Return a pool for a write outside of the application's transactions. Raises SettingsError."""
+        if is_django_app_configured():
+            from receiver.django.sending import DjangoConnections
+
+            return DjangoConnections()
+        from receiver.outbox.dsn_connections import DSNConnections
+
+        return DSNConnections(self._variables())
 
     def check_can_have_receipt(self, used_by: str = "once") -> None:
         """Raise RuntimeError if a call cannot have a receipt now."""

@@ -44,7 +44,8 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property
-from typing import Any, Final, NamedTuple
+from types import UnionType
+from typing import Any, Final, NamedTuple, Union, get_origin
 from uuid import UUID
 
 from orbit.protocol.json.decoding import Decoder
@@ -140,6 +141,13 @@ def load(text: str, function: Callable[..., object]) -> Any:
         raise
 
 
+def declared_class(function: Callable[..., object]) -> type | None:
+    """Return the class that the function's return annotation names, if it names exactly one."""
+    hint = _Reader(function).hint
+    cls = get_origin(hint) or hint
+    return cls if isinstance(cls, type) and cls not in (Any, object, Union, UnionType) else None
+
+
 def difference_in_worker(value: object, function: Callable[..., object]) -> str | None:
     """Return the end of a sentence about what a worker would do to this value, or None if it would keep it.
 
@@ -152,7 +160,7 @@ def difference_in_worker(value: object, function: Callable[..., object]) -> str 
     except ValueError as error:
         return f"refuse its return value, and roll the call back: {error}"
     if stored.loss is not None:
-        return f"raise RuntimeError when a later attempt skips the call: {stored.loss}"
+        return f"raise RuntimeError when a later attempt skips the call and uses its value: {stored.loss}"
     change = next(changes(value, stored.value, reader.hint), None)
     return None if change is None else f"convert its return value: {change.text}"
 

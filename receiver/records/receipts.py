@@ -54,6 +54,12 @@ READ_LOCKING: Final = (
     " %(note_step)s) FOR SHARE"
 )
 """Read a receipt and its note with a lock, for a transaction whose snapshot can be older than they are."""
+KEYLESS_NOTES: Final = (
+    f"SELECT step, attempt_id, IF({IS_RECEIPT}, NULL, value) FROM receiver_receipts WHERE {_WHERE_HISTORY}"
+    " AND (step LIKE %(notes)s OR step = %(step)s)"
+)
+"""Read the notes about functions without keys, at most two for each function, and one function's own receipt."""
+KEYLESS_NOTES_LOCKING: Final = f"{KEYLESS_NOTES} FOR SHARE"
 SHORT_VALUES: Final = (
     f"SELECT step, value FROM receiver_receipts WHERE {_WHERE_HISTORY} AND step > %(after)s"
     f" AND attempt_id <> %(attempt_id)s AND LENGTH(value) <= {_SHORT_VALUE_BYTES} ORDER BY step LIMIT {PAGE_SIZE}"
@@ -89,3 +95,25 @@ def step_of(scope: str, key: str) -> str:
 def note_step_of(step: str) -> str:
     """Return the column `step` of a receipt's note."""
     return f"-{step[1:]}"
+
+
+def keyless_notes_pattern(shared_step: str) -> str:
+    """Return a LIKE pattern for the note of the receipt without a key, and for the two kinds of notes below."""
+    return f"{_keyless_prefix(shared_step)}%"
+
+
+def entry_step_of(shared_step: str, number: int) -> str:
+    """Return `step` for the note that lists a further function without a key.
+
+    These notes are numbered, so that of two attempts that have not seen each other's, one gets a duplicate key.
+    """
+    return f"{_keyless_prefix(shared_step)}#{number}"
+
+
+def failure_step_of(shared_step: str, function: str) -> str:
+    """Return `step` for the note that a function has answered the exception that then ended its attempt."""
+    return f"{_keyless_prefix(shared_step)}!{step_of('', function)[:15]}"
+
+
+def _keyless_prefix(shared_step: str) -> str:
+    return note_step_of(shared_step)[:16]

@@ -17,6 +17,11 @@ from orbit.sdk.usercode.exceptions import is_a, members
 from orbit.sdk.usercode.functions import is_awaitable
 
 
+def on_failure(attempt: RunningAttempt, listener: Callable[[BaseException], None]) -> None:
+    """Set the one listener that gets the function's exception before it is reported. It may block, but not raise."""
+    attempt.state[on_failure] = listener
+
+
 def call_to_end(attempt: RunningAttempt | None, function: Callable[[], Any]) -> Any:
     """Call a function, wait for the attempt's transactions, and raise the stop that was recorded, if any.
 
@@ -33,6 +38,8 @@ def call_to_end(attempt: RunningAttempt | None, function: Callable[[], Any]) -> 
         attempt.transactions.abort()
         if not attempt.ends_its_process:
             attempt.transactions.wait()
+            if listener := attempt.state.pop(on_failure, None):
+                listener(error)
         _raise_recorded_stop(attempt, error)
         raise
     _raise_recorded_stop(attempt, None)
@@ -55,6 +62,8 @@ async def await_to_end(attempt: RunningAttempt | None, awaitable: Awaitable[Any]
         await leftovers.end(waits_for_threads=not attempt.ends_its_process)
         if not attempt.ends_its_process:
             await attempt.transactions.await_all()
+            if listener := attempt.state.pop(on_failure, None):
+                await asyncio.to_thread(listener, error)
         _raise_recorded_stop(attempt, error)
         raise
     _raise_recorded_stop(attempt, None)

@@ -7,7 +7,7 @@ import logging
 import os
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from orbit.protocol.json.strict import Value
 from orbit.protocol.limits import Limits
@@ -26,6 +26,7 @@ from orbit.sdk.runner.handlers import (
     WorkerFailure,
 )
 from orbit.sdk.runner.outcome import REASONS, Code, Crashed, HandlerOutcome, Uncalled, error_of, raised, returned
+from orbit.sdk.runner.review import NeedsReview
 from orbit.sdk.usercode.django import OrmThread, fresh_connections
 from orbit.sdk.usercode.exceptions import class_name, details, is_a, line_of, logs_details, members
 from orbit.sdk.usercode.forks import leave_child
@@ -164,6 +165,8 @@ class Invocation:
         leave_child(self._process, error)
         if self._on_error is not None:
             self._on_error(error)
+        if is_a(error, NeedsReview):  # whoever has raised it has logged the reason
+            return cast("NeedsReview", error).outcome(effect_uncertain=self._context.effect_uncertain)
         outcome = raised(error, self._limits)
         if isinstance(outcome, Crashed) and outcome.exception is not None:
             (first, *others) = members(error)

@@ -27,6 +27,7 @@ from receiver.celery.database import database_variables
 from receiver.celery.messages import steps
 from receiver.celery.messages.conversion import MAP_TASKS, id_label_of, is_idempotent, is_wrapped_in_once
 from receiver.celery.sending import collecting
+from receiver.celery.tracer import enums
 from receiver.celery.tracer.closure import wrap_task_function
 from receiver.receipts import runs
 
@@ -52,7 +53,7 @@ class CeleryRun(runs.Run):
         # Whether the task is declared safe to run twice, and whether `@once` decorates its whole function.
         self.is_idempotent = is_idempotent(task)
         self.is_wholly_in_once = is_wrapped_in_once(task)
-        self.is_retry = self.is_retry or bool(message["headers"].get("retries"))
+        self.task = task
         # A task that has no idempotency key in Orbit has no lineage either.
         self.task_key = self.context.key and lineage.key
         self.celery_id = id_label_of(message)
@@ -150,6 +151,8 @@ def _call_in_attempt(call: Callable[[], object]) -> object:
         # `call_to_end` has waited for the task's `once` transactions, and lets no new ones begin. Allow them again,
         # because the hooks after a success may use `once`.
         attempt.transactions.reopen()
+    if (run := _current_run()) is not None and run.has_used_once:
+        return enums.encodable(value, run.task)
     return value
 
 

@@ -32,6 +32,10 @@ _MEANINGS: Final = {
     "KEY_MISSING": _NO_KEY,
     "MESSAGE_MISSING": "A restore has lost its arguments.",
     "RESOLVED_AS_FAILED": "A person has found that it has failed.",
+    "AmbiguousCall": (
+        "An earlier attempt has committed the second of these functions, and the first has not run. If they are"
+        " alternatives, resolve it as succeeded. If they are separate work, give the first a key=, deploy, and retry."
+    ),
     "SIGKILL": "Its process was killed, usually for lack of memory.",
 }
 _CRASH_CODE: Final = re.compile(r"EXIT_\d+|SIG[A-Z0-9]+|HANDLER_CRASHED")

@@ -273,7 +273,7 @@ def checked(self, name, orm):
         "unset": step("unset", save_patch, Patch(price=7)).model_dump(exclude_unset=True) == {"price": 7},
     }
     try:
-        step("lost", save_login, Login(password="only for tests"))
+        step("lost", save_login, Login(password="only for tests")).model_dump()
         is_right["lost"] = STOPS_HALFWAY
     except RuntimeError as error:
         is_right["lost"] = "is a secret" in str(error)

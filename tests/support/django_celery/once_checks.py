@@ -129,13 +129,14 @@ def test_retries_share_the_receipts_even_after_a_crash_but_a_reused_id_does_not(
         assert words() == sorted(["step 0", "step 1", "step 2"] * times)
 
 
-def test_the_name_of_the_function_does_not_count(in_task, caplog):
+def test_another_function_without_a_key_needs_a_review(in_task):
     def before_and_after_a_deploy():
         once(write if ATTEMPT.get().context.attempt_number == 1 else lambda word: write(word + "!"))("a")
         crash_first()
 
-    in_task(before_and_after_a_deploy)
-    assert (words(), "is skipped because" in caplog.text) == (["a"], True)
+    with pytest.raises(Exception, match="NEEDS_REVIEW"):
+        in_task(before_and_after_a_deploy)
+    assert words() == ["a"]
 
 
 def test_a_replacement_the_steps_of_a_chain_and_the_items_of_chunks_have_their_own_receipts(celery, task):
@@ -226,12 +227,13 @@ def test_a_value_that_would_change_is_returned_once_and_then_refused_until_it_is
         write("a")
 
     def work(later):
-        got.append(once(create if ATTEMPT.get().context.attempt_number == 1 else later)())
+        login = once(create if ATTEMPT.get().context.attempt_number == 1 else later, key=1)()
+        got.append(login and login.password.get_secret_value())
         crash_first()
 
-    with pytest.raises(RuntimeError, match="-> None"):
+    with pytest.raises(RuntimeError, match="cannot be restored"):
         in_task(lambda: work(create))
-    assert ([login.password.get_secret_value() for login in got], words()) == (["hunter2"], ["a"])
+    assert (got, words()) == (["hunter2"], ["a"])
     assert [record.levelname for record in caplog.records if record.name == "receiver.once"] == ["WARNING", "ERROR"]
     assert "hunter2" not in caplog.text + "".join(sql("SELECT value FROM receiver_receipts"))
     in_task(lambda: work(corrected))

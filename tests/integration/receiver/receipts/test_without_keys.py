@@ -1,13 +1,17 @@
 """A task calls several functions without a key, in different attempts."""
 # ruff: noqa: F811 - the fixture `shop` is imported
 
+import asyncio
 import importlib
+import re
 import sys
 from contextlib import suppress
+from functools import wraps
 
 import pytest
 
-from receiver import once
+from receiver import App, first_time, once
+from receiver.testing import run_tasks_sync
 from tests.support.receiver.fixtures.once_sessions import Sessions, Word, crash_first, shop, shop_dsn  # noqa: F401
 
 
@@ -26,20 +30,34 @@ def not_ready():
     raise KeyError
 
 
+def open_wallet(session):
+    session.add(Word(word="o"))
+
+
+def call(sessions, function, **arguments):
+    """Call a function without a key, under its own name."""
+    if sessions.kind != "async":
+        return once(function, session=sessions.factory)(**arguments)
+
+    @wraps(function)
+    async def run(session, **arguments):
+        await session.run_sync(function, **arguments)
+
+    return sessions.run(once(run, session=sessions.factory)(**arguments))
+
+
+def outcome(shop, sessions, task):
+    """Run a task with its retries, and return its last state and the rows."""
+    task.delay()
+    with sessions.opened():
+        events = run_tasks_sync(shop.celery, dsn=shop.dsn.render(), raise_errors=False)
+    return [event.state for event in events if event.handler == task.name][-1], shop.words()
+
+
 @pytest.mark.parametrize("kind", ["maker", "async"])
-@pytest.mark.parametrize("how", ["in except", "before the work", "after except", "no exception", "after the work"])
-def test_a_helper_that_records_a_failure_does_not_take_the_receipt_of_the_work(shop, kind, how):
+@pytest.mark.parametrize("how", ["in except", "before the work", "after except", "after the work"])
+def test_the_work_runs_after_a_recorded_failure_has_ended_the_attempt(shop, kind, how):
     sessions = Sessions(kind, shop.dsn)
-
-    async def pay_async(session, fails):
-        await session.run_sync(book, fails=fails)
-
-    async def record_async(session):
-        await session.run_sync(record_failure)
-
-    def call(plain, coroutine_function, **arguments):
-        helper = once(coroutine_function if kind == "async" else plain, session=sessions.factory)
-        return sessions.run(helper(**arguments)) if kind == "async" else helper(**arguments)
 
     @shop.task(bind=True, acks_late=True, default_retry_delay=0)
     def charge(self):
@@ -47,22 +65,117 @@ def test_a_helper_that_records_a_failure_does_not_take_the_receipt_of_the_work(s
         try:
             if is_unlucky and how == "before the work":
                 not_ready()
-            if not (is_unlucky and how == "no exception"):
-                call(book, pay_async, fails=is_unlucky and how != "after the work")
-            if is_unlucky and how == "after the work":
-                not_ready()
-        except KeyError:
+            call(sessions, book, fails=is_unlucky and how != "after the work")
+            return not_ready() if is_unlucky else crash_first()
+        except KeyError as error:
+            failure = error
             if how != "after except":
-                call(record_failure, record_async)
-        if is_unlucky:
-            if how in ("after except", "no exception"):
-                call(record_failure, record_async)
-            raise self.retry()
+                call(sessions, record_failure)
+        if how == "after except":
+            call(sessions, record_failure)
+        raise self.retry(exc=failure)
+
+    assert outcome(shop, sessions, charge) == ("SUCCEEDED", "bf")
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_the_failure_of_an_apps_task_is_recorded(shop, is_async):
+    sessions, app, failures = Sessions("maker", shop.dsn), App(), [True]
+
+    def charge(_payload):
+        try:
+            call(sessions, book, fails=failures and failures.pop())
+        except KeyError as error:
+            call(sessions, record_failure)
+            raise ValueError from error
+
+    async def charge_async(payload):
+        await asyncio.to_thread(charge, payload)
+
+    task = app.task("charge", idempotent=True, max_attempts=2)(charge_async if is_async else charge)
+    with shop.engine.begin() as connection:
+        connection.execute(task.statement({}))
+    with sessions.opened():
+        (event,) = run_tasks_sync(app, dsn=shop.dsn.render(), raise_errors=False)
+    assert (event.state, shop.words()) == ("SUCCEEDED", "bf")
+
+
+@pytest.mark.parametrize("end", ["crash", "retry", "retry in except", "another error in except"])
+def test_alternatives_stop_for_a_review(shop, end):
+    sessions, attempts = Sessions("maker", shop.dsn), []
+
+    @shop.task(bind=True, acks_late=True, autoretry_for=[ValueError], default_retry_delay=0)
+    def credit(self):
+        attempts.append(self.request.retries)
+        try:
+            call(sessions, book, fails=not shop.words())
+        except KeyError:
+            call(sessions, open_wallet)
+            if end == "retry in except":
+                self.retry()
+            if end == "another error in except":
+                int("x")
+        return crash_first() if end == "crash" else self.retry()
+
+    assert outcome(shop, sessions, credit) == ("NEEDS_REVIEW", "o")
+    assert attempts == ([0, 0] if end == "crash" else [0, 1, 1])
+
+
+@pytest.mark.parametrize("way", ["once", "first_time"])
+def test_a_task_cannot_catch_the_stop(shop, way):
+    sessions = Sessions("maker", shop.dsn)
+
+    @shop.task(acks_late=True)
+    def credit():
+        with suppress(BaseException):
+            if not shop.words():
+                call(sessions, open_wallet)
+            elif way == "once":
+                call(sessions, book)
+            else:
+                with sessions.factory.begin() as session:
+                    if first_time(session):
+                        book(session)
         crash_first()
 
-    with sessions.opened():
-        shop.finish(charge.delay())
-    assert (shop.words(), shop.sql("SELECT DISTINCT state FROM receiver_results")) == ("bf", ["SUCCESS"])
+    assert outcome(shop, sessions, credit) == ("NEEDS_REVIEW", "o")
+
+
+def test_alternatives_also_stop_after_a_recorded_failure(shop):
+    sessions = Sessions("maker", shop.dsn)
+
+    @shop.task(bind=True, acks_late=True, autoretry_for=[KeyError], default_retry_delay=0)
+    def credit(self):
+        try:
+            if not self.request.retries:
+                not_ready()
+            call(sessions, book if "o" in shop.words() else open_wallet)
+        except KeyError:
+            call(sessions, record_failure)
+            raise
+        crash_first()
+
+    assert outcome(shop, sessions, credit) == ("NEEDS_REVIEW", "fo")
+
+
+@pytest.mark.parametrize("options", [{}, {"key": "credit"}])
+def test_the_first_attempt_warns_unless_there_are_keys(shop, caplog, recwarn, options):
+    sessions = Sessions("maker", shop.dsn)
+
+    def add_to_wallet(session):
+        raise KeyError
+
+    @shop.task()
+    def credit():
+        try:
+            sessions.once(add_to_wallet, **options)
+        except KeyError:
+            sessions.once(open_wallet, **options)
+
+    credit.apply(throw=True)
+    assert outcome(shop, sessions, credit) == ("SUCCEEDED", "oo")
+    for text in (caplog.text, "".join(str(warning.message) for warning in recwarn)):
+        assert bool(re.search("add_to_wallet.*open_wallet.*key=", text)) == (not options)
 
 
 def test_a_function_that_is_tried_again_has_one_receipt_in_and_out_of_an_except_block(shop):
@@ -83,14 +196,15 @@ def test_a_function_that_is_tried_again_has_one_receipt_in_and_out_of_an_except_
 def test_two_lambdas_are_two_functions(shop):
     sessions, failures = Sessions("maker", shop.dsn), [True]
 
-    def work():
-        with suppress(KeyError):
-            return sessions.once(lambda session: book(session, fails=failures and failures.pop()))
-        sessions.once(lambda session: record_failure(session))  # noqa: PLW0108
-        return crash_first()
+    @shop.task(autoretry_for=[KeyError], default_retry_delay=0)
+    def charge():
+        try:
+            sessions.once(lambda session: book(session, fails=failures and failures.pop()))
+        except KeyError:
+            sessions.once(lambda session: record_failure(session))  # noqa: PLW0108
+            raise
 
-    shop.in_task(sessions, work)
-    assert shop.words() == "bf"
+    assert outcome(shop, sessions, charge) == ("SUCCEEDED", "bf")
 
 
 def test_a_function_that_a_deploy_has_renamed_before_a_retry_keeps_its_receipt(shop, tmp_path, monkeypatch):

@@ -1,0 +1,192 @@
+"""Decides which receipt a function without a key gets when another function has the task's shared one.
+
+Two such functions can be alternatives, like `add_to_wallet` and `open_wallet`, or separate work, like `book` and
+`record_failure`. An `except` block does not tell which. Only these facts do:
+
+- The task calls the second after the first has committed or was skipped in the same attempt, so it wants both.
+- The first has committed in answer to an exception that then ended its attempt, so the work was still to be done.
+- The application no longer has the first, and neither follows a failure, so a deploy has renamed it.
+
+Separate work gets a receipt under its function's name. Without such a fact, the task stops for a review.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
+from logging import getLogger
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from orbit.sdk.runner.ending import on_failure
+from orbit.sdk.runner.review import NeedsReview
+from receiver.receipts.functions import short_name, still_exists
+from receiver.receipts.notes import SEPARATE_KEY_PREFIX, Note
+from receiver.records import receipts
+
+if TYPE_CHECKING:
+    from receiver.receipts.runs import Run
+
+_standard_log: Final = getLogger("receiver.once")
+
+
+class Choice(NamedTuple):
+    """The key of the receipt to use. A new receipt must be inserted with `entry`, by which other functions find it."""
+
+    key: str
+    entry: Mapping[str, Any] | None = None
+
+
+class KeylessCalls:
+    """The calls without a key in one attempt and scope."""
+
+    def __init__(self, run: Run) -> None:
+        self._run, self.scope = run, run.scope
+        self._shared_step = receipts.step_of(run.scope, "")
+        self._first_function: str | None = None
+        self._skipped: set[str | None] = set()
+        self._last_rollback: tuple[str, BaseException] | None = None
+        self._answered_failures: dict[str, BaseException] = {}
+
+    @classmethod
+    def of(cls, run: Run) -> KeylessCalls:
+        """Return those of the run's current scope. Scopes follow each other, so only the latest is kept."""
+        calls: KeylessCalls | None = run.attempt.state.get(cls)
+        if calls is None or calls.scope != run.scope:
+            calls = run.attempt.state[cls] = cls(run)
+        return calls
+
+    def begin(self, function: str, content: str | None) -> Note:
+        """Return the note for a call, and warn if it is this attempt's second function."""
+        self._first_function = self._first_function or function
+        if function != self._first_function:
+            _log_two_functions(self._first_function, function)
+        return Note(function, self._failure_before(function) is not None, content)
+
+    def note_rollback(self, function: str, error: BaseException) -> None:
+        """Remember the exception, which the task may answer after its `except` block."""
+        self._last_rollback = function, error
+
+    def note_commit(self, function: str) -> None:
+        """If the function has answered a failure, watch whether that ends the attempt."""
+        if (failure := self._failure_before(function)) is not None:
+            self._answered_failures[function] = failure
+            on_failure(self._run.attempt, self._record_failed_attempt)
+
+    def choose(
+        self, call: Note, stored: Note, fetch: Callable[[str, Mapping[str, Any]], list[Any]], *, locks: bool = False
+    ) -> Choice:
+        """Choose a receipt after the shared one, with the note `stored`, was found committed. Raises NeedsReview.
+
+        `locks` is for a transaction whose snapshot can be older than the receipts.
+        """
+        if not call.is_of_other_function(stored):
+            self._skipped.add(stored.function)
+            return Choice("")
+        own_key = f"{SEPARATE_KEY_PREFIX}{call.function}"
+        own_step = receipts.step_of(self.scope, own_key)
+        rows = fetch(
+            receipts.KEYLESS_NOTES_LOCKING if locks else receipts.KEYLESS_NOTES,
+            self._run.columns | {"notes": receipts.keyless_notes_pattern(self._shared_step), "step": own_step},
+        )
+        if any(step == own_step for step, _, _ in rows):
+            self._skipped.add(call.function)
+            return Choice(own_key)
+
+        notes = [(Note.parse(text), attempt_id) for _, attempt_id, text in rows]
+        committed = [note for note, _ in notes if not note.attempt_failed]
+        of_this_attempt = {note.function for note, attempt_id in notes if attempt_id == self._run.context.attempt_id}
+        if stored.function in of_this_attempt and not (call.follows_failure or stored.follows_failure):
+            return Choice("")  # two plain calls in a row, which the caller refuses as a key that is used twice
+        separate = self._skipped | of_this_attempt | {note.function for note, _ in notes if note.attempt_failed}
+        match [note for note in committed if note.function not in separate]:
+            case []:
+                return Choice(own_key, self._row(receipts.entry_step_of(self._shared_step, len(committed)), call))
+            case [other] if _is_renamed(other, call):
+                _standard_log.warning(
+                    "once: %s is skipped as the new name of %s, which has committed without a key and no longer exists",
+                    call.function,
+                    other.function,
+                )
+                self._skipped.add(other.function)
+                return Choice("" if other == stored else f"{SEPARATE_KEY_PREFIX}{other.function}")
+            case others:
+                raise self._stop_for_review(str(call.function), str(others[0].function))
+
+    def _failure_before(self, function: str) -> BaseException | None:
+        if (handled := sys.exception()) is not None:
+            return handled
+        if self._last_rollback is not None and self._last_rollback[0] != function:
+            return self._last_rollback[1]
+        return None
+
+    def _record_failed_attempt(self, error: BaseException) -> None:
+        """Store which functions have answered the exception that ends the attempt.
+
+        This needs a connection of our own: the task's session, app context or event loop may be gone.
+        """
+        causes = {id(cause) for cause in _declared_causes(error)}
+        for function, failure in self._answered_failures.items():
+            if id(failure) not in causes:
+                continue
+            row = self._row(receipts.failure_step_of(self._shared_step, function), Note(function, attempt_failed=True))
+            try:
+                self._run.own_connections().send(None, RuntimeError, [(receipts.INSERT, row)])
+            except Exception as problem:  # noqa: BLE001 - must not replace the task's own exception
+                _standard_log.warning(
+                    "once: cannot record that %s has only answered a failure (%s), so a retry may need a review",
+                    function,
+                    type(problem.__cause__ or problem).__name__,
+                )
+
+    def _row(self, step: str, note: Note) -> dict[str, Any]:
+        return self._run.columns | {"step": step, "value": note.text()}
+
+    def _stop_for_review(self, function: str, committed: str) -> BaseException:
+        _standard_log.error(
+            "once: %s has no key=, and %s has committed without one in an earlier attempt, so the task needs a review."
+            " If they are alternatives, resolve it as succeeded. If they are separate work, give the former a key=,"
+            " deploy, and retry the task",
+            function,
+            committed,
+        )
+        place = f"{short_name(function)} after {short_name(committed)}, both without key=,"
+        return self._run.attempt.record_stop(type("AmbiguousCall", (NeedsReview,), {"place": place}))
+
+
+def describe_two_functions(first: str, second: str) -> str:
+    """Return the warning for a task that calls two functions without keys."""
+    return (
+        f"once: this task calls {first} and {second} without keys, so a crash or a retry can stop it for a review;"
+        " give alternatives the same key=, and separate work different ones"
+    )
+
+
+@lru_cache(256)
+def _log_two_functions(first: str, second: str) -> None:
+    _standard_log.warning("%s", describe_two_functions(first, second))
+
+
+def _is_renamed(committed: Note, call: Note) -> bool:
+    return not (committed.follows_failure or call.follows_failure or still_exists(str(committed.function)))
+
+
+def _declared_causes(error: BaseException) -> Iterator[BaseException]:
+    """Yield an exception and those that it stands for: by `raise from`, as a group, or as Celery's `retry(exc=...)`.
+
+    `__context__` does not count, because anything can fail in an `except` block after an alternative has succeeded.
+    """
+    retry_class = getattr(sys.modules.get("celery.exceptions"), "Retry", ())
+    waiting: list[Any] = [error]
+    seen: set[int] = set()
+    while waiting:
+        cause = waiting.pop()
+        if not isinstance(cause, BaseException) or id(cause) in seen:
+            continue
+        seen.add(id(cause))
+        yield cause
+        waiting.append(cause.__cause__)
+        if isinstance(cause, BaseExceptionGroup):
+            waiting.extend(cause.exceptions)
+        if isinstance(cause, retry_class):
+            waiting.append(vars(cause).get("exc"))
