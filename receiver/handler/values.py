@@ -2,13 +2,13 @@
 
 `adapt_parameter` prepares a parameter of `Transaction.execute` or `fetch` before SQLAlchemy gets it. `encoders` has the
 functions with which `dbapi`, our connection under SQLAlchemy, then writes each value as an SQL literal. That module
-also writes an `ExpandedList`, and uses EMPTY_LIST_SQL.
+also writes an `ExpandedList`, and uses EMPTY_LIST_SQL. Any other connection needs `expand_lists`.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence, Set, ValuesView
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set, ValuesView
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import cache, lru_cache
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 EMPTY_LIST_SQL: Final = "SELECT NULL FROM DUAL WHERE FALSE"
 """Stands for an empty list, which MySQL's syntax lacks. With this subquery, IN is false and NOT IN is true."""
+_PLACEHOLDER: Final = re.compile(r"%%|%(?:\((?P<name>[^)]*)\))?s")
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +71,33 @@ def _takes_list(statement: str | Executable, name: str) -> bool:
     if untyped and isinstance(statement, str) and re.search(rf"=\s*:{re.escape(name)}\b", statement):
         raise NotAllowed("a list is not one value: for a JSON column, pass JSON text, or use the column's table")
     return untyped
+
+
+def has_list(parameters: Mapping[str, object] | Sequence[object]) -> bool:
+    """Whether a driver's parameters include an `ExpandedList`."""
+    values = parameters.values() if isinstance(parameters, Mapping) else parameters
+    return any(isinstance(value, ExpandedList) for value in values)
+
+
+def expand_lists(statement: str, parameters: Any) -> tuple[str, Any]:
+    """Return a driver's statement and parameters, with a placeholder for each item of an `ExpandedList`."""
+    if not has_list(parameters):
+        return statement, parameters
+    positional = iter(parameters)
+    values: list[object] = []
+
+    def bind(value: object) -> str:
+        if isinstance(value, ExpandedList):
+            return ", ".join(map(bind, value.values)) or EMPTY_LIST_SQL
+        values.append(value)
+        return "%s"
+
+    def replace(match: re.Match[str]) -> str:
+        if match[0] == "%%":
+            return match[0]
+        return bind(parameters[match["name"]] if match["name"] else next(positional))
+
+    return _PLACEHOLDER.sub(replace, statement), tuple(values)
 
 
 @cache

@@ -7,7 +7,7 @@ writes through other connections.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
@@ -20,6 +20,7 @@ from receiver.celery.sending.own_connection import get_pool
 from receiver.django.installed import database_alias, is_django_app_configured
 from receiver.handler.current import CURRENT_CALL
 from receiver.handler.statements import Parameters, execute_statement, fetch_rows
+from receiver.handler.values import expand_lists, has_list
 
 if TYPE_CHECKING:
     from sqlalchemy import Engine, Executable
@@ -75,6 +76,7 @@ def open_transaction() -> Iterator[EagerTransaction | SyncTransaction | None]:
         if (engine := _engine_of_django(stack) if is_django_app_configured() else _own_engine()) is None:
             yield None
             return
+        event.listen(engine, "do_execute", _execute)
         event.listen(engine, "do_executemany", _execute_one_by_one)
         tx = EagerTransaction(stack.enter_context(engine.begin()))
         stack.callback(_OPEN_TRANSACTION.reset, _OPEN_TRANSACTION.set(tx))
@@ -83,11 +85,17 @@ def open_transaction() -> Iterator[EagerTransaction | SyncTransaction | None]:
             tx.session.commit()
 
 
-def _execute_one_by_one(cursor: Any, statement: str, rows: Iterable[Any], _context: object) -> bool:
-    """Take an upsert from the driver, which would not format its UPDATE clause. Return whether it has run."""
-    if "DUPLICATE" not in statement.upper():
+def _execute(cursor: Any, statement: str, parameters: Any, _context: object) -> bool:
+    """Run a statement in SQLAlchemy's place, because the driver would write an `ExpandedList` as a string."""
+    cursor.execute(*expand_lists(statement, parameters))
+    return True
+
+
+def _execute_one_by_one(cursor: Any, statement: str, rows: Sequence[Any], _context: object) -> bool:
+    """Run what the driver cannot format: an upsert's UPDATE clause, or a list. Return whether it has run."""
+    if "DUPLICATE" not in statement.upper() and not any(map(has_list, rows)):
         return False
-    cursor.rowcount = sum(cursor.execute(statement, parameters) for parameters in rows)
+    cursor.rowcount = sum(cursor.execute(*expand_lists(statement, parameters)) for parameters in rows)
     return True
 
 

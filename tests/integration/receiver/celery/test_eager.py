@@ -158,3 +158,13 @@ async def test_an_eager_upsert_with_a_list_formats_its_update_clause(site):
         assert await to_thread(lambda: task.apply().get()) == (3, [(5,)])
     finally:
         await site.shop.sql("DROP TABLE eager_totals")
+
+
+async def test_an_eager_task_expands_lists(site):
+    def match(tx):
+        query = "SELECT n, '%s' FROM (SELECT 1 AS n UNION SELECT 2) AS numbers WHERE n IN (:ids)"
+        lists = [{"ids": [2, 3]}, {"ids": []}, {"ids": [1]}]
+        return tx.fetch(query, lists), tx.execute(query, lists)
+
+    task = site.task(match, exactly_once=True)
+    assert await to_thread(lambda: task.apply().get()) == ([(2, "%s"), (1, "%s")], 2)
