@@ -20,6 +20,7 @@ from orbit.runtime.logs import configured_level
 from orbit.runtime.output import write_lines
 from receiver.commands.run import exit_on_error, print_stderr, read_settings, run_or_exit
 from receiver.embedded import install
+from receiver.handler.call import HANDLER_VARIABLE
 from receiver.records.migrate import migrate
 from receiver.settings import DEFAULT_NAME, load_dsn, load_settings, warn_of_weak_tls
 from receiver.setup.install import AlreadyInstalled, init
@@ -103,7 +104,10 @@ def _subscribe(settings: Settings) -> None:
     # The window limits how many results Orbit has in delivery at a time. The advice is to widen a small one.
     if advice := window_advice(subscription):
         print_stderr(advice)
-    _advise("if results are to update your own tables, set RECEIVER_HANDLER first: it is not called for stored results")
+    if not os.environ.get(HANDLER_VARIABLE, "").strip():
+        _advise(
+            "if results are to update your own tables, set RECEIVER_HANDLER first: it is not called for stored results"
+        )
     if other_receivers := run_or_exit(list_other_receivers(settings)):
         print_stderr(
             f"note: {settings.consumer_name} is a receiver beside {', '.join(other_receivers)}, and each one gets every"

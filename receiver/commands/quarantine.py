@@ -68,6 +68,7 @@ from receiver.quarantine import resubmission
 from receiver.quarantine.refusal import differing_members, explain_refusal
 from receiver.quarantine.retry import retry_event
 from receiver.quarantine.rows import Quarantine
+from receiver.records.access import if_migrated
 from receiver.records.body import BodyState, classify_body
 from receiver.records.quarantine import QuarantineState
 from receiver.repair import results
@@ -214,11 +215,20 @@ async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int)
     """Have Orbit send the failed deliveries again, except the discarded ones."""
     async with open_tables(settings) as (_, quarantine), OrbitClient(settings.url, settings.credentials) as client:
         discarded = await quarantine.discarded_event_ids()
-
-        def is_selected(delivery: DeliveryRecord) -> bool:
-            return delivery.event_id not in discarded and cause in (None, delivery.cause)
-
-        waiting, granted = await _redeliver(client, settings.subscription_id, attempts, is_selected)
+        # Read before and after Orbit's list, so that an event that is refused or stored meanwhile is not counted.
+        open_ids = await if_migrated(quarantine.open_delivery_ids()) or set()
+        tried = await list_tried_deliveries(client, settings.subscription_id)
+        if left_ids := open_ids - {delivery.delivery_id for delivery in tried}:
+            left_ids &= await quarantine.open_delivery_ids()
+        chosen = [
+            delivery for delivery in tried if delivery.event_id not in discarded and cause in (None, delivery.cause)
+        ]
+        waiting, granted = await results.redeliver(client, settings.subscription_id, chosen, attempts)
+    if left_ids := left_ids.difference(await find_orbit_discards(sorted(left_ids))):
+        print_stderr(
+            f"refused results that have no failed delivery to repeat, as after a replay: {len(left_ids)};"
+            " to store them, run: receiver quarantine retry --all"
+        )
     if cause is not None and not (waiting or granted):
         print_stderr("no result with this cause waits for another attempt; `receiver status` has the causes")
     write_lines(f"waiting={waiting} expired={granted}")

@@ -20,6 +20,7 @@ from __future__ import annotations
 import asyncio
 import json
 from contextlib import closing, suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 from http.client import HTTPConnection
 from typing import TYPE_CHECKING, Any, Final
@@ -171,7 +172,7 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
             report["tasks_failed"] = sum(group.count for group in failed_groups)
         if any(group.is_capped for group in failed_groups):
             report["tasks_failed_capped"] = True
-        report["verdict"] = decide_verdict(survey.all_problems, summary, survey.warnings).sentence
+        report["verdict"] = state_verdict(survey, summary)
     _move_to_end(report, _BEAT_FIELDS)
     if summary is not None:  # not a problem, because a deploy or an autoscaler can be about to start the worker
         # These are the queues whose tasks wait without a worker, and the encryption keys for which encrypted tasks wait
@@ -187,6 +188,14 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
         problems.append(NO_QUARANTINE)
     messages = survey.unanswered + [f"{problem.source}: {problem.title}. {problem.todo}" for problem in problems]
     return {"problems": [as_typed(message) for message in messages]} | report
+
+
+def state_verdict(survey: Survey, summary: TasksOverview) -> str:
+    """Return the verdict. If it counts problems, it includes those that the dashboard only shows as lists of tasks."""
+    problems = survey.all_problems
+    if decide_verdict(problems, summary).problems:
+        problems = [replace(problem, tasks=None) for problem in problems]
+    return decide_verdict(problems, summary, survey.warnings).sentence
 
 
 def _move_to_end(report: dict[str, Any], names: tuple[str, ...]) -> None:

@@ -156,3 +156,24 @@ async def test_without_the_table_a_refusal_is_as_before_and_the_start_says_what_
     answer = await ran.one("doctor", variables=variables)
     code, out = answer[:2]
     assert (code, "refused events are only logged" in out, "run: receiver migrate" in out) == (0, True, True)
+
+
+async def test_redeliver_says_how_to_store_what_a_replay_has_refused(
+    ran: Commands, variables: dict[str, str], receiver: Bench, api: Api, platform_dsn: DSN
+) -> None:
+    await cancelled_task(api)
+    async with Receiver(variables=variables):
+        await eventually(
+            lambda: deliveries(platform_dsn, variables["ORBIT_SUBSCRIPTION_ID"]),
+            lambda rows: rows[0]["state"] == "ACKED",
+        )
+    await receiver.sql("DELETE FROM receiver_inbox")
+    await receiver.sql("UPDATE receiver_task_views SET last_event_id = REPEAT('f', 32)")
+    assert (await ran.one("replay", "--all", variables=variables)).code == 1
+
+    answer = await ran.one("quarantine", "redeliver", variables=variables)
+    assert (answer.code, answer.out) == (0, "waiting=0 expired=0\n")
+    await receiver.sql("DELETE FROM receiver_task_views")
+    await ran(answer.said[-1].partition("run: receiver ")[2], variables=variables)
+    assert len(await receiver.views()) == 1
+    assert not (await ran.one("quarantine", "redeliver", variables=variables)).said

@@ -37,7 +37,9 @@ async def test_init_subscribes_once_and_its_last_line_starts_the_receiver(
     nobody = await ran.one("init", "--subscribe", variables=variables | {"ORBIT_URL": "http://127.0.0.1:1"})
     first = await ran.one("init", "--subscribe", variables=variables)
     again = await ran.one("init", "--subscribe", variables=variables)
-    other = await ran.one("init", "--subscribe", variables=variables | {"RECEIVER_NAME": "search"})
+    other = await ran.one(
+        "init", "--subscribe", variables=variables | {"RECEIVER_NAME": "search", "RECEIVER_HANDLER": "search:index"}
+    )
     without = await ran.one("init", variables=variables)
 
     assert nobody[:2] == (1, "receiver_schema_initialized=true foreign_keys=0\n")
@@ -52,6 +54,7 @@ async def test_init_subscribes_once_and_its_last_line_starts_the_receiver(
     assert first[2][0] == "the tables already exist and were not changed; after an upgrade, run: receiver migrate"
     assert (other[0], other[1] != first[1]) == (0, True)
     assert f"beside {DEFAULT_NAME}," in other[2][-2]
+    assert ["set RECEIVER_HANDLER" in " ".join(answer.said) for answer in (first, other)] == [True, False]
     assert (without[0], without[1]) == (1, "")
 
     command = first[2][-1].removeprefix("next, run: ").split()
