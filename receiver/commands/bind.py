@@ -23,6 +23,7 @@ from receiver.commands.run import connect_orbit_and_database, print_stderr, with
 from receiver.consume.run import find_subscription
 from receiver.settings import load_consume_settings
 from receiver.setup.binding import NODE_CANNOT_BIND, rebind
+from receiver.setup.senders import read_other_senders
 from receiver.setup.startup import check_at_start
 
 if TYPE_CHECKING:
@@ -37,7 +38,13 @@ async def bind(settings: ConsumeSettings) -> None:
     async with connect_orbit_and_database(settings, "receiver-bind") as (client, lane):
         subscription = await find_subscription(client, settings)
         await check_at_start(lane)  # checks MySQL's settings and our tables; `lane` is the connection to MySQL
+        other_senders = await read_other_senders(lane, settings)
         updated = await rebind(client, lane, settings, subscription)
+    if other_senders:
+        print_stderr(
+            "from its next start, this receiver also submits the outbox's tasks; one that another application's"
+            f" receiver ({', '.join(other_senders)}) sends too can run twice"
+        )
     if updated is None or updated.binding is UNSET:  # Orbit is too old to have bindings
         print_stderr(f"{NODE_CANNOT_BIND}; the database has only recorded whether there is a handler")
         return

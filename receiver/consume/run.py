@@ -78,6 +78,7 @@ from receiver.setup.admission import Admission
 from receiver.setup.binding import bind
 from receiver.setup.connections import warn_of_limit
 from receiver.setup.probe import Probe
+from receiver.setup.senders import TAKE_OVER_ADVICE, describe_other_senders, read_other_senders
 from receiver.setup.startup import check_handler_tables
 from receiver.setup.subscribe import with_subscription
 
@@ -247,7 +248,7 @@ async def consume(
             _log.info("page", url=f"http://{address}/")
         retention = settings.retention if applies_retention else None
         # Third, the startup. `shutdown.unless` cancels a step and returns False if a signal comes first.
-        checked = await shutdown.unless(_run_startup_checks(client, settings, probe, admission, retention))
+        checked = await shutdown.unless(_run_startup_checks(client, settings, probe, admission, retention, relay=relay))
         if not (checked and await shutdown.unless(loss_watch.start()) and await shutdown.unless(early_retry.start())):
             _log.info("stopped before any delivery was taken")
             return
@@ -272,7 +273,7 @@ async def consume(
                     early_retry.follow_requests(shutdown.drain),  # carries out the retries that operators ask for
                     mistakes,
                     relay.run(),
-                    relay.leadership.run(allowance, shutdown.drain),  # the election of a leader among the relays
+                    *([relay.leadership.run(allowance, shutdown.drain)] if relay.may_send else []),
                     fence_updates,
                     allowance.close_spare(),  # closes the idle connections that a burst has left
                 ]
@@ -383,7 +384,13 @@ def _name_in_log(handler: OnResult | None) -> str:
 
 
 async def _run_startup_checks(
-    client: OrbitClient, settings: ConsumeSettings, probe: Probe, admission: Admission, retention: Retention | None
+    client: OrbitClient,
+    settings: ConsumeSettings,
+    probe: Probe,
+    admission: Admission,
+    retention: Retention | None,
+    *,
+    relay: Relay,
 ) -> None:
     """Check the subscription and the database, and bind them to each other, before any delivery is taken.
 
@@ -399,6 +406,9 @@ async def _run_startup_checks(
     if retention is not None:
         await retry_while_unavailable(partial(check_requirements, client, probe.lane), has_answered=True)
     binding = await retry_while_unavailable(partial(bind, client, probe.lane, settings, subscription))
+    if other_senders := await read_other_senders(probe.lane, settings):
+        relay.may_send = False
+        _log.warning("outbox not relayed", reason=describe_other_senders(other_senders), todo=TAKE_OVER_ADVICE)
     await admission.prepare(probe.lane, subscription, binding)
     await record_configured_handler(probe.lane, settings, admission.earlier_names)
     if not admission.earlier_names and (names := await probe.other_names()):

@@ -17,9 +17,10 @@ from orbit.page.problem import Problem
 from orbit.page.words import span
 from orbit.runtime import advice as runtime_advice
 from receiver.records.outbox.rows import MAX_ROWS
+from receiver.setup.senders import TAKE_OVER_ADVICE, describe_other_senders
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
     from receiver.records.outbox.rows import OutboxSummary, TaskList
 
@@ -99,7 +100,9 @@ def _replay_problems(outbox: OutboxSummary) -> Iterator[Problem]:
         )
 
 
-def outbox_problems(outbox: OutboxSummary | None, *, late_s: float) -> Iterator[Problem]:
+def outbox_problems(
+    outbox: OutboxSummary | None, *, late_s: float, other_senders: Sequence[str] = ()
+) -> Iterator[Problem]:
     """Yield the problems of tasks that were set aside, or are still not submitted after `late_s`."""
     if outbox is None:
         return
@@ -120,6 +123,8 @@ def outbox_problems(outbox: OutboxSummary | None, *, late_s: float) -> Iterator[
     if outbox.reason or outbox.unserved or outbox.behind_s > late_s:
         if outbox.unserved:
             advice = f"No receiver of queue {outbox.unserved[0]} has run on this database. Check the id, or start one."
+        elif other_senders:
+            advice = f"As {describe_other_senders(other_senders)}, {TAKE_OVER_ADVICE}."
         elif outbox.reason:
             advice = f"The last try ended with: {outbox.reason.rstrip('.')}. The receiver tries again by itself."
         elif runtime_advice.embedded:

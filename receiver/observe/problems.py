@@ -38,7 +38,7 @@ from receiver.observe.unanswered import Unanswered
 from receiver.records.quarantine import MAX_EVENTS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from receiver.flows.reading import FlowOverview
     from receiver.observe.backlog import Backlog
@@ -54,10 +54,6 @@ MAX_OVERDUE_S: Final = 300.0
 """After these times, an unconfirmed COMMIT, an unsent task and a waiting delivery are problems. The limits differ from
 those of the alerts, because a page judges one moment and an alert watches for minutes."""
 
-_FIX_HANDLER_ADVICE: Final = (
-    "Fix the function that handles the results, or the task itself if it has exactly_once. If you change code,"
-    " restart the workers or receivers."
-)
 _SLOW_TASK_CAUSES: Final = tuple(f"{Outcome.HANDLER_FAILED}: {name}" for name in ("TimeoutError", "NoRoute"))
 """How a delivery's cause begins if an `exactly_once` task is too slow.
 
@@ -107,6 +103,8 @@ def find_problems(
     lost_tasks: TaskList | None = None,
     flows: FlowOverview | None = None,
     beat: Lease | None = None,
+    other_senders: Sequence[str] = (),
+    has_plain_handler: bool = False,
 ) -> list[Problem]:
     """Return the problems, the urgent ones first. One cause gives one problem.
 
@@ -124,11 +122,14 @@ def find_problems(
     lost_tasks    tasks that were submitted, but that Orbit does not have
     flows         a summary of the chords and other tasks that wait for tasks
     beat          the lease by which the workers with `--beat` elect a leader
+    other_senders the receivers of another application, if this one leaves the outbox to them
+
+    With `has_plain_handler`, the handler is known not to be an App, so the advice does not mention `exactly_once`.
     """
     problems = [_PAUSED] if paused else []
     problems += _readiness_problems(checks, database)
     problems += [_mistake_problem(mistake) for mistake in mistakes]
-    problems += outbox_problems(outbox, late_s=MAX_UNSENT_S)
+    problems += outbox_problems(outbox, late_s=MAX_UNSENT_S, other_senders=other_senders)
 
     # The number of failed deliveries for each cause.
     failing = {} if isinstance(backlog, Unanswered) else backlog.failing
@@ -137,7 +138,7 @@ def find_problems(
     # none during a restore: loading a dump drops tables, which makes the handler fail. We would advise a restart, and
     # that would end the pause before the restore is over.
     if handler_failure and not paused and not any(_is_handler_failure(cause) for cause in failing):
-        problems.append(_handler_problem(handler_failure))
+        problems.append(_handler_problem(handler_failure, has_plain_handler))
     # Most quarantined events are also failed deliveries in Orbit, and are reported below by their cause. `refused`
     # counts the others. Orbit has no cause for what a replay has refused, or for anything if Orbit or a receiver is of
     # an older release.
@@ -165,7 +166,8 @@ def find_problems(
     else:
         causes = [] if paused else [cause for cause, _count in backlog.failing.most_common()]
         problems += [
-            _failed_deliveries_problem(backlog, cause, handler_keeps_failing=bool(handler_failure)) for cause in causes
+            _failed_deliveries_problem(backlog, cause, has_plain_handler, handler_keeps_failing=bool(handler_failure))
+            for cause in causes
         ]
         # Old waiting deliveries are only reported if no problem above explains why results are not stored. The check
         # "worker" is about running tasks, so its failure does not. `stopped` does: Orbit then sends nothing at all.
@@ -177,11 +179,16 @@ def find_problems(
     return sorted(problems, key=lambda problem: not problem.urgent)
 
 
-def _handler_problem(failure: str) -> Problem:
+def _advise_on_handler(has_plain_handler: bool) -> str:
+    or_task = "" if has_plain_handler else ", or the task itself if it has exactly_once"
+    return f"Fix the function that handles the results{or_task}. If you change code, restart the workers or receivers."
+
+
+def _handler_problem(failure: str, has_plain_handler: bool) -> Problem:
     return Problem(
         source="receiver: handler",
         title=_HANDLER_KEEPS_FAILING,
-        advice=f"{_as_sentence(failure)} {_FIX_HANDLER_ADVICE} Until then Orbit keeps the events.",
+        advice=f"{_as_sentence(failure)} {_advise_on_handler(has_plain_handler)} Until then Orbit keeps the events.",
         section="ReceiverRefusesEvents",
         urgent=True,
         link="#refused",
@@ -317,7 +324,9 @@ def _quarantine_problem(count: int, uncounted: str | None, *, restored: bool) ->
     )
 
 
-def _failed_deliveries_problem(backlog: Backlog, cause: str | None, *, handler_keeps_failing: bool) -> Problem:
+def _failed_deliveries_problem(
+    backlog: Backlog, cause: str | None, has_plain_handler: bool, *, handler_keeps_failing: bool
+) -> Problem:
     """Describe the failed deliveries of one cause: `count` in all, of which `expired` have no attempts left.
 
     Orbit allows only so many unacknowledged deliveries at a time, the subscription's *window*. `backlog.stopped` says
@@ -338,14 +347,14 @@ def _failed_deliveries_problem(backlog: Backlog, cause: str | None, *, handler_k
         title, advice = f"Orbit has given up {results}", f"Remove the reason, which is in the receiver's log. {lead_in}"
     else:
         title = f"{'At least ' if backlog.uncounted else ''}{results} cannot be stored: {cause}"
-        advice = f"{_advise_on_cause(cause)} {lead_in}"
+        advice = f"{_advise_on_cause(cause, has_plain_handler)} {lead_in}"
         if handler_keeps_failing and _is_handler_failure(cause):
             advice = f"{_HANDLER_KEEPS_FAILING}. {advice}"
     window_note = _WINDOW_FULL if expired and backlog.stopped else ""
     # The dashboard leaves out a problem with `tasks`, and lists those tasks with a retry button instead. So `tasks` is
     # only set if the advice asks for nothing more than that.
     needs_more_than_retry = (
-        bool(window_note) or cause is None or cause == DISCARDED or cause.startswith(_SLOW_TASK_CAUSES)
+        bool(window_note) or cause is None or cause == DISCARDED or _may_be_slow_task(cause, has_plain_handler)
     )
     return Problem(
         source="Orbit",
@@ -359,17 +368,21 @@ def _failed_deliveries_problem(backlog: Backlog, cause: str | None, *, handler_k
     )
 
 
-def _advise_on_cause(cause: str) -> str:
+def _advise_on_cause(cause: str, has_plain_handler: bool) -> str:
     """Say how to fix the cause of failed deliveries."""
-    general_fix = _FIX_HANDLER_ADVICE if _is_handler_failure(cause) else "Remove the cause."
+    general_fix = _advise_on_handler(has_plain_handler) if _is_handler_failure(cause) else "Remove the cause."
     fix = f"`receiver quarantine list` has the details. {general_fix}"
     if (errno := read_cause(cause).errno) and (explanation := meaning(errno)):
         fix = f"That error means that {explanation}. Repair the database, or your handler and restart the receiver."
     if cause.startswith(f"{Outcome.HANDLER_FAILED}: {KeyMissing.__name__}("):
         fix = f"`receiver quarantine list` names the key. {RESTORE_KEY_ADVICE}"
-    if cause.startswith(_SLOW_TASK_CAUSES):
+    if _may_be_slow_task(cause, has_plain_handler):
         fix += _SLOW_TASK_ADVICE
     return fix
+
+
+def _may_be_slow_task(cause: str, has_plain_handler: bool) -> bool:
+    return not has_plain_handler and cause.startswith(_SLOW_TASK_CAUSES)
 
 
 def _is_handler_failure(cause: str | None) -> bool:

@@ -31,6 +31,7 @@ from orbit.page.problem import Problem
 from orbit.protocol.json.values import format_time
 from orbit.runtime.advice import as_typed
 from orbit.sdk import OrbitClient, OrbitError
+from receiver.app.definition import App
 from receiver.explanations import explain_error
 from receiver.flows.reading import FlowOverview, FlowReader
 from receiver.observe.backlog import read_backlog
@@ -57,6 +58,7 @@ from receiver.restore.deliveries import discarded_in_orbit
 from receiver.restore.loss import LossCheck, NodeTooOld
 from receiver.restore.lost_tasks import RecentLostTasks, find_recent_lost_tasks
 from receiver.settings import ConsumeSettings
+from receiver.setup.senders import describe_other_senders, read_other_senders
 from receiver.setup.startup import check_quarantine
 
 if TYPE_CHECKING:
@@ -111,7 +113,7 @@ class Survey(NamedTuple):
 
 
 class Symptoms(TypedDict):
-    """What the receiver's tables show of possible trouble. These are keyword arguments of `find_problems`.
+    """What the receiver's tables and settings show of trouble. These are keyword arguments of `find_problems`.
 
     `mistakes` are recorded misuses in the user's handler, such as a write outside of the event's transaction. `paused`
     says that the receiver waits for the end of a restore. `beat` is the lease of the worker that sends periodic tasks.
@@ -122,6 +124,8 @@ class Symptoms(TypedDict):
     outbox: OutboxSummary | None
     flows: FlowOverview | None
     beat: Lease | None
+    other_senders: list[str]
+    has_plain_handler: bool
 
 
 async def read_symptoms(lanes: LanePool, settings: ConsumeSettings, budget_s: float) -> Symptoms:
@@ -132,6 +136,8 @@ async def read_symptoms(lanes: LanePool, settings: ConsumeSettings, budget_s: fl
         outbox=await Outbox(lanes, settings.credentials.queue_id, budget_s=budget_s).summary(),
         flows=await FlowReader(lanes, settings.credentials.queue_id, budget_s=budget_s).overview(),
         beat=await BeatStore(lanes, settings.scope, budget_s=budget_s).lease(),
+        other_senders=await read_other_senders(lanes, settings, budget_s),
+        has_plain_handler=settings.handler is not None and not isinstance(settings.handler, App),
     )
 
 
@@ -172,7 +178,9 @@ async def run_survey(
     if not isinstance(database, Unanswered) and not isinstance(backlog, Unanswered):
         loss_check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
         missing_fields = await result_or_unanswered(_check_missing_events(loss_check, deletion_fields, compare_s))
-        if database[SYMPTOMS_KEY]["outbox"] is not None:  # None if nobody uses the outbox
+        if other_senders := database[SYMPTOMS_KEY]["other_senders"]:  # Orbit hides their tasks, which would look lost
+            lost = RecentLostTasks(unfinished=describe_other_senders(other_senders))
+        elif database[SYMPTOMS_KEY]["outbox"] is not None:  # None if nobody uses the outbox
             outbox_rows = Outbox(lanes, settings.credentials.queue_id, budget_s=QUERY_TIMEOUT_S)
             find_lost = partial(
                 find_recent_lost_tasks,

@@ -12,6 +12,7 @@ recognises a row's idempotency key, so a row that is sent again does not run twi
 
 Several receivers can share a database, each under its own RECEIVER_NAME. To Orbit they may be different applications,
 whose idempotency keys are separate. So even the leader claims a row that a receiver of another name could send too.
+A new receiver of another application sends nothing; see `receiver.setup.senders`.
 
 A row names its queue in Orbit, or has NO_QUEUE. Such a row belongs to the only queue whose receivers use this database.
 If there are several, it is *ambiguous*, and is refused. Otherwise, `record_queue` stores in the row to which queue it
@@ -127,6 +128,8 @@ class Relay:
         """By `queue_id`, when `_send_in_place` sends all due rows again."""
         self._logged_reason: str | None = None
         self.submitted = 0
+        self.may_send = True
+        """If false, this relay only checks the blocked rows, and `leadership` must not run."""
 
     def use_worker(self, worker: OwnWorker) -> None:
         """Let the worker of this process start new tasks as they are submitted."""
@@ -215,6 +218,8 @@ class Relay:
         self.has_blocked = polled.has_blocked
         if polled.needs_check or (polled.has_blocked and time.monotonic() >= self._next_check_at):
             self._start_blocked_checks()
+        if not self.may_send:
+            return 0
         # `polled.leader` is the MySQL session that really holds the leader's lock.
         if session_id is not None and polled.leader != session_id:
             self.leadership.note_lost(session_id)
@@ -273,7 +278,8 @@ class Relay:
 
         The list of receivers is cached for GROUP_S. A newly started receiver usually leaves the leader's rows alone for
         longer than that. But if it has work of its own (`has_own_work`), it claims the due rows at once, and these can
-        include one that the leader has sent without a claim and not yet marked.
+        include one that the leader has sent without a claim and not yet marked. Within one application, that is
+        harmless.
         """
         if (now := time.monotonic()) >= self._receiver_queues_expire_at:
             self._receiver_queues = await self._outbox.receiver_queues()

@@ -30,7 +30,7 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk import Binding, BindSubscription, HTTPError
 from receiver.records import state
 from receiver.records.access import if_migrated, retry_transient
-from receiver.setup import names
+from receiver.setup import names, senders
 from receiver.setup.startup import MIGRATE_ADVICE
 
 if TYPE_CHECKING:
@@ -151,7 +151,7 @@ async def bind(
     The steps are:
 
     1. Compare the settings and the database with the binding that `subscription` has, if any.
-    2. Commit the database's id, and the fact that there is a handler, unless the database has them already.
+    2. Commit whether this receiver submits tasks, the database's id, and that there is a handler, as far as needed.
     3. Send the binding to Orbit, unless Orbit has exactly this one. Two receivers can get here at once, so Orbit's
        answer is compared again.
     4. Record the receiver's earlier names.
@@ -168,6 +168,7 @@ async def bind(
         return bound
     await _require_own_name(lane, settings)
     handler, database_id = settings.handler is not None, database.database_id
+    await senders.register(client, lane, settings, partial(_commit_when_unlocked, lane), is_new=database_id is None)
     if database_id is None or handler != database.handler:
         # A database without an id that matches a binding is a restored early dump, so it gets its old id back.
         proposed = new_id() if bound is None else bound.database_id
@@ -198,12 +199,17 @@ async def rebind(
     if database.unusable is not None:
         raise BindingRefused(database.unusable, MIGRATE_ADVICE)
     await _require_own_name(lane, settings)
+    register = partial(
+        senders.register, client, lane, settings, partial(_commit_when_unlocked, lane), is_new=not database.database_id
+    )
+    await register()  # without force, because Orbit may still refuse the command
     database_id = database.database_id or await _store_identity(lane, settings, new_id(), handler=None)
     request = _bind_request(settings, database_id, database.location)
     after = await none_if_unsupported(client.rebind_subscription(settings.subscription_id, request))
     # Only record whether there is a handler now that Orbit has not refused. Otherwise, a user whose credential may not
     # rebind could still make the database forget its handler.
     await _store_identity(lane, settings, database_id, handler=request.handler)
+    await register(force=True)
     old_binding = _binding_of(before)
     # Orbit adds the old name to the subscription's earlier names, but a node of release 0.2.0 does not. So it is added
     # here, if a handler has processed results under it.
@@ -265,13 +271,17 @@ async def _store_identity(lane: Lane, settings: Settings, proposed_id: str, *, h
             await state.write(transaction, settings.scope, HANDLER_NOTE, "true" if handler else "false")
         return stored
 
+    return await _commit_when_unlocked(lane, work)
+
+
+async def _commit_when_unlocked(lane: Lane, work: Callable[[Transaction], Awaitable[T]]) -> T:
     while True:
         try:
             return await _commit(lane, work)
         except NotCommitted as error:
             if error.errno != LOCK_WAIT_TIMEOUT:
                 raise
-            # Another session has locked the row. Which id is stored is only known when that session has ended.
+            # Another session has locked the row. What is stored is only known when that session has ended.
             reason = "another start has not finished its COMMIT in receiver_state"
             _log.warning("database still unavailable", errno=error.errno, kind=str(error.kind), reason=reason)
 

@@ -128,6 +128,12 @@ async def test_of_receivers_that_all_saw_a_free_subscription_one_database_wins(v
 
 @pytest.mark.parametrize("fault", [DropCommitOk(End.FIN), CutBeforeCommit(End.RST)])
 async def test_a_lost_commit_leaves_one_id_on_both_sides(variables, receiver, api, fault):
+    # With the sender on record, the first COMMIT is that of the id.
+    await receiver.sql(
+        "INSERT INTO receiver_state VALUES ('', %s, 'outbox_senders', JSON_OBJECT('task-result-view', %s), NOW())",
+        api.queue_id,
+        variables["ORBIT_SUBSCRIPTION_ID"],
+    )
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
         armed = proxy.arm(fault)
         await start(variables, dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port).render())

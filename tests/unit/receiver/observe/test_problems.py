@@ -96,3 +96,10 @@ def test_failures_and_delays_during_a_restore_do_not_ask_for_a_restart() -> None
         for checks in (FINE, FINE | {"handler": "your handler fails"}):
             (found,) = find_problems(checks, None, backlog, ID, quarantined=3, paused=True)
             assert found.command == "receiver replay --missing"
+
+
+def test_a_plain_handler_gets_no_advice_on_exactly_once() -> None:
+    slow = IDLE._replace(failing=Counter(["handler_failed: TimeoutError"]))
+    for checks, backlog in ((FINE, slow), (FINE | {"handler": "your handler fails"}, IDLE)):
+        assert "exactly_once" in find_problems(checks, None, backlog, ID)[0].advice
+        assert "exactly_once" not in find_problems(checks, None, backlog, ID, has_plain_handler=True)[0].advice

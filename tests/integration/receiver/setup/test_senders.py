@@ -1,0 +1,119 @@
+"""Receivers of several Orbit applications share one queue and one outbox."""
+# ruff: noqa: F811 - fixtures
+
+import asyncio
+
+import pytest
+
+from orbit.mysql.lane import Lane
+from orbit.sdk import OrbitClient
+from receiver.outbox.relay import Relay
+from receiver.settings import DEFAULT_NAME, load_consume_settings
+from receiver.setup.binding import bind
+from receiver.setup.senders import read_other_senders
+from tests.support.platform.nodes import Api, fresh_credentials
+from tests.support.processes.waiting import eventually, until
+from tests.support.receiver.fixtures.process import cancelled_task, receiver_variables, subscribe
+from tests.support.receiver.fixtures.relays import gate, leader  # noqa: F401
+
+
+@pytest.fixture
+def new_receiver(tmp_path, node, credentials, platform_dsn, receiver):
+    """Return the variables of a further receiver, by default of another application."""
+
+    async def make(permissions=None, **names):
+        same_queue = {name: credentials[name] for name in ("namespace", "environment", "queue")}
+        other = await fresh_credentials(platform_dsn, **same_queue, **names)
+        other["permissions"] = permissions or other["permissions"]
+        async with Api(node.base_url, other) as api:
+            subscription_id = await subscribe(api)
+        variables = receiver_variables(
+            tmp_path, url=node.base_url, credentials=other, dsn=receiver.dsns.run, subscription_id=subscription_id
+        )
+        return variables | {"RECEIVER_NAME": "search"}
+
+    return make
+
+
+async def may_send(variables):
+    """Bind as a start does, and return whether the receiver would submit tasks."""
+    settings = load_consume_settings(variables)
+    async with OrbitClient(settings.url, settings.credentials) as client, Lane(settings.dsn) as lane:
+        await bind(client, lane, settings, await client.get_subscription(settings.subscription_id))
+        return not await read_other_senders(lane, settings)
+
+
+async def test_another_application_does_not_repeat_a_task(application, gate, new_receiver, api, receiver, monkeypatch):
+    async def counted_poll(relay):
+        polls.append(await poll(relay))
+        return polls[-1]
+
+    gate.lose_answers, gate.hang = 1, True
+    async with application.receiver(ORBIT_URL=gate.url):
+        await leader(application)
+        await application.commit("order")
+        await until(lambda: not gate.lose_answers)
+    await application.sql("UPDATE receiver_outbox SET due_at = created_at")  # in case it was claimed
+    await application.until(order="waiting")
+
+    polls, poll = [], Relay._poll
+    monkeypatch.setattr(Relay, "_poll", counted_poll)
+    async with application.receiver(**await new_receiver()):
+        await cancelled_task(api)
+        await eventually(receiver.views)
+        await until(lambda: len(polls) >= 3)
+    async with application.receiver():
+        await application.all_submitted()
+    assert (await application.tasks()).count("order") == 1
+
+
+async def test_status_leads_to_bind_if_the_first_application_is_gone(application, variables, new_receiver, ran):
+    other = await new_receiver()
+    assert [await may_send(start) for start in (variables, other, other)] == [True, False, False]
+    await application.commit("order")
+    await application.sql("UPDATE receiver_outbox SET created_at = SUBTIME(created_at, '1:00'), due_at = created_at")
+    (problem,) = (await ran.one("status", "--json", variables=other)).objects[0]["problems"]
+    assert DEFAULT_NAME in problem
+    assert "receiver bind" in problem
+    assert "can run twice" in (await ran.one("bind", variables=other)).said[0]
+    async with application.receiver(**other):
+        await application.all_submitted()
+
+
+async def test_a_new_credential_of_the_same_application_sends(variables, new_receiver, credentials):
+    assert await may_send(variables)
+    assert await may_send(await new_receiver(application=credentials["application"]))
+
+
+async def test_receivers_from_before_the_record_go_on_sending(variables, new_receiver, receiver):
+    both = (variables, await new_receiver())
+    assert [await may_send(start) for start in both] == [True, False]
+    await receiver.sql("DELETE FROM receiver_state WHERE name = 'outbox_senders'")
+    assert [await may_send(start) for start in both] == [True, True]
+
+
+@pytest.mark.long
+async def test_corrected_credentials_send(variables, new_receiver, credentials):
+    starts = (variables, await new_receiver(), await new_receiver(application=credentials["application"]))
+    assert [await may_send(start) for start in starts] == [True, False, True]
+
+
+@pytest.mark.long
+async def test_a_receiver_that_cannot_submit_holds_nobody_back(variables, new_receiver):
+    await may_send(await new_receiver(permissions=["events:read", "events:consume"]))
+    assert await may_send(variables)
+
+
+@pytest.mark.long
+async def test_of_two_first_starts_at_once_one_sends(variables, new_receiver):
+    other = await new_receiver()
+    assert sorted(await asyncio.gather(may_send(variables), may_send(other))) == [False, True]
+
+
+@pytest.mark.long
+async def test_status_misses_no_task_of_the_other_application(application, new_receiver, ran):
+    other = await new_receiver()
+    async with application.receiver(), application.receiver(**other):
+        await application.commit("order")
+        await application.all_submitted()
+    assert (await ran.one("status", "--json", variables=other)).objects[0]["problems"] == []
