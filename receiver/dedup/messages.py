@@ -12,7 +12,7 @@ from enum import Enum
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from receiver.receipts.content import Conflict, differs
+from receiver.receipts.content import Conflict, differs, part_to_store
 from receiver.records import messages
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ class Message:
         self._row = {
             "source_hex": _checked_hex(self._source, "source", messages.SOURCE_CHARACTERS),
             "key_hex": _checked_hex(self._key, "key", messages.KEY_CHARACTERS),
-            "content": content,
+            "content": content and part_to_store(content),
         }
 
     def record(self, connection: Connection) -> bool:
@@ -42,7 +42,7 @@ class Message:
         if connection.is_sqlite:  # an application's tests, for which no migration of ours has made the table
             connection.fetch(messages.SQLITE_CREATE, {})
             insert, read = messages.SQLITE_INSERT, messages.SQLITE_READ_CONTENT
-            row = {"source": self._source, "key": self._key, "content": self._content}
+            row = {"source": self._source, "key": self._key, "content": row["content"]}
         if connection.insert(insert, row):  # false for a duplicate key
             return True
         # Digests are only compared if both deliveries have one, because a deploy can begin or cease to pass `content`.

@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from uuid import UUID
 
 import pytest
+from starlette.datastructures import QueryParams
 from sqlalchemy import create_engine, event, text
 from sqlalchemy.exc import InvalidRequestError, OperationalError, ProgrammingError
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
@@ -120,6 +121,12 @@ def test_only_content_that_both_deliveries_give_is_compared(shop):
     with pytest.raises(RuntimeError, match="other content"):
         deliver(shop.engine, 1, content={"cents": 6, "lines": (1, 2)})
     assert (deliver(shop.engine, 2), deliver(shop.engine, 2, content="later")) == (True, False)
+
+
+def test_each_value_of_a_repeated_field_is_compared(shop):
+    assert [deliver(shop.engine, 1, content=QueryParams("a=1&a=2")) for _ in range(2)] == [True, False]
+    with pytest.raises(RuntimeError, match="other content"):
+        deliver(shop.engine, 1, content=QueryParams("a=9&a=2"))
 
 
 def test_a_conflict_is_found_although_the_callers_snapshot_is_older(shop):
