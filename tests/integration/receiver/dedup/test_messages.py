@@ -8,12 +8,13 @@ from concurrent.futures import ThreadPoolExecutor
 from uuid import UUID
 
 import pytest
-from starlette.datastructures import QueryParams
 from sqlalchemy import create_engine, event, text
 from sqlalchemy.exc import InvalidRequestError, OperationalError, ProgrammingError
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session
+from starlette.datastructures import QueryParams
 
+from orbit.sandbox.mysql.server import admin_cursor
 from receiver import first_time
 from tests.support.processes.waiting import wait_until
 from tests.support.receiver.fixtures.once_sessions import Sessions, Word, shop, shop_dsn, url_of  # noqa: F401
@@ -154,6 +155,22 @@ def test_the_lock_wait_timeout_bounds_the_wait_of_a_copy(shop):
         with pytest.raises(OperationalError, match="1205"):
             deliver(engine, 1)
     engine.dispose()
+
+
+@pytest.mark.older_mysql
+@pytest.mark.parametrize(("level", "locked"), [("READ COMMITTED", []), ("REPEATABLE READ", ["PRIMARY", "by_time"])])
+def test_a_rolled_back_savepoint_locks_gaps_only_at_repeatable_read(shop, mysql, level, locked):
+    locks = "SELECT index_name FROM performance_schema.data_locks WHERE object_schema = %s AND lock_type = 'RECORD'"
+    with shop.engine.connect().execution_options(isolation_level=level) as connection:
+        connection.execute(text("INSERT INTO words (word) VALUES ('a')"))
+        with connection.begin_nested() as savepoint:
+            assert first_time(connection, source="bank", key="rolled back")
+            savepoint.rollback()
+        with admin_cursor(mysql.admin) as cursor:
+            cursor.execute(locks, [shop.dsn.database])
+            assert sorted({index for (index,) in cursor}) == locked
+        if not locked:
+            assert deliver(shop.engine, 1, source="other")
 
 
 def test_a_missing_table_is_an_error_that_says_how_to_create_it(shop):
