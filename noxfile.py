@@ -203,8 +203,8 @@ def django6(session: nox.Session) -> None:
 
 @nox.session(allow_parallel=True)
 def mysqlclient(session: nox.Session) -> None:
-    """Run the tests marked `mysqlclient` with that driver in place of PyMySQL."""
-    install_locked(session, "mysqlclient")
+    """Run the tests marked `mysqlclient` with that driver in place of PyMySQL. Some try further drivers."""
+    install_locked(session, "mysqlclient", "asyncmy", "mysql-connector-python")
     pytest(session, *marked("mysqlclient"), SITE_DRIVER="mysqlclient")
 
 

@@ -14,13 +14,15 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from functools import lru_cache
 from typing import Any, Final, Protocol
 
 from receiver.django.installed import configured_database_name, database_alias, has_transaction
 from receiver.outbox.autocommit import has_autocommit
 from receiver.outbox.tenants import qualify_tables
+from receiver.records.messages import READ_RESULT_CHARSET, SET_RESULT_CHARSET
 
 _DUPLICATE: Final = 1062
 _NO_TABLE: Final = 1146
@@ -36,7 +38,7 @@ class Connection(Protocol):
 
     is_sqlite: bool
 
-    def insert(self, sql: str, values: Mapping[str, Any]) -> bool:
+    def insert(self, sql: str, values: Mapping[str, Any], *, has_ascii_key: bool = True) -> bool:
         """Execute a plain INSERT, and return False if its key exists."""
 
     def fetch(self, sql: str, values: Mapping[str, Any]) -> list[Any]:
@@ -99,13 +101,13 @@ class _DjangoConnection:
             raise TransactionManagementError(f"{_NO_TRANSACTION}; call it inside `atomic` for {connection.alias!r}")
         self._database = None if self.is_sqlite else configured_database_name(connection)
 
-    def insert(self, sql: str, values: Mapping[str, Any]) -> bool:
+    def insert(self, sql: str, values: Mapping[str, Any], *, has_ascii_key: bool = True) -> bool:
         from django.db import DatabaseError
         from django.db.transaction import mark_for_rollback_on_error
 
         # Let an error doom the `atomic` block, as one of the ORM does. A deadlock rolls the transaction back, so a
         # caller who caught it and went on would otherwise commit later rows without the key.
-        with mark_for_rollback_on_error(self._connection.alias):
+        with mark_for_rollback_on_error(self._connection.alias), _readable_errors(self, has_ascii_key=has_ascii_key):
             try:
                 self.fetch(sql, values)
             except DatabaseError as error:
@@ -138,17 +140,18 @@ class _SQLAlchemyConnection:
 
             raise InvalidRequestError(f"{_NO_TRANSACTION}; use a connection without AUTOCOMMIT")
 
-    def insert(self, sql: str, values: Mapping[str, Any]) -> bool:
+    def insert(self, sql: str, values: Mapping[str, Any], *, has_ascii_key: bool = True) -> bool:
         from sqlalchemy.exc import DBAPIError
 
-        try:
-            self.fetch(sql, values)
-        except DBAPIError as error:
-            if _is_duplicate(error.orig):
-                return False
-            if advice := _advice_for(error.orig):
-                error.add_detail(advice)
-            raise
+        with _readable_errors(self, has_ascii_key=has_ascii_key):
+            try:
+                self.fetch(sql, values)
+            except DBAPIError as error:
+                if _is_duplicate(error.orig):
+                    return False
+                if advice := _advice_for(error.orig):
+                    error.add_detail(advice)
+                raise
         return True
 
     def fetch(self, sql: str, values: Mapping[str, Any]) -> list[Any]:
@@ -158,6 +161,32 @@ class _SQLAlchemyConnection:
             sql = _qualify_tables(sql, self._connection.engine.url.database)
         result = self._connection.exec_driver_sql(sql, values)
         return list(result) if result.returns_rows else []
+
+
+@contextmanager
+def _readable_errors(connection: Connection, *, has_ascii_key: bool) -> Iterator[None]:
+    """Make sure that the error of a duplicate key is valid UTF-8, by having MySQL answer in utf8mb4 meanwhile.
+
+    That error quotes the key's first 64 bytes, in the session's character set. With utf8mb3, they can end inside a
+    character. For such a text, mysqlclient puts a null pointer into `args`, and mysql-connector drops the error number.
+    INSERT IGNORE would hide other errors too, and ON DUPLICATE KEY UPDATE needs another privilege.
+    """
+    if has_ascii_key or connection.is_sqlite or (charset := _result_charset(connection)) == "utf8mb4":
+        yield
+        return
+    try:
+        connection.fetch(SET_RESULT_CHARSET, {"charset": "utf8mb4"})
+        yield
+        connection.fetch(SET_RESULT_CHARSET, {"charset": charset})  # in `try`, because a time limit can interrupt it
+    except BaseException:
+        with suppress(Exception):  # if the connection is lost, the caller needs the first error
+            connection.fetch(SET_RESULT_CHARSET, {"charset": charset})
+        raise
+
+
+def _result_charset(connection: Connection) -> object:
+    [(charset,)] = connection.fetch(READ_RESULT_CHARSET, {})
+    return charset
 
 
 def _is_sqlite(vendor: str) -> bool:

@@ -43,7 +43,7 @@ class Message:
             connection.fetch(messages.SQLITE_CREATE, {})
             insert, read = messages.SQLITE_INSERT, messages.SQLITE_READ_CONTENT
             row = {"source": self._source, "key": self._key, "content": row["content"]}
-        if connection.insert(insert, row):  # false for a duplicate key
+        if connection.insert(insert, row, has_ascii_key=self._source.isascii() and self._key.isascii()):
             return True
         # Digests are only compared if both deliveries have one, because a deploy can begin or cease to pass `content`.
         if self._content is not None and any(

@@ -27,6 +27,9 @@ READ_CONTENT: Final = (
 refuse another message with the same key. This read locks, because at REPEATABLE READ the caller's snapshot can be older
 than the row."""
 
+READ_RESULT_CHARSET: Final = "SELECT @@session.character_set_results"
+SET_RESULT_CHARSET: Final = "SET character_set_results = %(charset)s"
+
 SQLITE_CREATE: Final = f"CREATE TABLE IF NOT EXISTS receiver_messages ({_COLUMNS}, PRIMARY KEY (source, message_key))"
 SQLITE_INSERT: Final = (
     f"INSERT INTO receiver_messages ({_COLUMNS}) VALUES (%(source)s, %(key)s, %(content)s, CURRENT_TIMESTAMP)"

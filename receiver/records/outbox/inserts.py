@@ -135,6 +135,9 @@ def query_for_keys(keys: Sequence[str], queue_id: str) -> str:
 def outbox_advice(error: BaseException, *, migrate: str = "`receiver migrate` or Django's migrate") -> str:
     """Return advice for a driver's error from the INSERT or a sender's other statements, or else an empty text."""
     # MySQL's error 1048 is a NULL in a NOT NULL column, and 1146 is a missing table.
+    # This also sees the application's own errors. Reading a text that mysqlclient could not decode kills the process.
+    if error.args[:1] not in [(1048,), (1146,)]:
+        return ""
     match error.args:
         case (1048, str(message)) if "'request_sha256'" in message:
             return "the outbox has this key with other content: only if this is other work, give it its own key"
