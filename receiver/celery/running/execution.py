@@ -38,7 +38,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from celery import states
 from celery.app import trace
-from celery.exceptions import Reject, SoftTimeLimitExceeded, TimeLimitExceeded
+from celery.exceptions import Reject, Retry, SoftTimeLimitExceeded, TimeLimitExceeded
 
 from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.runner.current import GaveWay
@@ -101,10 +101,11 @@ class TaskExecution(TracedRun):
         | how the run ends                                  | what Orbit gets                                     |
         | ------------------------------------------------- | --------------------------------------------------- |
         | the task stops for a shutdown (GaveWay)           | Withdrawn, and the message is sent again            |
+        | it fails, but has sent a successor                | Withdrawn                                           |
         | the hard time limit is reached                    | WorkerFailure                                       |
         | the task returns                                  | its value                                           |
         | it raises `Reject(requeue=True)`                  | Withdrawn, and the message is sent again            |
-        | a hook or the result backend raises               | one of the four cases at the end of this method     |
+        | a hook or the result backend raises               | one of the three cases at the end of this method    |
         | it raises Retry or Ignore                         | Withdrawn                                           |
         | it raises anything else                           | WorkerFailure                                       |
         """
@@ -142,6 +143,8 @@ class TaskExecution(TracedRun):
             with tracking_steps():  # it calls the errbacks
                 self._time_out()
             exceeded = TimeLimitExceeded(self._hard_limit_s).with_traceback(error.__traceback__)
+            if collecting.has_successor():  # with another backend, the limit has dropped it
+                raise self._translate_failure(states.RETRY, exceeded) from None
             raise WorkerFailure(
                 "TIME_LIMIT_EXCEEDED", self._should_requeue, failures.failure_details(exceeded)
             ) from None
@@ -155,22 +158,21 @@ class TaskExecution(TracedRun):
             with tracking_steps(), self._propagating_first_sent(context.key):
                 self._send_again(lineage)
             raise Withdrawn(REQUEUED, failures.failure_details(info.retval))
+        # A successor goes on with the work, as after `retry()` in `on_failure`. An operator's retry would double it.
+        if info.state in {states.FAILURE, states.REJECTED} and (successors or collecting.has_successor()):
+            raise self._translate_failure(states.RETRY, receipts.error_of_function() or info.retval)
         # `value` is Celery's ExceptionInfo now. It is `internal` if a hook or the result backend has raised the
         # exception, and not the task's function. The first of these cases that applies then decides:
-        # 1. The function has failed too, without a successor, and the backend has the final state or is not meant to
-        #    store one. This is an ordinary failure, with the function's own error.
+        # 1. The function has failed too, and the backend has the final state or is not meant to store one. This is an
+        #    ordinary failure, with the function's own error.
         # 2. The collector has seen Celery begin to mark the task as finished. The exception is reported as a failure,
         #    by the last lines of this method.
-        # 3. The task has a successor, which goes on with the work. It is withdrawn, because an operator's retry would
-        #    double that work.
-        # 4. Nothing says whether the work was done. The exception itself is raised, so that an operator decides.
+        # 3. Nothing says whether the work was done. The exception itself is raised, so that an operator decides.
         if info.state == states.FAILURE and value.internal:
-            own_error = None if successors else receipts.error_of_function()
+            own_error = receipts.error_of_function()
             if own_error is not None and (not self._stores_result or self._has_outcome()):
                 raise self._translate_failure(states.FAILURE, own_error)
             if collecting.collector_if_task_ended() is None:
-                if successors:
-                    raise Withdrawn(RETRIED, failures.failure_details(info.retval))
                 raise info.retval
         with tracking_steps():
             failure = self._translate_failure(info.state, info.retval)
@@ -186,7 +188,7 @@ class TaskExecution(TracedRun):
         if state == states.IGNORED:
             return Withdrawn(IGNORED)
         if state == states.RETRY:
-            cause = error.exc if isinstance(error.exc, Exception) else error
+            cause = error.exc if isinstance(error, Retry) and isinstance(error.exc, Exception) else error
             return Withdrawn(RETRIED, failures.failure_details(cause))
         # DeclaredFailure is the WorkerFailure which says that the task has raised an exception.
         failure = DeclaredFailure(error, retryable=self._should_requeue)

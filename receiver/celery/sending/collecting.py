@@ -166,6 +166,12 @@ def collector_if_task_ended() -> OutcomeCollector | None:
     return collector if collector is not None and collector.has_ended else None
 
 
+def has_successor() -> bool:
+    """Whether a retry or a replacement of the running task will commit with its outcome."""
+    collector = current_collector()
+    return collector is not None and any(task.is_successor for task in collector.sent)
+
+
 def is_continuation(headers: Mapping[str, Any]) -> bool:
     """Whether a message is a step, a retry or a replacement of the running task."""
     tracker = steps.CURRENT_TRACKER.get()
