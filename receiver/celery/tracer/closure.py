@@ -18,11 +18,13 @@ from functools import partial
 def wrap_task_function(tracer: Callable[..., object], around: Callable[[Callable[[], object]], object]) -> None:
     """Make a tracer call `around(call)`, where `call()` runs the task's function with its arguments.
 
-    This does nothing if a library has wrapped the tracer so that its closure cannot be found. The task then runs
-    without `around`.
+    If the closure cannot be found, as behind a library's wrapper, this warns, and the task runs without `around`.
     """
     original = inspect.unwrap(tracer)
     if not inspect.isfunction(original) or "fun" not in original.__code__.co_freevars:
+        from receiver.setup import patches  # an eager call must not load our logging
+
+        patches.report_missed(patches.TRACER_FUNCTION)
         return
     cell = (original.__closure__ or ())[original.__code__.co_freevars.index("fun")]
     function = cell.cell_contents

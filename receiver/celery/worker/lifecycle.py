@@ -58,6 +58,7 @@ from receiver.celery.sending import transactional
 from receiver.celery.tracer.run import TracedRun, parse_time_limit
 from receiver.celery.worker import bootsteps, children, preflight, printing
 from receiver.celery.worker.tasks import registrar_for
+from receiver.setup.patches import check_patches
 
 if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
@@ -81,6 +82,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
 
     def __init__(self, app: App, options: WorkOptions) -> None:
         preflight.warn_if_untested()
+        check_patches()
         self._app = app
         celery = app.celery
         if isinstance(celery.backend, RPCBackend) or celery.conf.task_protocol != 2:

@@ -47,3 +47,11 @@ async def test_a_call_can_name_a_queue_that_only_a_task_of_the_app_declares(vari
     await to_thread(jobs.add.apply_async, (1, 2), queue="letters")
     async with working(variables | extended_app(tmp_path, TASK_OF_THE_APP), "--queues", "letters"):
         assert await eventually(lambda: ends(shop)) == [("celery.other-queue", "SUCCEEDED")]
+
+
+@pytest.mark.long
+async def test_a_patch_that_misses_is_reported_before_any_task(variables, tmp_path):
+    change = "from celery.utils.threads import LocalStack\ndel LocalStack.__ident_func__"
+    async with working(variables | extended_app(tmp_path, change)) as process:
+        (line,) = filter(message("patch misses its target"), process.log)
+    assert line["target"] == "celery.utils.threads:LocalStack.__ident_func__"
