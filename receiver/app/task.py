@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast,
 from msgspec import UNSET
 
 from orbit.sdk.errors import InvalidConfiguration
+from orbit.sdk.runner.current import reraising_interruption
 from orbit.sdk.usercode.standins import plain
 from receiver.app import encrypted, exactly_once
 from receiver.app.options import build_schedule, merge_options, submission_defaults, switches_schedule_off
@@ -178,8 +179,9 @@ class Task(Generic[T, R, F]):
 
         The key and the options are those of `statement`. Raises what `receiver.django.outbox.submit` raises.
         """
-        payload, key, options = self._prepare_submission(payload, key, options)
-        self._app.write_task(self.name, payload, key, options)
+        with reraising_interruption():
+            payload, key, options = self._prepare_submission(payload, key, options)
+            self._app.write_task(self.name, payload, key, options)
         return str(plain(key))
 
     def statement(self, payload: T = UNSET, *, key: str | None = None, **options: Unpack[Options]) -> TaskInsert:  # type: ignore[assignment]
@@ -191,7 +193,8 @@ class Task(Generic[T, R, F]):
 
         Raises InvalidRequest, also if the worker would refuse the payload.
         """
-        payload, key, options = self._prepare_submission(payload, key, options)
+        with reraising_interruption():
+            payload, key, options = self._prepare_submission(payload, key, options)
         # If the key exists already, only the name and the payload are compared, because a deploy may change options.
         row = with_payload_comparison(build_row(self.name, payload, key, options), key)
         from receiver.outbox.statement import build_insert  # a process that submits with Django needs no SQLAlchemy
@@ -328,7 +331,8 @@ class Task(Generic[T, R, F]):
 
     def _decode(self, event: Event) -> R:
         # `strip_outcome` takes the task's own value out of a result that is wrapped or encrypted.
-        return self._decoder(strip_outcome(event).result)
+        with reraising_interruption():
+            return self._decoder(strip_outcome(event).result)
 
     @cached_property
     def _decoder(self) -> Callable[[str | None], R]:

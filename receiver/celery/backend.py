@@ -38,6 +38,7 @@ from celery.result import result_from_tuple
 from kombu.exceptions import EncodeError
 from kombu.utils.functional import LRUCache
 
+from orbit.sdk.runner.current import reraising_interruption
 from receiver.celery import failures
 from receiver.celery.apps import celery_apps, uses_our_transport
 from receiver.celery.messages import encrypted
@@ -217,6 +218,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
             meta["result"] = self._exception_in(meta)
         return meta
 
+    @reraising_interruption()
     def _exception_in(self, meta: dict[str, Any]) -> Any:
         """Return the stored exception, or else the task's own, or else the error from decoding what is stored."""
         try:
@@ -224,6 +226,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         except Exception as decode_error:  # noqa: BLE001 - its class depends on what the application has stored
             return self.exception_to_python(meta[_RAISED_FIELD]) if _RAISED_FIELD in meta else decode_error
 
+    @reraising_interruption()
     def _is_exception(self, result: object) -> bool:
         try:
             self.exception_to_python(result)

@@ -33,6 +33,7 @@ from orbit.protocol.json.values import parse_key
 from orbit.protocol.limits import Limits
 from orbit.runtime.settings import unless_blank
 from orbit.sdk.errors import InvalidRequest
+from orbit.sdk.runner.current import reraising_interruption
 from orbit.sdk.submission import earlier_form, limit_refused, task_of
 from orbit.sdk.usercode.standins import plain
 from receiver.handler.current import CURRENT_CALL
@@ -93,6 +94,7 @@ class _ComparedFields(msgspec.Struct):
 _decode_compared: Final = msgspec.json.Decoder(_ComparedFields).decode
 
 
+@reraising_interruption()
 def build_row(
     handler: str, payload: object, key: str, options: Options, *, configured_queue: str | None = None
 ) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -38,6 +39,8 @@ class Interruption(NamedTuple):
     error: BaseException
     is_in_database: bool
     """Whether it has struck inside a driver or an ORM, whose connection may then have an unread answer."""
+    asyncio_task: asyncio.Task[Any] | None = None
+    """The one in which it has struck."""
 
 
 @dataclass(slots=True, eq=False)
@@ -93,11 +96,21 @@ RUNNING: Final[set[RunningAttempt]] = set()
 """The attempts whose handlers run in this process. A thread that one of them starts does not inherit `ATTEMPT`."""
 
 
+def running_asyncio_task() -> asyncio.Task[Any] | None:
+    """Like `asyncio.current_task`, but also without a running loop."""
+    try:
+        return asyncio.current_task()
+    except RuntimeError:
+        return None
+
+
 @contextmanager
 def reraising_interruption() -> Iterator[None]:
     """End a block with the `Interruption` that has struck in it, even if the block has caught or replaced it.
 
     Code that reads the application's objects catches every exception, and would take a time limit for a bad value.
+    SQLAlchemy's pool only logs it. So this surrounds each such call that we make for a task. It must not surround the
+    task's own code, which may handle the limit.
     """
     attempt = ATTEMPT.get()
     if attempt is None:
@@ -107,5 +120,7 @@ def reraising_interruption() -> Iterator[None]:
     try:
         yield
     finally:
-        if interruption := attempt.interruption_since(earlier):
+        interruption = attempt.interruption_since(earlier)
+        # While the block awaits something, a limit can strike in another asyncio task, or in the idle loop.
+        if interruption is not None and interruption.asyncio_task is running_asyncio_task():
             raise interruption.error

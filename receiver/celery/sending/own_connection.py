@@ -22,6 +22,7 @@ from celery.exceptions import ImproperlyConfigured
 from kombu.exceptions import OperationalError
 
 from orbit.runtime.settings import SettingsError
+from orbit.sdk.runner.current import reraising_interruption
 from receiver.celery.database import database_variables
 from receiver.celery.sending import outages
 from receiver.django.installed import database_alias, is_django_app_configured
@@ -44,6 +45,7 @@ def get_pool() -> OwnConnections:
     return DSNConnections(database_variables())
 
 
+@reraising_interruption()
 def commit(row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None:
     """Execute the statements in `before`, insert a task's `row` into the outbox if there is one, and commit.
 
@@ -58,6 +60,7 @@ def commit(row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None
         outages.call_with_retries(Context().run, lambda: get_pool().send(row, OperationalError, before))
 
 
+@reraising_interruption()
 def fetch(query: str, values: Mapping[str, Any]) -> list[tuple[Any, ...]]:
     """Return the committed rows of a query. Raises kombu's OperationalError."""
     with _explain_missing_database():

@@ -17,7 +17,7 @@ from types import FrameType
 from typing import Final
 
 from orbit.runtime import lease_clock
-from orbit.sdk.runner.current import Interruption, RunningAttempt
+from orbit.sdk.runner.current import Interruption, RunningAttempt, running_asyncio_task
 from orbit.sdk.runner.handlers import WorkerInterrupted
 from orbit.sdk.runner.processes.messages import Times
 from orbit.sdk.runner.processes.server import ALARM
@@ -61,7 +61,7 @@ class OwnLimits:
             modules = (str(caller.f_globals.get("__name__")) for caller, _ in callers)
             is_in_database = any(module.startswith(_DATABASE_PACKAGES) for module in modules)
             if not self.attempt.ends_its_process:
-                self.attempt.interruption = Interruption(error, is_in_database)
+                self.attempt.interruption = Interruption(error, is_in_database, running_asyncio_task())
             self.spent = self.spent or is_in_database or self.attempt.transactions.has_open
         return error
 
