@@ -10,6 +10,8 @@ caller_thread   runs the Django queries of an eager async task in the caller's t
 loops           the event loop on which an async task runs
 errbacks        sends an errback as a task if Celery would call it inline, where it could run twice
 receipts        tells `once` what it must know about the running task
+enums           lets a task return a value of `once` that has enums
 closure         wraps the function that a tracer calls
 task_proxy      lets a tracer run another function in the place of a task
+patches         reports each patch that misses its target
 """

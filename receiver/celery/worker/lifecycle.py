@@ -55,10 +55,10 @@ from receiver.celery.control.node import ControlNode
 from receiver.celery.messages import encrypted
 from receiver.celery.messages.conversion import is_exactly_once
 from receiver.celery.sending import transactional
+from receiver.celery.tracer.patches import check_patches
 from receiver.celery.tracer.run import TracedRun, parse_time_limit
 from receiver.celery.worker import bootsteps, children, preflight, printing
 from receiver.celery.worker.tasks import registrar_for
-from receiver.setup.patches import check_patches
 
 if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
