@@ -36,6 +36,7 @@ from receiver.repair.verify.reading import TableReader
 from receiver.repair.verify.rules import Fault, Problem, Scope
 from receiver.restore.loss import LossCheck
 from receiver.settings import load_dsn, warn_of_weak_tls
+from receiver.setup.senders import describe_other_senders, read_other_senders
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection
@@ -98,11 +99,13 @@ async def _find_all_faults(
                 # Find the events that Orbit has delivered but the inbox lacks, and the views that differ from Orbit's.
                 async for faults in compare_inbox(client, settings.subscription_id, reader, scope, loss_check):
                     yield scope, faults
-                # Find the tasks that the outbox has as submitted, but that Orbit has lost.
-                async for faults in compare_outbox(
-                    client, Outbox(lane, scope.queue_id), loss_check.permanent_losses.removed_until
-                ):
-                    yield scope, faults
+                if other_senders := await read_other_senders(lane, settings):  # their tasks would look lost
+                    clear_progress_bar()
+                    print_stderr(f"the outbox was not compared: {describe_other_senders(other_senders)}")
+                else:
+                    outbox = Outbox(lane, scope.queue_id)
+                    async for faults in compare_outbox(client, outbox, loss_check.permanent_losses.removed_until):
+                        yield scope, faults
                 # This is the time up to which Orbit has deleted its finished tasks, or None. Tell the user of that gap.
                 if removed_until := await loss_check.permanent_losses.removed_until():
                     clear_progress_bar()

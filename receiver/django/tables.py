@@ -9,6 +9,7 @@ from __future__ import annotations
 from logging import getLogger
 from typing import Any, Final
 
+from django.core.management import CommandError
 from django.db import DatabaseError, connections
 from django.db.migrations.loader import MigrationLoader
 
@@ -17,6 +18,11 @@ from receiver.django.routing import may_have_messages
 from receiver.records.dialect import ddl_for
 from receiver.records.migrate import STEPS, table_created_by
 from receiver.records.schema import ddl, receiver_messages
+
+_NEEDS_MYSQL: Final = (
+    '"receiver.django" needs MySQL 8.0.28 or newer, but DATABASES[{!r}] is MariaDB, which is another product. In a'
+    " Compose file, write `image: mysql:8.4` with a new volume, or else remove the app from INSTALLED_APPS"
+)
 
 _standard_log: Final = getLogger("receiver.once")
 
@@ -36,6 +42,8 @@ def create_tables(version: int, _apps: Any, editor: Any) -> None:
     later_tables = [step.statement.sql().decode() for step in STEPS if step.version <= version]
     for sql in (*ddl(), *later_tables):
         if table_created_by(sql) not in existing_tables:
+            if connection.mysql_is_mariadb:
+                raise CommandError(_NEEDS_MYSQL.format(connection.alias))
             editor.execute(ddl_for(sql, connection.mysql_server_info), params=None)
 
 

@@ -27,6 +27,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from sqlalchemy.exc import StatementError
+from sqlalchemy.ext.asyncio import AsyncSession
+from sqlalchemy.orm import Session
 
 from orbit import tracing
 from orbit.mysql.connection.driver import errno_of
@@ -82,6 +84,7 @@ _NEEDS_APP: Final = (
     'uses the models of Django, so add "receiver.django" to INSTALLED_APPS, and set DJANGO_SETTINGS_MODULE; without'
     " that app, the ORM's writes can be applied twice"
 )
+_NO_EXEC: Final = "this session is SQLAlchemy's, not SQLModel's: write session.scalars(select(...)) instead of exec"
 
 _log: Final = get_logger(__name__)
 
@@ -309,6 +312,8 @@ def _to_handler_failed(function: UserFunction, event: Event, failure: BaseExcept
     reason = next((str(note) for note in notes_of(cause) if type(note) is Advice), "")
     if type(cause) in {NotAllowed, NoRoute, NotDerivable}:
         reason = str(cause)
+    elif type(cause) is AttributeError and cause.name == "exec" and issubclass(type(cause.obj), Session | AsyncSession):
+        reason = _NO_EXEC
     elif type(cause) is StatementFailed:
         errno, reason = cause.errno, cause.reason
     elif type(cause).__module__ == "pymysql.err":

@@ -80,6 +80,15 @@ async def test_status_leads_to_bind_if_the_first_application_is_gone(application
         await application.all_submitted()
 
 
+async def test_verify_takes_no_task_of_another_application_for_lost(application, new_receiver, ran):
+    await application.commit("order")
+    async with application.receiver():
+        await application.all_submitted()
+    other = await new_receiver()
+    assert not await may_send(other)
+    assert "outbox was not compared" in " ".join((await ran.one("verify", "--platform", variables=other)).said)
+
+
 async def test_a_new_credential_of_the_same_application_sends(variables, new_receiver, credentials):
     assert await may_send(variables)
     assert await may_send(await new_receiver(application=credentials["application"]))
