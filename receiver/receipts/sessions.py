@@ -37,6 +37,7 @@ from sqlalchemy import Connection, CursorResult, Engine, TextClause, text
 from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 from sqlalchemy.util import await_only
 
+from orbit.sdk.runner.current import reraising_interruption
 from receiver.outbox import outages
 from receiver.outbox.autocommit import has_autocommit
 from receiver.outbox.tenants import qualify_tables
@@ -147,6 +148,7 @@ class SessionTransaction:
         finally:
             self.roll_back()
 
+    @reraising_interruption()
     def begin(self) -> None:
         """Take a connection from the application's pool, and begin the real transaction on it."""
         if not self._has_mysql_engine:
@@ -205,6 +207,7 @@ class SessionTransaction:
     def run_commit_hooks(self) -> None:
         """Do nothing, because the session has called its listeners in its own `commit()`."""
 
+    @reraising_interruption()
     def roll_back(self, *, reconnect: bool = False) -> None:
         """Roll back, and return the connection to its pool. With `reconnect`, close the connection instead.
 
