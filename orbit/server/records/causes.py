@@ -54,8 +54,7 @@ _SAID: Final = "a.outcome, " + ", ".join(
 )
 _FACTS: Final = f"t.error_code, {_SAID}"
 _RETRY: Final = f"FROM {audit} FORCE INDEX (ix_audit_object) WHERE object_id = t.task_id AND action = 'task.retry'"
-# A call counts for its Celery task, as --handler selects it.
-_CARRIED: Final = f"JSON_VALUE(IF(handler IN {CARRIERS}, labels, NULL), '$.{TASK_LABEL}' RETURNING CHAR(128))"
+_DJANGO_HANDLER: Final = "django.task"
 
 OF_TASKS: Final = Statement(
     f"""
@@ -88,22 +87,29 @@ _NEWEST: Final = "ORDER BY queue_id DESC, application_id DESC, state DESC, updat
 _STREAM: Final = ("queue_id", "application_id", "state")
 
 
-def _by_cause(retried: str, condition: str, most: int) -> str:
+def _by_cause(retried: str, condition: str, most: int, carriers: tuple[str, ...]) -> str:
+    """A task of one of the `carriers` counts under the name in its label."""
+    carried = f"JSON_VALUE(IF(handler IN {carriers}, labels, NULL), '$.{TASK_LABEL}' RETURNING CHAR(128))"
     return f"""
         SELECT /*+ MAX_EXECUTION_TIME(2000) */ COUNT(*), {retried}, MAX(t.updated_at), t.handler, t.carried, {_FACTS}
         FROM (
-            SELECT task_id, handler, {_CARRIED} AS carried, attempt_count, error_code, updated_at
+            SELECT task_id, handler, {carried} AS carried, attempt_count, error_code, updated_at
             {_IN_STATE} {condition} {_NEWEST} LIMIT {most}
         ) AS t {_LAST_ATTEMPT}
         GROUP BY t.handler, t.carried, t.error_code, a.outcome, said_exception, said_line, said_at
     """
 
 
-COUNT: Final = Statement(_by_cause(f"SUM((SELECT 1 {_RETRY} LIMIT 1) IS NOT NULL)", "", COUNTED), _STREAM)
+COUNT: Final = Statement(_by_cause(f"SUM((SELECT 1 {_RETRY} LIMIT 1) IS NOT NULL)", "", COUNTED, CARRIERS), _STREAM)
+"""Names tasks as --handler selects them."""
 HORIZON: Final = Statement(f"SELECT updated_at {_IN_STATE} {_NEWEST} LIMIT 1 OFFSET {COUNTED - 1}", _STREAM)
 COUNT_OPEN: Final = Statement(
-    _by_cause("0", f"AND updated_at >= %s AND (SELECT 1 {_RETRY} LIMIT 1) IS NULL", OPEN_COUNTED), (*_STREAM, "since")
+    _by_cause(
+        "0", f"AND updated_at >= %s AND (SELECT 1 {_RETRY} LIMIT 1) IS NULL", OPEN_COUNTED, (*CARRIERS, _DJANGO_HANDLER)
+    ),
+    (*_STREAM, "since"),
 )
+"""Names tasks as the dashboard selects them, which also tells those of `django.tasks` apart."""
 
 
 class Ending(NamedTuple):
@@ -159,7 +165,8 @@ async def _open_rows(tx: Transaction, stream: Mapping[str, str]) -> tuple[list[t
 
 def _groups_of(state: TaskState, rows: Sequence[tuple[Any, ...]]) -> list[TaskCause]:
     groups: dict[tuple[str, str], TaskCause] = {}
-    for number, retried, newest, own, carried, code, *facts in sorted(rows, key=lambda row: row[2]):
+    for number, retried, newest, own, label, code, *facts in sorted(rows, key=lambda row: row[2]):
+        carried = name_of(label) if label and own == _DJANGO_HANDLER else label
         handler = carried if carried and name_of(carried) == carried else own  # a label can be any text
         cause, at = cause_of(code or state.value, *facts), format_time(newest)
         none = TaskCause(handler=handler, state=state, cause=cause, open=0, retried=0, newest_at=at)

@@ -37,11 +37,13 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-from orbit.protocol.celery_names import name_of
+from orbit.protocol.celery import is_hashed
+from orbit.protocol.celery_names import CARRIERS, name_of
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.search import FOUND_MAX, KINDS_MAX
 from orbit.protocol.http.tasks import DeliveryState, TaskState
 from orbit.protocol.json.values import format_time, parse_time
+from receiver.django.installed import DJANGO_TASK_HANDLER
 from receiver.inbox.attempts import RETRYING
 from receiver.observe.flow_problems import HELD
 from receiver.observe.tasks.reader import SHARED_HANDLERS
@@ -121,6 +123,7 @@ class TaskFilter:
     def matches(self, task: Task) -> bool:
         """Whether a task meets all conditions."""
         at = changed_at(task)
+        handler = task.facts.run.task.handler if task.facts.run else ""
         return (
             self.state in {None, task.status.state}
             and self.place in {None, task.status.place}
@@ -128,7 +131,7 @@ class TaskFilter:
             and self.queue in {"", task.queue}
             and self.cause in {"", task.status.cause}
             # Orbit allows fewer characters in a name than Celery, so the filter may have the form that `name_of` gives.
-            and (self.name in {"", task.name} or name_of(self.name) == name_of(task.name))
+            and (self.name in {"", task.name, handler} or name_of(self.name) == name_of(task.name))
             and (self.since or at) <= at <= (self.until or at)
         )
 
@@ -363,7 +366,11 @@ def _orbit_searches(reader: TaskReader, task_filter: TaskFilter) -> list[dict[st
     times = {name: format_time(at) for name, at in (("since", task_filter.since), ("until", task_filter.until)) if at}
     if task_filter.name:
         name = name_of(task_filter.name)
-        return [times | {"handlers": [name]}, times | {"handlers": list(SHARED_HANDLERS), "task_label": name}]
+        if is_hashed(name):  # the label of a Django task is never hashed, so Orbit cannot compare it
+            own, shared = [name, DJANGO_TASK_HANDLER], list(CARRIERS)
+        else:
+            own, shared = [name], list(SHARED_HANDLERS)
+        return [times | {"handlers": own}, times | {"handlers": shared, "task_label": name}]
     if kinds := reader.queues.kinds_in(task_filter.queue)[:KINDS_MAX]:
         handlers, versions, _ = (sorted(set(column)) for column in zip(*kinds, strict=True))
         return [times | {"handlers": handlers, "handler_versions": versions}]

@@ -76,6 +76,8 @@ class CauseGroup:
     place: Location
     is_urgent: bool
     is_capped: bool
+    handler: str = ""
+    """Orbit's name for these tasks, which selects them if `name` is unknown."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -190,7 +192,7 @@ async def _with_real_name(reader: TaskReader, group: CauseGroup) -> CauseGroup:
     """
     if not is_hashed(group.name):
         return group
-    page = await read_page(reader, TaskFilter(state=group.state, name=group.name), 1, within_s=0)
+    page = await read_page(reader, TaskFilter(state=group.state, name=group.name), 1)
     return replace(group, name=page.tasks[0].name) if page.tasks else group
 
 
@@ -228,8 +230,8 @@ def find_missing_keys(queues: QueueDirectory, figures: TaskFigures) -> list[str]
 def groups_from_causes(causes: TaskCauses) -> list[CauseGroup]:
     """Return the groups that Orbit has counted. No I/O.
 
-    Orbit counts by handler, which is usually the task's name. But each of SHARED_HANDLERS and ANNOUNCEMENTS serves
-    tasks of many names, so their groups get an empty name.
+    Orbit counts by the task's name where it can. A group that it reports under one of SHARED_HANDLERS or ANNOUNCEMENTS
+    can have tasks of many names, so it gets an empty name.
     """
     groups = []
     for counted in causes.causes:
@@ -239,6 +241,7 @@ def groups_from_causes(causes: TaskCauses) -> list[CauseGroup]:
         group = CauseGroup(
             state=DisplayState.NEEDS_REVIEW if is_review else DisplayState.FAILED,
             name="" if counted.handler in {*SHARED_HANDLERS, *ANNOUNCEMENTS} else counted.handler,
+            handler=counted.handler,
             cause=counted.cause,
             count=counted.open,
             newest_at=parse_time(counted.newest_at, "newest_at"),
