@@ -55,3 +55,14 @@ def serving_options(command: F) -> F:
         help="Answer requests for /metrics, /livez and /readyz at this address, such as 127.0.0.1:9464. Off by default."
     )
     return http(page(command))
+
+
+def parse_message_part(_: click.Context, __: click.Parameter, value: str | tuple[str, ...] | None) -> str | None:
+    """Check the source or the key of a message. An option needs `multiple`, so that a second value is not dropped."""
+    if isinstance(value, tuple):
+        if len(value) > 1:
+            raise click.BadParameter("can only be given once")
+        value = value[0] if value else None
+    if value is not None and (not value or value.encode(errors="replace").decode() != value):
+        raise click.BadParameter("must be UTF-8, and not empty")
+    return value

@@ -6,7 +6,7 @@ are what `--help` prints.
 doctor   checks the settings, the database and Orbit (the task queue), and says how to fix each problem
 status   reports the backlog and the problems of a receiver that is in use
 tasks    lists the tasks that wait for an operator, or those in a given state
-show     prints one stored task or event
+show     prints one stored task, event or message
 tail     follows the events as they are stored
 verify   checks that the stored events and views are undamaged, and agree with each other
 
@@ -38,7 +38,7 @@ from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument, TaskIdArgument
 from orbit.terminal.options import json_option
 from receiver.cli.lazy import LazyCommand
-from receiver.cli.options import http_option, log_level_option
+from receiver.cli.options import http_option, log_level_option, parse_message_part
 from receiver.repair.verify.rules import Problem
 
 TAIL_MAX: Final = 200
@@ -142,7 +142,7 @@ def tasks() -> None:
 
 @click.group()
 def show() -> None:
-    """Show what is stored about a task or an event."""
+    """Show what is stored about a task, event or message."""
 
 
 @show.command("task", cls=LazyCommand, work="receiver.commands.show:show_task")
@@ -175,6 +175,25 @@ def show_event() -> None:
     `intact` is false if the text no longer has the digest with which it was stored, or has another id than the row.
     `event_id_in_text` is then this other id. `pruned` is true if `receiver prune` has removed the result, and
     `result_sha256` is then its digest.
+    """
+
+
+@show.command(
+    "message",
+    cls=LazyCommand,
+    work="receiver.commands.messages:show_message",
+    epilog=examples("receiver show message evt_123", "receiver show message evt_123 --source stripe"),
+)
+@click.argument("key", callback=parse_message_part)
+@click.option("--source", multiple=True, callback=parse_message_part, help="Only search this source.")
+@json_option
+def show_message() -> None:
+    """Show when a message of first_time arrived.
+
+    This prints each source that has KEY, also in Django's other databases, and needs no Orbit. Without --source, KEY
+    can be SOURCE:KEY. Write a key of several parts as it is stored: '["order","7"]'.
+
+    The exit code is 1 if there is no such message, or if a database could not be searched.
     """
 
 

@@ -31,7 +31,7 @@ from orbit.terminal.examples import examples
 from orbit.terminal.ids import TaskIdArgument
 from orbit.terminal.times import Since
 from receiver.cli.lazy import LazyCommand
-from receiver.cli.options import log_level_option, single_option
+from receiver.cli.options import log_level_option, parse_message_part, single_option
 
 MIN_PRUNE_AGE: Final = timedelta(days=1)
 MAX_PRUNE_AGE: Final = timedelta(days=36500)
@@ -45,6 +45,8 @@ def bind() -> None:
     without RECEIVER_HANDLER. Stop the subscription's receivers first. Needs the permission events:manage.
 
     For a new name, set RECEIVER_NAME to it, and ORBIT_SUBSCRIPTION_ID to the old name's subscription.
+
+    It also lets a receiver of another Orbit application submit the outbox's tasks.
     """
 
 
@@ -69,13 +71,13 @@ def dismiss() -> None:
         "receiver prune --older-than 90d --dry-run",
         "receiver prune --older-than 90d",
         "receiver prune --messages --older-than 35d",
+        "receiver prune --messages --source stripe --key evt_123",
     ),
 )
 @click.option(
     "--older-than",
     type=Duration(MIN_PRUNE_AGE, MAX_PRUNE_AGE),
-    required=True,
-    help="The minimum age of what is removed, such as 90d; at least 1d.",
+    help="The minimum age of what is removed, such as 90d; at least 1d. Required, except with --key.",
 )
 @click.option("--dry-run", is_flag=True, help="Change nothing, and say what would be removed.")
 @click.option(
@@ -86,6 +88,10 @@ def dismiss() -> None:
 )
 @click.option(
     "--messages", is_flag=True, help="Remove old messages of first_time, and nothing else. This needs no Orbit."
+)
+@click.option("--source", multiple=True, callback=parse_message_part, help="With --key: the source of that message.")
+@click.option(
+    "--key", multiple=True, callback=parse_message_part, help="With --messages: remove only this message, of any age."
 )
 @log_level_option
 def prune() -> None:
@@ -101,8 +107,9 @@ def prune() -> None:
 
     This is for one RECEIVER_NAME and queue. It needs ORBIT_URL and credentials with the permission events:read.
 
-    Only --messages removes the messages of first_time, for all sources. A later copy of one then counts as new. This
-    only needs the database, with SELECT and DELETE on receiver_messages.
+    Only --messages removes the messages of first_time: the old ones of all sources, or the one with --source and --key.
+    A later copy then counts as new. This only needs the database, with SELECT and DELETE on receiver_messages. With
+    --key, the exit code is 1 if there is no such message, or if it may remain in one of Django's databases.
     """
 
 

@@ -32,6 +32,7 @@ from orbit.protocol.json.values import format_time
 from orbit.runtime.output import write_lines
 from orbit.sdk import ErrorCode, HTTPError, OrbitClient
 from orbit.terminal.progress import progress
+from receiver.commands.messages import prune_message
 from receiver.commands.run import (
     EXIT_USAGE,
     fail,
@@ -80,20 +81,39 @@ if TYPE_CHECKING:
 _ACCOUNT_ADVICE: Final = f"set {PRUNE_DSN_VARIABLE} to an account with"
 
 
-def prune(older_than: timedelta, *, dry_run: bool, whole_tasks: bool, messages: bool) -> None:
+def prune(
+    older_than: timedelta | None,
+    *,
+    dry_run: bool,
+    whole_tasks: bool,
+    messages: bool,
+    source: str | None,
+    key: str | None,
+) -> None:
     """Prune either the messages of `first_time` or what belongs to tasks, and print the numbers."""
     if messages and whole_tasks:
         raise click.UsageError("give only one of --messages and --tasks, because each has its own period")
-    if messages:
+    if source is not None or key is not None:
+        if source is None or key is None or not messages or older_than is not None:
+            raise click.UsageError("to remove one message, give --messages, --source and --key, without --older-than")
+        prune_message(*_load_message_account(), source, key, dry_run=dry_run)
+    elif older_than is None:
+        raise click.MissingParameter(param_hint="'--older-than'", param_type="option")
+    elif messages:
         _prune_messages(older_than, dry_run=dry_run)
     else:
         _prune_tasks(older_than, dry_run=dry_run, whole_tasks=whole_tasks)
 
 
-def _prune_messages(older_than: timedelta, *, dry_run: bool) -> None:
+def _load_message_account() -> tuple[DSN, str]:
     dsn = read_settings(load_prune_dsn)
     dsn, variable = (read_settings(load_dsn), DSN_VARIABLE) if dsn is None else (dsn, PRUNE_DSN_VARIABLE)
     warn_of_weak_tls(dsn, variable)
+    return dsn, variable
+
+
+def _prune_messages(older_than: timedelta, *, dry_run: bool) -> None:
+    dsn, variable = _load_message_account()
     count = run_or_exit(_remove_messages(dsn, older_than, dry_run=dry_run), variable)
     for alias in other_aliases():
         count += run_or_exit(_remove_other_messages(alias, older_than, dry_run=dry_run))

@@ -5,6 +5,8 @@ Django's admin, `asgi_app` and `receiver work --page` show the same pages.
 request     what a web server passes to the pages: the request, and the connections
 site        routes a request to its view, renders it, and turns an outage into a message
 pages       the views that only read
+arrivals    pairs the messages of `first_time` with their tasks
+arguments   reads a Celery task's whole arguments, unless its sender hides them
 decisions   the views behind the buttons: a confirmation, then the change and its progress
 changes     applies an action to some tasks
 fields      parses a list's filter from a request, and writes it into links

@@ -24,12 +24,16 @@ from orbit.page.search import parse_search
 from orbit.page.site import Content
 from orbit.protocol.celery import has_end, has_message, is_hashed, spellings_of, without_end
 from orbit.protocol.encrypted import ENCRYPTED, key_id_in
+from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.search import FOUND_MAX
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import ErrorCode, HTTPError, OrbitError
+from receiver.dashboard.arguments import is_large, read_whole_arguments
+from receiver.dashboard.arrivals import Arrivals, find_arrivals
 from receiver.dashboard.fields import format_cursors, link, parse_cursors, parse_filter, pick_conditions
 from receiver.explanations import explain_error
 from receiver.observe.beat import BeatStore, beat_problems
+from receiver.observe.messages import parse_lookups
 from receiver.observe.survey import run_survey
 from receiver.observe.tasks.history import find_earlier_step, find_task, is_ref, read_history
 from receiver.observe.tasks.lists import read_page
@@ -159,25 +163,56 @@ async def task_list(reader: TaskReader, request: PageRequest) -> Content:
 
 
 async def task_detail(reader: TaskReader, request: PageRequest) -> Content:
-    """Show the task that the field `id` names by any id or key. With `documents`, also its payload and its value.
+    """Show the task or the messages that the field `id` names. With `documents`, also a task's payload and value.
 
     A step of a Celery chain is never sent if an earlier step has failed. Its id then leads to that earlier step, and
     `later_step` makes the page say so.
     """
-    text = request.fields.get("id", "")
+    text = request.fields.get("id", "").strip()
     # A ref, such as "run:<id>", comes from the dashboard's own links. Anything else was typed by an operator.
-    text = text if is_ref(text) else parse_search(text)[0]
+    if is_ref(text) and (task := await find_task(reader, text)):
+        lookups = [lookup for lookup in parse_lookups(task.id) if lookup.source]
+        return await _task_page(reader, request, task, await find_arrivals(reader, lookups))
+    arrivals = await find_arrivals(reader, parse_lookups(text))
+    try:
+        text = text if is_ref(text) else parse_search(text)[0]
+    except InvalidValue:
+        if not (arrivals.shown or arrivals.gaps):
+            raise
+        return Content("arrivals.html", {"arrivals": arrivals})  # a message's key need not be a valid id of a task
+    if arrivals.shown:
+        return await _message_detail(reader, request, text, arrivals)
     if log_match := _NAME_AND_ID.fullmatch(text):
         # The whole text can be a task's key or id too. Only if it is not, take the id in the brackets.
         text = text if await find_task(reader, text) else log_match[1]
     exact_match = await find_task(reader, text)
     if (task := exact_match or await find_earlier_step(reader, text)) is None:
-        return Content("unknown.html", {"text": text}, HTTPStatus.NOT_FOUND)
+        return Content("unknown.html", {"text": text, "arrivals": arrivals}, HTTPStatus.NOT_FOUND)
+    # `spellings_of` adds the usual form of a UUID that was typed in capitals or without hyphens.
+    later_step = "" if exact_match or task.id in spellings_of(text) else text
+    return await _task_page(reader, request, task, arrivals, later_step)
+
+
+async def _message_detail(reader: TaskReader, request: PageRequest, text: str, arrivals: Arrivals) -> Content:
+    """Show the messages that a search has found, on a task's page if the text is also that task's id."""
+    tasks = {arrival.message.task_id: arrival.task for arrival in arrivals.shown}
+    if task := tasks.get(text) or await find_task(reader, text):
+        return await _task_page(reader, request, task, arrivals)
+    return Content("arrivals.html", {"arrivals": arrivals})
+
+
+async def _task_page(
+    reader: TaskReader, request: PageRequest, task: Task, arrivals: Arrivals, later_step: str = ""
+) -> Content:
+    history, wants_documents = await read_history(reader, task), "documents" in request.fields
+    defers_arguments = is_large(history) and not wants_documents
     values = {
-        "history": await read_history(reader, task),
-        "documents": await _read_documents(reader, task) if "documents" in request.fields else None,
-        # `spellings_of` adds the usual form of a UUID that was typed in capitals or without hyphens.
-        "later_step": "" if exact_match or task.id in spellings_of(text) else text,
+        "history": history,
+        "arrivals": arrivals,
+        "whole_arguments": {} if defers_arguments else await read_whole_arguments(reader, history),
+        "defers_arguments": defers_arguments,
+        "documents": await _read_documents(reader, task) if wants_documents else None,
+        "later_step": later_step,
     }
     return Content("task.html", values)
 

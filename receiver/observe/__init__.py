@@ -10,6 +10,7 @@ backlog, task_counts  count the deliveries and the tasks that wait in Orbit
 beat                  which worker runs Celery's scheduler
 mistakes              stores the handler's mistakes until an operator dismisses them
 find                  looks up stored and failed results
+messages              looks up the messages of `first_time`
 search_cache          spares the dashboard from repeating slow searches
 embedded_node         fetches the pages and metrics of an embedded Orbit
 page/, stalls/, tasks/   the diagnostic pages, the search for stalled flows, and the lists of tasks

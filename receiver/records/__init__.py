@@ -16,6 +16,7 @@ control         the commands and replies of Celery's remote control
 receipts        the calls of `once` that have committed
 histories       which receipts belong to which tasks, for retention and the dashboard
 messages        the messages that `first_time` has seen
+message_search  how those are found by their key
 old_messages    how those are counted and deleted
 testing         the SQL for the tests of applications
 beat/           which worker runs Celery's scheduler, and its entries

@@ -23,6 +23,10 @@ LOCK: Final = sql(
 `$since` skips the rows of earlier batches, which stay in the index for as long as any older transaction is open.
 """
 DELETE: Final = sql("DELETE FROM receiver_messages WHERE source = $source AND message_key = $message_key")
+DELETE_AS_READ: Final = sql(
+    "DELETE FROM receiver_messages WHERE source = $source AND message_key = $key AND received_at = $received_at"
+)
+"""Delete a row that was read without a lock. The time spares the row of a resend that has replaced it since."""
 
 END_OF_PAGE: Final = sql(
     f"SELECT MAX(received_at) FROM (SELECT received_at {_BY_TIME} received_at > $after AND received_at < $before"

@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from orbit.protocol.celery import HANDED_BACK, ID_LABEL, failure_in_result, has_end, spellings_of
+from orbit.protocol.celery import HANDED_BACK, ID_LABEL, ID_LENGTH, failure_in_result, has_end, spellings_of
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.celery import CeleryFailure
 from orbit.protocol.http.tasks import OVER
@@ -41,7 +41,7 @@ from orbit.sdk import HTTPError
 from orbit.sdk.task_ids import as_orbit_id, history_of
 from receiver.observe.find import summarize_event
 from receiver.observe.tasks.reader import QUERY_TIMEOUT_S, REF_PREFIXES, RUN_PREFIX
-from receiver.observe.tasks.state import Location, is_replaced, strip_outcome_prefix
+from receiver.observe.tasks.state import DisplayState, Location, is_replaced, strip_outcome_prefix
 from receiver.observe.tasks.timeline import TimelineEntry, orbit_timeline, result_timeline
 from receiver.outbox.keys import is_derived
 from receiver.records import histories
@@ -96,6 +96,20 @@ async def find_task(reader: TaskReader, text: str) -> Task | None:
         if (task := await find(reader, text)) is not None:
             return await _follow_to_last_run(reader, task)
     return None
+
+
+async def find_last_sent(reader: TaskReader, task_id: str) -> Task | None:
+    """Return the task that the application has last sent with exactly this Celery id or key."""
+    if len(task_id) > ID_LENGTH:
+        return None
+    known = await _find_by_celery_id(reader, task_id) or await _find_by_key(reader, task_id)
+    unsent = await _find_in_outbox(reader, task_id)
+    if known is None:
+        return unsent or await _find_in_flows(reader, task_id)
+    # An id can be sent again. But a row also stays in the outbox for a moment after Orbit has got its task.
+    if unsent and unsent.status.state is not DisplayState.CANCELLED and _key_of(unsent.facts) != _key_of(known.facts):
+        return unsent
+    return await _follow_to_last_run(reader, known)
 
 
 def is_ref(text: str) -> bool:

@@ -20,6 +20,7 @@ chords          finds the chords that no task can complete any more
 receipts        deletes the receipts of `once`
 messages        deletes the messages that `first_time` has recorded
 databases       does so in the other databases of a Django project
+one_message     deletes one of them, so that it can be sent again
 expiry          deletes the expired rows of Celery's result backend
 leftovers       deletes large messages, revocations and control messages
 common          the base class of these cleanups, and the pauses between their transactions

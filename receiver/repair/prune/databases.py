@@ -39,7 +39,7 @@ async def remove_messages_in(alias: str, period: timedelta, *, dry_run: bool = F
     try:
         async with Lane(load_alias_dsn(alias), name="receiver-prune") as lane:
             messages = OldMessages(lane, period)
-            if not await if_migrated(messages.exist()) or await has_own_receiver(lane) or await _is_read_only(lane):
+            if not await if_migrated(messages.exist()) or not await may_prune(lane):
                 return 0
             return await (messages.count() if dry_run else messages.remove(partial(lane.run, budget_s=CALL_TIMEOUT_S)))
     except DatabaseError as error:
@@ -47,6 +47,16 @@ async def remove_messages_in(alias: str, period: timedelta, *, dry_run: bool = F
     except SETTINGS_ERRORS as error:
         reason = str(error)
     raise RepairRefused(f"any old messages in DATABASES[{alias!r}] stay: {reason}")
+
+
+def describe_database(alias: str) -> str:
+    """Return what a message calls a database. The empty alias stands for the receiver's."""
+    return f"DATABASES[{alias!r}]" if alias else "the receiver's database"
+
+
+async def may_prune(lane: Lane) -> bool:
+    """Whether we may delete messages in this database, which is not the receiver's."""
+    return not (await has_own_receiver(lane) or await _is_read_only(lane))
 
 
 async def has_own_receiver(lane: Lane) -> bool:

@@ -1,0 +1,94 @@
+"""Read the whole arguments of a Celery task as JSON, where `argsrepr` and `kwargsrepr` only abridge them.
+
+A message does not say whether its sender has set these headers to hide something. So arguments are only shown if
+Celery's own `saferepr` makes exactly that header of them.
+"""
+
+from __future__ import annotations
+
+import json
+from base64 import b64decode
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit.protocol.encrypted import key_id_in
+from receiver.observe.tasks.reader import QUERY_TIMEOUT_S, format_arguments
+from receiver.records.access import RowReader, pyformat_sql
+from receiver.records.bodies.parts import READ_PARTS
+
+if TYPE_CHECKING:
+    from orbit.protocol.http.celery import CeleryCall
+    from receiver.observe.tasks.history import TaskHistory
+    from receiver.observe.tasks.reader import TaskReader
+
+_LARGE_HANDLER: Final = "celery.large"
+_TITLES: Final = {"argsrepr": "Arguments as JSON", "kwargsrepr": "Keyword arguments as JSON"}
+_REPR_LEVELS: Final = (*range(3, 33), 0)
+"""The values of `task_repr_maxlevels` that show at least as much as Celery's default. 0 means no limit."""
+
+
+def is_large(history: TaskHistory) -> bool:
+    """Whether the task's message can have megabytes, so that a page should only read it on request."""
+    run = history.task.facts.run
+    return run is not None and run.task.handler == _LARGE_HANDLER
+
+
+async def read_whole_arguments(reader: TaskReader, history: TaskHistory) -> dict[str, str]:
+    """Return the JSON texts that may be shown, by their titles. Raises what `TaskReader` raises. Safe to cancel."""
+    run, call = history.task.facts.run, history.call
+    if run is None or call is None or key_id_in(run.task.handler_version):
+        return {}
+    shown = format_arguments(call)
+    if not shown or not (is_large(history) or "..." in shown or "…" in shown):
+        return {}
+    payload = bytes((await reader.client.get_task(run.task.task_id)).payload)
+    return format_whole_arguments(await _read_large_message(reader, payload) if is_large(history) else payload, call)
+
+
+async def _read_large_message(reader: TaskReader, reference: bytes) -> bytes:
+    match json.loads(reference):
+        case {"stored": {"sha256": str(sha256)}}:
+            rows = RowReader(reader.lanes, {}, QUERY_TIMEOUT_S)
+            return b"".join(part for (part,) in await rows.fetch_if_migrated(pyformat_sql(READ_PARTS), sha256=sha256))
+    return b""
+
+
+def format_whole_arguments(payload: bytes, call: CeleryCall) -> dict[str, str]:
+    """Return the arguments in a stored message that its sender has not hidden, by their titles. No I/O."""
+    documents = {}
+    # Anybody can submit a payload, an application's JSON decoders can raise anything, and Celery may not be installed.
+    with suppress(Exception):
+        message = json.loads(payload)
+        for (header, title), arguments in zip(_TITLES.items(), _split_body(message), strict=False):
+            # Celery does not pass the sender's headers on to a retry, but `call` has those of the first run.
+            shown = getattr(call, header) if call.retries else message["headers"][header]
+            # An argument can be a signature that hides its own arguments.
+            if arguments not in {"[]", "{}"} and 'argsrepr"' not in arguments and _is_default_repr(shown, arguments):
+                documents[title] = _indent(arguments)
+    return documents
+
+
+def _split_body(message: dict[str, Any]) -> list[str]:
+    """Return the JSON texts of a body's parts. Other formats are never decoded, because pickle would run code."""
+    from kombu.compression import decompress
+
+    if message["content-type"] != "application/json":
+        return []
+    body = b64decode(message["body"]) if message["properties"]["body_encoding"] == "base64" else message["body"]
+    if method := message["headers"].get("compression"):
+        body = decompress(body, method)
+    return [json.dumps(part) for part in json.loads(body)]
+
+
+def _is_default_repr(shown: str, arguments: str) -> bool:
+    from celery.app.amqp import AMQP
+    from celery.utils.saferepr import saferepr
+    from kombu.utils.json import loads
+
+    value = loads(arguments)
+    forms = (value, tuple(value)) if isinstance(value, list) else (value,)
+    return any(saferepr(form, AMQP.argsrepr_maxsize, levels) == shown for levels in _REPR_LEVELS for form in forms)
+
+
+def _indent(text: str) -> str:
+    return json.dumps(json.loads(text), indent=2, ensure_ascii=False).encode(errors="backslashreplace").decode()
