@@ -72,9 +72,20 @@ def wrap_connection(candidate: Any) -> Connection:
     ):
         return _DjangoConnection(candidate)
     raise TypeError(
-        f"first_time takes the Session or the Connection that has your transaction, not a {type(candidate).__name__};"
-        " pass source and key by name"
+        "first_time takes a Session or Connection of SQLAlchemy, or a connection of Django, not"
+        f" {type(candidate).__module__}.{type(candidate).__name__}; {_advice_for_argument(candidate)}"
     )
+
+
+def _advice_for_argument(candidate: object) -> str:
+    if hasattr(candidate, "cursor") or hasattr(candidate, "fetchone"):  # a driver's connection or cursor
+        return (
+            "create an engine of SQLAlchemy, write `with engine.begin() as connection:`, pass that connection, and run"
+            " your own SQL on `connection.connection.cursor()`"
+        )
+    if hasattr(candidate, "begin"):  # an engine or a sessionmaker
+        return "enter its `begin()`, as in `with engine.begin() as connection:`, and pass what that gives you"
+    return "pass source and key by name"
 
 
 def run_sync_of(candidate: Any) -> Callable[[Callable[[Any], bool]], Awaitable[bool]] | None:
@@ -98,7 +109,7 @@ class _DjangoConnection:
         if not has_transaction(connection):
             from django.db.transaction import TransactionManagementError
 
-            raise TransactionManagementError(f"{_NO_TRANSACTION}; call it inside `atomic` for {connection.alias!r}")
+            raise TransactionManagementError(f"{_NO_TRANSACTION}; {_advice_to_begin(connection.alias)}")
         self._database = None if self.is_sqlite else configured_database_name(connection)
 
     def insert(self, sql: str, values: Mapping[str, Any], *, has_ascii_key: bool = True) -> bool:
@@ -130,6 +141,20 @@ class _DjangoConnection:
         from receiver.django.routing import advice_to_migrate
 
         return f"in {alias!r}, first_time needs a source and the table receiver_messages; {advice_to_migrate(alias)}"
+
+
+def _advice_to_begin(alias: str) -> str:
+    """Say how to open a transaction of Django, whose `atomic` raises in a thread with a running event loop."""
+    import asyncio  # Django has loaded it
+
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return f"call it inside `atomic` for {alias!r}; in a library's signal, put the library's whole view in `atomic`"
+    return (
+        "in async code, move it and your writes into a plain function, and write"
+        f" `await sync_to_async(transaction.atomic(using={alias!r})(function))()`"
+    )
 
 
 class _SQLAlchemyConnection:

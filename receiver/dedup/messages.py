@@ -8,8 +8,9 @@ first one's transaction has ended. `Connection` wraps the application's own data
 from __future__ import annotations
 
 import json
+from datetime import UTC, date, datetime
 from enum import Enum
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
 from receiver.receipts.content import Conflict, differs, part_to_store
@@ -17,6 +18,12 @@ from receiver.records import messages
 
 if TYPE_CHECKING:
     from receiver.dedup.connections import Connection
+
+_ADVICE_IF_EMPTY: Final = {
+    "source": 'name the sender, as in source="stripe"',
+    "key": "if the sender has no ids, pass the fields that identify an event, as in key=(type, recipient, timestamp)",
+    "a part of key": 'if that field is optional, write `field or "-"`',
+}
 
 
 class Message:
@@ -72,15 +79,21 @@ def _part_text(part: object, name: str) -> str:
     """Return the stored form of a source, a key or a part of a key. `name` is what an error calls it."""
     if isinstance(part, Enum):
         part = part.value
+    if isinstance(part, datetime) and part.tzinfo is not None:
+        part = part.astimezone(UTC)
+    if isinstance(part, date):
+        return part.isoformat()
     if isinstance(part, bytes):
         try:
             part = part.decode()
         except UnicodeDecodeError:
             raise ValueError(f"first_time: {name} is not UTF-8; pass its .hex()") from None
     if part is None or (isinstance(part, str) and not part.strip()):
-        raise ValueError(f"first_time: {name} is None or empty, so all such messages would count as one")
+        raise ValueError(
+            f"first_time: {name} is None or empty, so all such messages would count as one; {_ADVICE_IF_EMPTY[name]}"
+        )
     if isinstance(part, bool) or not isinstance(part, str | int | UUID):
-        raise TypeError(f"first_time: {name} must be a str, an int, bytes or a UUID, not {type(part).__name__}")
+        raise TypeError(f"first_time: {name} must be a str, an int, bytes, a UUID or a date, not {type(part).__name__}")
     return str(part)
 
 

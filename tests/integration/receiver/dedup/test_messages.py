@@ -5,6 +5,7 @@ import asyncio
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from datetime import date, datetime
 from uuid import UUID
 
 import pytest
@@ -110,9 +111,37 @@ def test_it_raises_without_a_transaction(shop, options):
     engine = create_engine(url_of(shop.dsn), **options)
     with pytest.raises(InvalidRequestError, match="open transaction"):
         deliver(engine, 1)
-    with pytest.raises(TypeError, match="not a Engine"):
+    with pytest.raises(TypeError, match=r"Engine; .*engine\.begin"):
         first_time(engine, source="bank", key=1)
     engine.dispose()
+
+
+def test_a_time_is_one_key_in_every_time_zone(shop):
+    times = map(datetime.fromisoformat, ["2026-03-01T12:00+02:00", "2026-03-01T10:00Z", "2026-03-01T10:00:00.5"])
+    assert [deliver(shop.engine, ("open", time)) for time in times] == [True, False, True]
+    assert deliver(shop.engine, date(2026, 3, 1))
+    assert shop.sql("SELECT message_key FROM receiver_messages") == [
+        "2026-03-01",
+        '["open","2026-03-01T10:00:00+00:00"]',
+        '["open","2026-03-01T10:00:00.500000"]',
+    ]
+
+
+@pytest.mark.parametrize(("key", "advice"), [(None, r"key=\(type, "), (("open", None), 'field or "-"')])
+def test_a_missing_id_is_told_what_to_pass(shop, key, advice):
+    with pytest.raises(ValueError, match=advice):
+        deliver(shop.engine, key)
+
+
+def test_a_drivers_connection_is_told_a_way_that_works(shop):
+    for word, end in [("lost", "rollback"), ("a", "commit"), ("doubled", "commit")]:
+        with shop.engine.begin() as connection:
+            with pytest.raises(TypeError, match=r"connections\.Connection; .*`connection\.connection\.cursor\(\)`"):
+                first_time(connection.connection.driver_connection, source="bank", key=1)
+            if first_time(connection, source="bank", key=1):
+                connection.connection.cursor().execute("INSERT INTO words (word) VALUES (%s)", [word])
+            getattr(connection, end)()
+    assert shop.words() == "a"
 
 
 def test_only_content_that_both_deliveries_give_is_compared(shop):
