@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.database.admin import session, sql
 from tests.support.django_once.site import UNFINISHED
-from tests.support.payments.project import PAGE, empty_project, project  # noqa: F401
+from tests.support.payments.project import PAGE, REFERENCE, empty_project, project  # noqa: F401
 from tests.support.payments.servers import serving
 from tests.support.processes.waiting import SANDBOX_START_S, eventually
 from toxiproxy import DropCommitOk, End, MySQLProxy
@@ -25,7 +25,7 @@ async def check_webhook(project, post):
 
 
 async def test_the_webhook_in_django_books_a_payment_once_and_bounds_its_wait(empty_project):
-    [options] = PAGE.blocks("Copies that arrive together")
+    [options] = REFERENCE.blocks("Copies that arrive together")
     empty_project.connect("pymysql", **ast.literal_eval(options))
     await empty_project.run("-m", "django", "migrate", DJANGO_SETTINGS_MODULE="settings")
     async with serving(empty_project, "gunicorn") as post, session(empty_project.dsn) as holder:
@@ -41,7 +41,7 @@ async def test_the_webhook_in_django_books_a_payment_once_and_bounds_its_wait(em
 
 
 async def test_the_webhook_in_fastapi_books_a_payment_once(empty_project):
-    [commands] = PAGE.blocks("Set up")
+    commands, _ = PAGE.blocks("Set up")
     variable, command = re.fullmatch(r"export (\w+)=\S+\nreceiver (.*)\n", commands).groups()
     await empty_project.run(*RECEIVER, *command.split(), **{variable: empty_project.dsn.render()})
     empty_project.connect("aiomysql")

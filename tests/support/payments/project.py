@@ -10,6 +10,7 @@ from collections import Counter
 from contextlib import asynccontextmanager, suppress
 from importlib.util import find_spec
 from pathlib import Path
+from textwrap import indent
 
 import pytest
 
@@ -19,8 +20,9 @@ from tests.support.contract.pages import Page
 from tests.support.database.admin import sql
 
 PAGE = Page("first-time.md")
+REFERENCE = Page("reference/once.md")
+WITH_WORKER = "Answer at once, process once"
 EXAMPLES = (
-    "A webhook in Django",
     "A webhook in FastAPI",
     "A consumer of RabbitMQ",
     "A task under `celery worker`",
@@ -28,6 +30,13 @@ EXAMPLES = (
 )
 # A unique key would hide a doubled row.
 PAYMENTS = "CREATE TABLE payments (id INT PRIMARY KEY AUTO_INCREMENT, reference VARCHAR(64), cents INT)"
+
+
+def view_with(lines):
+    """Return the guide's Django view, with these lines in place of the transaction that sends a task."""
+    start, _ = PAGE.blocks(WITH_WORKER)[1].split("    with transaction.atomic():")
+    start = start.replace("shop.tasks import process", "shop.models import Payment")
+    return start + indent(f"{lines}\nreturn HttpResponse()\n", "    ")
 
 
 class Project:
@@ -41,8 +50,20 @@ class Project:
         shutil.copytree(Path(__file__).with_name("files"), folder)
         for heading in EXAMPLES:
             [code] = PAGE.blocks(heading)
-            with (folder / code.splitlines()[0].removeprefix("# ")).open("a") as file:
-                file.write(code)
+            self.append(code.splitlines()[0].removeprefix("# "), code)
+        self.write("shop/views.py", view_with(*PAGE.blocks("A webhook in Django")))
+
+    def write(self, name, code):
+        (self.folder / name).write_text(code)
+
+    def append(self, name, code):
+        with (self.folder / name).open("a") as file:
+            file.write(code)
+
+    def replace(self, name, old, new):
+        code = (self.folder / name).read_text()
+        assert old in code
+        self.write(name, code.replace(old, new))
 
     def connect(self, driver, isolation="READ COMMITTED", *, proxy=None, **django_options):
         """Choose how the programs that start from now on reach MySQL. `driver` is SQLAlchemy's name."""

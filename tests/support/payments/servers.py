@@ -19,7 +19,8 @@ AT_ONCE = 12
 
 
 def body_of(reference):
-    return json.dumps({"id": reference, "cents": 100}).encode()
+    of_stripe = {"type": "payment_intent.succeeded", "data": {"object": {"amount": 100}}}
+    return json.dumps({"id": reference, "cents": 100, **of_stripe}).encode()
 
 
 def _gunicorn(project, fd, workers):
@@ -34,11 +35,11 @@ def _uvicorn(project, fd, workers):
 
 
 @asynccontextmanager
-async def serving(project, server, workers=1):
+async def serving(project, server, workers=1, path="webhook"):
     """Yield a function that posts one webhook, and returns the answer's status, or None without an answer."""
     start = {"gunicorn": _gunicorn, "uvicorn": _uvicorn}[server]
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        url = f"http://127.0.0.1:{listener.getsockname()[1]}/webhook"
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}/{path}"
         # Without idle connections, only a kill can leave a request without an answer.
         limits = httpx.Limits(max_keepalive_connections=0)
         async with (

@@ -1,0 +1,3 @@
+from django.dispatch import Signal
+
+valid_ipn_received = Signal()
