@@ -31,6 +31,7 @@ from receiver.consume.run import consume, resolve_subscription
 from receiver.django.config import from_running_django
 from receiver.django.missing_app import warn_of_missing_app
 from receiver.settings import SETTINGS_ERRORS, settings_from_arguments, warn_of_weak_tls
+from receiver.setup.patches import check_patches
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -117,6 +118,7 @@ class Receiver:
         enable_loggers()  # by default, the program's `dictConfig` disables all loggers that exist before it
         warn_of_weak_tls(self._settings.dsn)
         warn_of_missing_app(self._settings.handler, self._settings.dsn, self._settings.mistakes)
+        check_patches()
         warn_of_ignored_settings(self._settings.handler)
         self._shutdown, self._monitor, self._is_outcome_unreported = Shutdown(), None, True
         started: asyncio.Future[Monitor] = asyncio.get_running_loop().create_future()

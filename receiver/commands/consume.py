@@ -20,6 +20,7 @@ from receiver.commands.waiting import wait_for_services
 from receiver.consume.run import DRAIN_S, consume, resolve_subscription
 from receiver.django.missing_app import warn_of_missing_app
 from receiver.settings import load_consume_settings, warn_of_weak_tls
+from receiver.setup.patches import check_patches
 
 if TYPE_CHECKING:
     from orbit.runtime.monitor import Address
@@ -48,6 +49,7 @@ def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page:
     collect_less_often()
     warn_of_weak_tls(settings.dsn)
     warn_of_missing_app(settings.handler, settings.dsn, settings.mistakes)
+    check_patches()
 
     async def find_subscription() -> None:
         nonlocal settings

@@ -64,6 +64,7 @@ from receiver.encryption.keys import encrypts_all
 from receiver.handler.call import HANDLER_VARIABLE
 from receiver.outbox.revoked import RevocationReader
 from receiver.settings import load_consume_settings, warn_of_weak_tls
+from receiver.setup.patches import check_patches
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
@@ -150,6 +151,7 @@ def work(
     collect_less_often()  # tunes the garbage collector, now that everything is imported
     warn_of_weak_tls(settings.dsn)
     warn_of_missing_app(settings.handler, settings.dsn, settings.mistakes)
+    check_patches()
     warn_of_ignored_settings(app)
     if reason := describe_ambiguous_retention(os.environ, settings.retention):
         _log.warning("retention may not be as meant", reason=reason)

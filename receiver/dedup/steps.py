@@ -39,7 +39,7 @@ _NEEDS_SOURCE: Final = (
     "first_time needs source and key here, because only a task under `receiver work` has a history of its own; under"
     ' `celery worker` or in a view, write first_time(source="...", key=...) with an id of your own'
 )
-_GIVE_KEYS: Final = "give each transaction its own, as in first_time(key=...)"
+_GIVE_KEYS: Final = "use first_time(key=...), with the same key for alternatives, and different ones for separate work"
 
 
 class Step:

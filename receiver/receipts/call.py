@@ -35,7 +35,7 @@ from functools import lru_cache, partial
 from logging import getLogger
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit.sdk.runner.current import CancelledOnRequest, Interruption, Stopped
+from orbit.sdk.runner.current import CancelledOnRequest, Interruption, Stopped, reraising_interruption
 from orbit.sdk.runner.transactions import AttemptEnded
 from orbit.sdk.usercode.functions import called, close, is_awaitable
 from receiver.handler.encryption_scope import has_decrypted
@@ -298,6 +298,7 @@ class OnceCall:
         # `session_id` only serves to kill the MySQL session of an uncommitted receipt, so any value will do here.
         return receipts.Receipt(attempt_id=self._run.context.attempt_id, session_id=0, value=stored.text)
 
+    @reraising_interruption()
     def _serialize(self, value: object) -> values.Stored:
         """Return the stored form of the function's value. Raises RuntimeError if it has none."""
         try:
@@ -405,6 +406,7 @@ class OnceCall:
         errno = self._transaction.errno_of(error)
         return errno is not None and (errno in {_LOCK_WAIT_TIMEOUT, _DEADLOCK} or self._transaction.is_outage(error))
 
+    @reraising_interruption()
     def _skip_call(self, stored_value: str) -> Any:
         """Return the value that an earlier attempt has stored, after checking that it belongs to the same call."""
         # Nothing is committed here. But an attempt that must stop may not go on to the code after this step either.
@@ -427,7 +429,8 @@ class OnceCall:
     def _reused_key_error(self) -> RuntimeError:
         if not self._key or self._key.startswith(SEPARATE_KEY_PREFIX):
             return self._usage_error(
-                "is this task's second call without a key; give each its own: once(function, key=...)"
+                "is this task's second call without a key; give it one: once(function, key=...). The first has"
+                " committed, and a retry would repeat it under a new key"
             )
         return self._usage_error(
             f"got {describe_key(self._key)}, which this task has already used; each call needs its own"

@@ -14,7 +14,7 @@ from logging import getLogger
 from threading import Event
 from typing import Any, Final
 
-from sqlalchemy import Connection, Engine, TableClause, Update, inspect
+from sqlalchemy import Connection, Engine, TableClause, inspect
 from sqlalchemy.exc import InvalidRequestError, UnboundExecutionError
 
 _SAMPLE_WRITE: Final = TableClause("receiver_receipts").update()
@@ -31,7 +31,7 @@ class AmbiguousBind(TypeError):
 def bind_of(session: Any) -> Engine | Connection:
     """Return the session's default engine, or else its only one. Raises AmbiguousBind."""
     try:
-        bind = _bind_for_write(session, _SAMPLE_WRITE)
+        bind = bind_for_write(session, _SAMPLE_WRITE)
     except UnboundExecutionError:
         binds = _declared_binds(session)
         if len(set(binds.values())) != 1:
@@ -42,7 +42,7 @@ def bind_of(session: Any) -> Engine | Connection:
     return bind
 
 
-def _bind_for_write(session: Any, statement: Update, mapper: object = None) -> Engine | Connection:
+def bind_for_write(session: Any, statement: object, mapper: object = None) -> Engine | Connection:
     """Return the engine that the session would choose during a flush. Many only recognise a write by `_flushing`."""
     was_flushing, session._flushing = session._flushing, True  # noqa: SLF001 - SQLAlchemy's recipe reads it
     try:
@@ -66,7 +66,7 @@ def warn_of_other_binds(session: Any, engine: Engine) -> None:
     for mapper, table in chain(_bound_elsewhere(session, engine), _flask_tables(session)):
         # The application's own `get_bind` can overrule a bind for writes, and can raise anything.
         with suppress(Exception):
-            if _bind_for_write(session, table.update(), mapper).engine is not engine:
+            if bind_for_write(session, table.update(), mapper).engine is not engine:
                 _warn(mapper, table)
                 return
 

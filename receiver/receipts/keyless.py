@@ -144,11 +144,10 @@ class KeylessCalls:
 
     def _stop_for_review(self, function: str, committed: str) -> BaseException:
         _standard_log.error(
-            "once: %s has no key=, and %s has committed without one in an earlier attempt, so the task needs a review."
-            " If they are alternatives, resolve it as succeeded. If they are separate work, give the former a key=,"
-            " deploy, and retry the task",
-            function,
-            committed,
+            "once: %(function)s has no key=, and %(committed)s has committed without one in an earlier attempt, so the"
+            " task needs a review. If %(committed)s did the task's work, resolve it as succeeded. Otherwise, let the"
+            " other open tasks that have run %(function)s finish, give only that function a key=, deploy, and retry",
+            {"function": function, "committed": committed},
         )
         place = f"{short_name(function)} after {short_name(committed)}, both without key=,"
         return self._run.attempt.record_stop(type("AmbiguousCall", (NeedsReview,), {"place": place}))
@@ -158,7 +157,8 @@ def describe_two_functions(first: str, second: str) -> str:
     """Return the warning for a task that calls two functions without keys."""
     return (
         f"once: this task calls {first} and {second} without keys, so a crash or a retry can stop it for a review;"
-        " give alternatives the same key=, and separate work different ones"
+        " give alternatives the same key=, and separate work different ones. Let open tasks finish before that"
+        " deploy, because a new key runs its function again"
     )
 
 

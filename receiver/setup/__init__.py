@@ -9,6 +9,7 @@ startup        checks the server's settings and the tables
 probe          tests that the database can store and commit events
 admission      repeats the checks whose answers can change while a receiver runs
 connections    warns if the account's connection limit is too low
+patches        warns if a library lacks what one of our patches replaces
 advice         says how to fix each problem (no I/O)
 spelling       recognises misspelt settings and options (no I/O)
 """

@@ -1,7 +1,10 @@
 """Tasks with `once` that were written for a release leave each row once, or wait for an operator who can get on."""
 
+import json
+
 import pytest
 
+from receiver.observe.tasks.causes import explain_cause
 from tests.compat.embedded import EmbeddedShop
 from tests.compat.releases import FIRST_WITH_MESSAGES, FIRST_WITH_ONCE, PROGRAMS, TODAY
 
@@ -39,7 +42,9 @@ def test_only_the_alternatives_need_an_operator(mysql, tmp_path):
         shop.wait_for(STATES, (("FAILURE", 1), ("SUCCESS", 3)))
         ((name, task_id),) = shop.sql(REVIEWS)
         assert name == "wallet"
-        assert "add_to_wallet after open_wallet, both without key=" in shop.run(TODAY, "orbit", "task", "show", task_id)
+        cause = json.loads(shop.run(TODAY, "orbit", "task", "show", task_id, "--json"))["cause"]
+        assert "add_to_wallet after open_wallet, both without key=" in cause
+        assert "If open_wallet did" in explain_cause(cause)
         resolve(shop, task_id)
         shop.wait_for(STATES, (("SUCCESS", 4),))
     assert shop.runs() == [row for rows in ROWS.values() for row in rows]

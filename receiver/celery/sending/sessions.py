@@ -10,12 +10,13 @@ set, the task goes into the current database, with a warning if that is not the 
 
 from __future__ import annotations
 
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import Connection, func, null
 from sqlalchemy.exc import IntegrityError
+from sqlalchemy.orm import Session
 
 from orbit.mysql.dsn import DSN
 from orbit.runtime.settings import Environment, SettingsError
@@ -24,12 +25,12 @@ from receiver.config.names import DSN_VARIABLE
 from receiver.handler.current import CURRENT_CALL
 from receiver.outbox import tenants
 from receiver.outbox.statement import build_companion_statement, build_insert, excuse_newest_statement
+from receiver.receipts.default_bind import bind_for_write
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from sqlalchemy import Engine
-    from sqlalchemy.orm import Session
 
     from receiver.records.outbox.inserts import CompanionWrite
 
@@ -83,13 +84,27 @@ class _ConnectionExecutor:
         self._session, self._connections, self._stack = session, connections, stack
 
     def execute(self, statement: Any, **options: Any) -> Any:
-        bind = self._session.get_bind(clause=statement)
+        bind = bind_for_write(self._session, statement)
         connection = bind if isinstance(bind, Connection) else self._connections.get(bind)
         if connection is None or connection.closed:
             connection = self._connections[bind] = self._stack.enter_context(bind.engine.connect())
         if not connection.in_transaction():
             self._stack.enter_context(connection.begin())
         return connection.execute(statement, **options)
+
+
+def _execute(session: Any, statement: Any, **options: Any) -> Any:
+    """Execute a statement with the session's flushes. A routing session would take ours for a read."""
+    if isinstance(session, Session) and (primary := _bind_only_for_flushes(session, statement)) is not None:
+        session = session.connection(bind_arguments={"bind": primary})
+    return session.execute(statement, **options)
+
+
+def _bind_only_for_flushes(session: Session, statement: Any) -> Engine | Connection | None:
+    with suppress(Exception):  # a sharded session, or a listener, only chooses the engine during `execute`
+        if (bind := bind_for_write(session, statement)) is not session.get_bind(clause=statement):
+            return bind
+    return None
 
 
 def _write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> Any:
@@ -102,26 +117,26 @@ def _write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionW
     database = None if uses_current_database else _configured_database(needed=bool(shared))
     for sql, values in before:
         text = tenants.qualify_tables(sql, database) if shared and database else sql
-        session.execute(build_companion_statement((text, values)))
+        _execute(session, build_companion_statement((text, values)))
     if row is None:
         return None
     insert = build_insert(row)
     if database is None:
-        return session.execute(insert)
+        return _execute(session, insert)
     if shared:
         # This option makes SQLAlchemy put the database's name before the table's.
-        return session.execute(insert, execution_options={"schema_translate_map": {None: database}})
+        return _execute(session, insert, execution_options={"schema_translate_map": {None: database}})
     # The application has not said which outbox it wants, so it must be warned if this is not the workers' database. To
     # save a query in the usual case, the INSERT itself tests that: in any other database, it gives NULL to the column
     # `handler` (the task's name), which MySQL refuses. Only then does the plain INSERT follow, with the warning.
     handler_or_null = func.IF(func.lower(func.database()) == func.lower(database), row["handler"], null())
     try:
-        return session.execute(insert.values(handler=handler_or_null))
+        return _execute(session, insert.values(handler=handler_or_null))
     except IntegrityError as error:
         if error.orig is None or not tenants.is_wrong_database_error(error.orig):
             raise
-    result = session.execute(insert)
-    tenants.warn_once(session.execute(build_companion_statement(("SELECT DATABASE()", {}))).scalar(), database)
+    result = _execute(session, insert)
+    tenants.warn_once(_execute(session, build_companion_statement(("SELECT DATABASE()", {}))).scalar(), database)
     return result
 
 

@@ -13,5 +13,4 @@ receipts        tells `once` what it must know about the running task
 enums           lets a task return a value of `once` that has enums
 closure         wraps the function that a tracer calls
 task_proxy      lets a tracer run another function in the place of a task
-patches         reports each patch that misses its target
 """

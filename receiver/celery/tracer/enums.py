@@ -13,9 +13,11 @@ from celery.backends.base import DisabledBackend
 from kombu import serialization
 from kombu.exceptions import EncodeError
 
+from orbit.sdk.runner.current import reraising_interruption
 from receiver.celery.messages.values import serializer_of
 
 
+@reraising_interruption()
 def encodable(value: object, task: Any) -> object:
     """Return the task's value, with its enums replaced by their values if Celery would otherwise fail the task."""
     with suppress(RecursionError):

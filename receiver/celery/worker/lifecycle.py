@@ -55,7 +55,6 @@ from receiver.celery.control.node import ControlNode
 from receiver.celery.messages import encrypted
 from receiver.celery.messages.conversion import is_exactly_once
 from receiver.celery.sending import transactional
-from receiver.celery.tracer.patches import check_patches
 from receiver.celery.tracer.run import TracedRun, parse_time_limit
 from receiver.celery.worker import bootsteps, children, preflight, printing
 from receiver.celery.worker.tasks import registrar_for
@@ -82,7 +81,6 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
 
     def __init__(self, app: App, options: WorkOptions) -> None:
         preflight.warn_if_untested()
-        check_patches()
         self._app = app
         celery = app.celery
         if isinstance(celery.backend, RPCBackend) or celery.conf.task_protocol != 2:

@@ -32,12 +32,14 @@ _MEANINGS: Final = {
     "KEY_MISSING": _NO_KEY,
     "MESSAGE_MISSING": "A restore has lost its arguments.",
     "RESOLVED_AS_FAILED": "A person has found that it has failed.",
-    "AmbiguousCall": (
-        "An earlier attempt has committed the second of these functions, and the first has not run. If they are"
-        " alternatives, resolve it as succeeded. If they are separate work, give the first a key=, deploy, and retry."
-    ),
     "SIGKILL": "Its process was killed, usually for lack of memory.",
 }
+_AMBIGUOUS_CALL: Final = re.compile(r"AmbiguousCall at (?P<function>.+?) after (?P<committed>.+?), both without")
+_AMBIGUOUS_CALL_ADVICE: Final = (
+    "An earlier attempt has committed {committed}, and {function} has not run. If {committed} did the task's work,"
+    " resolve it as succeeded. Otherwise, let the other open tasks that have run {function} finish, give only that"
+    " function a key=, deploy, and retry."
+)
 _CRASH_CODE: Final = re.compile(r"EXIT_\d+|SIG[A-Z0-9]+|HANDLER_CRASHED")
 
 
@@ -45,5 +47,7 @@ def explain_cause(cause: str) -> str:
     """Return a sentence that explains the cause, or an empty string if the cause speaks for itself."""
     if cause.startswith(f"{KeyMissing.__name__}("):  # only our own exception of this name has a key's id after it
         return _NO_KEY
+    if call := _AMBIGUOUS_CALL.match(cause):
+        return _AMBIGUOUS_CALL_ADVICE.format_map(call.groupdict())
     code = cause.partition(" at ")[0]
     return _MEANINGS.get(code) or ("Its process has ended while it ran." if _CRASH_CODE.fullmatch(code) else "")

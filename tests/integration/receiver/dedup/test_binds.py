@@ -10,6 +10,7 @@ from sqlalchemy import Delete, Update, create_engine, event
 from sqlalchemy.orm import Session, sessionmaker
 
 from receiver import first_time, once
+from receiver.celery import joining
 from receiver.receipts import default_bind
 from tests.support.receiver.fixtures.once_sessions import Base, Word, crash_first, shop, shop_dsn, url_of  # noqa: F401
 
@@ -109,6 +110,17 @@ def test_a_key_goes_to_the_primary(shop, replica, routing_session, caplog):
     for _ in range(2):
         deliver(sessionmaker(class_=routing_session, binds={Base: replica}))
     assert (shop.words(), caplog.messages) == ("a", [])
+
+
+def test_a_task_goes_to_the_primary(shop, routing_session):
+    @shop.task()
+    def task():
+        return "done"
+
+    with routing_session() as session, joining(session):
+        result = task.delay()
+        session.commit()
+    assert shop.finish(result) == "done"
 
 
 def test_a_receipt_goes_to_the_primary(shop, routing_session):

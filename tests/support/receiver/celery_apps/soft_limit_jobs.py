@@ -68,6 +68,7 @@ CALLS = {
     "submit": lambda: other.submit(Slow()),
     "statement": lambda: other.statement(Slow()),
     "outbox": lambda: outbox.task("other", Slow(), key="key"),
+    "value": lambda: call_once(lambda session: Slow()),
     "pool": lambda: call_once(expires_in="reset"),
     "handled in once": lambda: call_once(handle_the_limit),
     "handled beside": lambda: asyncio.run(handle_beside_a_call()),

@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import pytest
 from structlog.testing import capture_logs
 
-from receiver.celery.tracer import patches
 from receiver.celery.tracer.closure import wrap_task_function
+from receiver.setup import patches
 
 pytestmark = pytest.mark.lowest
 
