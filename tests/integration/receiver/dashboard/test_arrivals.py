@@ -4,6 +4,7 @@ import json
 import shlex
 from asyncio import to_thread
 from html import unescape
+from secrets import token_urlsafe
 from urllib.parse import urlencode
 
 import pytest
@@ -75,7 +76,9 @@ async def test_an_unreadable_table_is_reported(desk):
     assert ("could not be searched" in page.text, "Nor does first_time" in page.text) == (True, False)
 
 
-async def test_a_failed_event_is_shown_whole_unless_hidden(desk):
+async def test_a_failed_event_is_shown_whole_unless_hidden(desk, monkeypatch):
+    desk.variables["RECEIVER_ENCRYPTION_KEYS"] = key = token_urlsafe(32) + "="
+    monkeypatch.setenv("RECEIVER_ENCRYPTION_KEYS", key)
     large = EVENT | {"padding": "x" * 600_000}
     await desk.send(
         retried=charge.s(EVENT),
@@ -83,16 +86,17 @@ async def test_a_failed_event_is_shown_whole_unless_hidden(desk):
         hidden=charge.s(EVENT).set(argsrepr="(...)"),
         hidden_named=charge.s(order=EVENT).set(kwargsrepr="{...}"),
         nested=echo.s(echo.s(EVENT).set(argsrepr="(...)")),
+        secret=echo.s(EVENT).set(encrypted=True),
         large=echo.s(large),
     )
     async with desk.working():
         await desk.until(**dict.fromkeys(("retried", "named", "hidden", "hidden_named"), "failed"))
-        await desk.until(large="succeeded", nested="succeeded")
+        await desk.until(large="succeeded", nested="succeeded", secret="succeeded")
     page = await search(desk, "retried")
     assert json.loads(block_after(page, "as JSON")) == [EVENT]
     assert "<img" not in page.html
     assert json.loads(block_after(await search(desk, "named"), "as JSON")) == {"order": EVENT}
-    for task_id in ("hidden", "hidden_named", "nested"):
+    for task_id in ("hidden", "hidden_named", "nested", "secret"):
         assert "as JSON" not in (await desk.open(f"task?id={task_id}&documents=on")).text
     page = await desk.open((await search(desk, "large")).link("Show its whole"))
     assert json.loads(block_after(page, "as JSON")) == [large]
