@@ -20,6 +20,7 @@ locked := $(venv)/.locked
 installed := $(venv)/.installed
 for_demo := $(venv)/.demo
 for_shop := $(venv)/.shop
+for_webhooks := $(venv)/.webhooks
 pip_install := $(venv)/bin/python -m pip --disable-pip-version-check install --quiet
 install_project := $(pip_install) --no-deps --no-build-isolation -e .
 # The commands of the environment come first, for the recipes and for what they start.
@@ -28,7 +29,7 @@ export PATH := $(CURDIR)/$(venv)/bin:$(PATH)
 # Tests start hundreds of processes. Without bytecode, each would compile the project again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv lint test-inbox test test-all test-failed compat chaos bench docs docs-serve demo demo-lost-commit demo-shop clean
+.PHONY: help venv lint test-inbox test test-all test-failed compat chaos bench docs docs-serve demo demo-lost-commit demo-shop demo-webhooks clean
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "%-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -55,11 +56,12 @@ $(locked): $(created)
 # The project itself. A change of pyproject.toml only repeats this step, which takes seconds.
 $(installed): $(locked) pyproject.toml
 	@$(install_project) >&2
-	@touch $@ $(for_demo) $(for_shop)
+	@touch $@ $(for_demo) $(for_shop) $(for_webhooks)
 
 # A demo installs only its part of the lock file, and compiles only what it imports. hatchling and editables install the project.
 $(for_shop): more_packages := fastapi
-$(for_demo) $(for_shop): $(created) pyproject.toml
+$(for_webhooks): more_packages := celery django stripe
+$(for_demo) $(for_shop) $(for_webhooks): $(created) pyproject.toml
 	@echo "installing the packages for the demo, only once" >&2
 	@$(venv)/bin/python -m tests.support.locked 'result-inbox[sandbox]' hatchling editables $(more_packages) > $@.txt
 	@$(pip_install) --no-compile --require-hashes -r $@.txt >&2
@@ -128,6 +130,9 @@ demo-lost-commit: $(for_demo) ## The same, but drop MySQL's answer to the first 
 
 demo-shop: $(for_shop) ## Run the example shop: orders, results and webhooks
 	@orbit-sandbox run -- sh examples/shop/demo.sh
+
+demo-webhooks: $(for_webhooks) ## Run the Django example: a webhook from arrival to repair
+	@orbit-sandbox run -- sh examples/webhooks/demo.sh
 
 clean: ## Remove everything that these targets created
 	@rm -rf $(venv) .cache build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
