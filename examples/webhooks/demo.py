@@ -85,6 +85,9 @@ def repair() -> None:
     retry = ["orbit", "task", "retry", "--all", "--state=FAILED", "--handler=payments.tasks.process_event"]
     subprocess.run([*MANAGE, *retry], stdout=sys.stderr, check=True)
     wait_for("evt_3", "SUCCESS")
+
+
+def print_orders() -> None:
     for order in Order.objects.annotate(count=Count("bookings"), cents=Sum("bookings__cents")).order_by("reference"):
         print(f"order={order} bookings={order.count} cents={order.cents}")
 
@@ -114,6 +117,7 @@ def main() -> None:
             wait_for_operator(url)
         else:
             repair()
+    print_orders()
 
 
 if __name__ == "__main__":
