@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import re
-import socket
-import sys
 import urllib.request
 from contextlib import contextmanager
 from html import unescape
@@ -14,9 +12,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.error import HTTPError
 from urllib.parse import urlencode, urljoin
 
-from bench.harness.agent import ROOT, START_S, AgentFailed
+from bench.harness.agent import START_S, AgentFailed
 from bench.harness.project import manage
-from orbit.sandbox.processes.child import end, spawn
+from bench.web import serving
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -26,7 +24,6 @@ if TYPE_CHECKING:
 USER: Final = "bench"
 PASSWORD: Final = "only for a benchmark"
 _DASHBOARD: Final = "admin/receiver_dashboard/tasks/"
-_APPLICATION: Final = "django.core.wsgi:get_wsgi_application()"
 
 
 class Shown(NamedTuple):
@@ -75,11 +72,5 @@ def browsing(system: Embedded) -> Iterator[tuple[Browser, str]]:
     system.environ["DJANGO_SUPERUSER_PASSWORD"] = PASSWORD
     manage(system, "createsuperuser", "--noinput", f"--username={USER}", "--email=bench@example.com")
     dsn = system.another_account()
-    environ = system.environ | {"ORBIT_RECEIVER_DSN": dsn.render()}
-    with socket.create_server(("127.0.0.1", 0)) as listener, (system.folder / "gunicorn.log").open("wb") as log:
-        command = [sys.executable, "-m", "gunicorn", "--bind=fd://0", "--no-control-socket", _APPLICATION]
-        process = spawn(command, environ=environ, folder=ROOT, stdin=listener.fileno(), stderr=log)
-        try:
-            yield Browser(f"http://127.0.0.1:{listener.getsockname()[1]}/"), dsn.user
-        finally:
-            end(process)
+    with serving(system, ORBIT_RECEIVER_DSN=dsn.render()) as url:
+        yield Browser(url), dsn.user

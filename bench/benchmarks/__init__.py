@@ -11,6 +11,7 @@ NAMES: Final = (
     "pipeline",
     "shared_rows",
     "first_time",
+    "webhook",
     "steady",
     "application",
     "once",
