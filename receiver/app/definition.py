@@ -25,7 +25,7 @@ a result event. Two kinds of result are special:
 - A Celery task's result can carry an *outcome*: the states for Celery's result backend, and the next tasks of its chain
   or chord. The same transaction writes those too; see `receiver.flows.outcome`.
 
-Every Celery message has the payload version `exactly_once.CELERY`, even if its task is not `exactly_once`.
+Every Celery message has the payload version `hand_backs.CELERY`, even if its task is not `exactly_once`.
 
 Methods that say "Not for applications" have public names only because other modules of the receiver call them. Several
 private methods are called from other modules too:
@@ -57,6 +57,7 @@ from receiver.app.task import Task
 from receiver.config.names import DEFAULT_NAME
 from receiver.encryption.keys import configured_keys
 from receiver.flows.outcome import has_outcome, parse_result, strip_outcome
+from receiver.handler import hand_backs
 from receiver.handler.encryption_scope import note_decrypted
 from receiver.handler.router import OTHER_TYPES, NoRoute, Router
 
@@ -210,7 +211,7 @@ class App(Router, WorkerRunner):
         All other tasks are in the one group None, because their `queue_name` only says which workers take them.
         """
         has_body = (capability.handler, exactly_once.versions_of(self._registry.handlers[capability])) in self._bodies
-        takes_turns = has_body or capability.payload_version == exactly_once.CELERY
+        takes_turns = has_body or capability.payload_version == hand_backs.CELERY
         return self._queue_by_capability.get(capability) if takes_turns else None
 
     @property
@@ -279,7 +280,7 @@ class App(Router, WorkerRunner):
         self._registry.add(handler)
         self._queue_by_capability[handler.capability] = queue_name
         self._declare_type(name)  # so that its results are stored even if it has no result function
-        if handler.capability.payload_version == exactly_once.CELERY:
+        if handler.capability.payload_version == hand_backs.CELERY:
             self._celery_names.add(name)
 
     def note_task(self, name: str, queue_name: str) -> None:
@@ -322,7 +323,7 @@ class App(Router, WorkerRunner):
         """
         if has_outcome(event):
             return self._function_for_outcome(event)
-        if (versions := exactly_once.handed_back_versions(event)) is None:
+        if (versions := hand_backs.handed_back_versions(event)) is None:
             is_resolved = event.state == "SUCCEEDED" and event.attempt_id is None  # by an operator, not by a worker
             resolution = self._resolution_functions.get(event.handler or "") if is_resolved else None
             return resolution or self.own_function_for(event)

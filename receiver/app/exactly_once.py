@@ -7,13 +7,6 @@ the function such as `on_success` that the receiver would otherwise call in that
 Most tasks should use `@once` instead. This option is for a short task whose writes a separate Orbit must be able to
 replay after the database is restored from a backup.
 
-The result looks like `{"$exactly_once": "<task id> <versions>", "payload": ...}`. Its first field is the *marker*,
-which says that the body has not run yet. The receiver could not tell that from the task's definition, because during a
-deploy, the worker's code and the receiver's can differ in this option.
-
-The *versions* tell the receiver which body to call. For an App's task, they are its handler version and its payload
-version. For a Celery task, they are one of the tags in CELERY_BODIES.
-
 An *App* is our own registry of tasks, for use without Celery. A *handler* (`RegisteredHandler`) here is a task's
 function as a worker registers it with Orbit, and not the function for its result. Its `capability` has the task's name
 (in the field `handler`) and the two versions.
@@ -28,7 +21,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from orbit.protocol.celery import HANDED_BACK, WITH_END
 from orbit.protocol.encrypted import key_id_in
 from orbit.protocol.json.decoding import Decoder
 from orbit.protocol.limits import Limits
@@ -38,6 +30,7 @@ from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app import encrypted
 from receiver.handler.encryption_scope import note_decrypted
 from receiver.handler.function import UserFunction
+from receiver.handler.hand_backs import MARKER_KEY, handed_back_payload
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -59,28 +52,7 @@ USE_ONCE_ADVICE: Final = (
 """The advice for a body that is too slow for the receiver's transaction. Unless the queue is paused for that deploy,
 one task could commit twice: once on a worker with the new code, and once through one with the old code."""
 
-CELERY: Final = "celery"
-"""The payload version of every Celery message. It is also the usual tag in the marker when one is handed back."""
-CELERY_WITH_END: Final = "celery-body"
-"""The tag if the task's *end* must commit together with its body: its state for Celery's result backend, and the next
-tasks of its chain or chord. A receiver of release 0.6.0 cannot do that. It does not know this tag, and so refuses the
-result."""
-CELERY_ENCRYPTED: Final = "celery-encrypted"
-"""The tag for an encrypted message. It means the same as CELERY, but a receiver of 0.6.0 refuses it too."""
-CELERY_BODIES: Final = (CELERY, CELERY_WITH_END, CELERY_ENCRYPTED)
-
-MARKER_KEY: Final = "$exactly_once"
-"""Canonical JSON has sorted keys, and this one sorts before `payload`, so the text of a result begins with it. Stored
-results have this name, so it may never change."""
 _LIMITS: Final = Limits()
-
-
-class _HandedBack(msgspec.Struct):
-    payload: msgspec.Raw
-    quiet: bool = False
-
-
-_decode_handed_back: Final = msgspec.json.Decoder(_HandedBack).decode
 
 
 def hand_back(task_id: str, versions: str, payload: object, *, quiet: bool = False) -> dict[str, object]:
@@ -94,48 +66,9 @@ def hand_back(task_id: str, versions: str, payload: object, *, quiet: bool = Fal
     return marked if quiet and _fits_in_result(marked) else result
 
 
-def is_handed_back(task_id: str, result: str) -> bool:
-    """Whether this task's result, as canonical JSON, begins with the marker."""
-    return result.startswith(_result_prefix(task_id))
-
-
-def awaits_body(task_id: str, result: str | None) -> bool:
-    """Whether the receiver must call a body for this result.
-
-    The marker alone does not tell that. An ordinary Celery task, which has run in the worker, uses it too, to send its
-    outcome to the result backend. Its marker has the tag `celery-end` (`WITH_END`), and no body is left to run.
-    """
-    if result is None or not is_handed_back(task_id, result):
-        return False
-    # HANDED_BACK is the text with which such a result begins, up to the task's id.
-    return not result.startswith(HANDED_BACK + task_id + WITH_END)
-
-
-def _result_prefix(task_id: str) -> str:
-    return f'{{"{MARKER_KEY}":"{task_id} '
-
-
 def is_hand_back_value(task_id: str, value: object) -> bool:
     """Whether a worker is about to hand the payload back with this value, which is not yet JSON."""
     return isinstance(value, dict) and str(value.get(MARKER_KEY)).startswith(task_id)
-
-
-def handed_back_versions(event: Event) -> str | None:
-    """Return the versions of the task if its worker has handed the payload back, and otherwise None."""
-    prefix = _result_prefix(event.task_id)
-    if event.result is None or not event.result.startswith(prefix):
-        return None
-    return event.result[len(prefix) : event.result.index('"', len(prefix))]
-
-
-def handed_back_payload(event: Event) -> bytes:
-    """Return the JSON of the payload that was handed back."""
-    return bytes(_decode_handed_back(event.result or "").payload)
-
-
-def can_skip_announcement(event: Event) -> bool:
-    """Whether the worker has set `quiet` in `hand_back`, so that the body's success needs no announcement."""
-    return _decode_handed_back(event.result or "").quiet
 
 
 def check_payload_fits(name: str, versions: str, payload: object) -> None:

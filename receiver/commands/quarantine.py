@@ -64,14 +64,14 @@ from receiver.consume.run import UNAVAILABLE_STATUSES
 from receiver.inbox.outcome import EventRefused, HandlerFailed, Undecided
 from receiver.inbox.store import Store
 from receiver.observe.backlog import delivery_cause
-from receiver.quarantine import resubmission
 from receiver.quarantine.refusal import differing_members, explain_refusal
 from receiver.quarantine.retry import retry_event
 from receiver.quarantine.rows import Quarantine
 from receiver.records.access import if_migrated
 from receiver.records.body import BodyState, classify_body
 from receiver.records.quarantine import QuarantineState
-from receiver.repair import results
+from receiver.repair import resubmission, results
+from receiver.repair.discards import discard_events
 from receiver.restore.deliveries import fetch_events, list_deliveries_in_state, list_tried_deliveries
 from receiver.settings import load_consume_settings, load_settings
 from receiver.setup.binding import check_binding
@@ -245,7 +245,7 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
     async with Lane(settings.dsn, name="receiver-quarantine") as lane:
         await check_essentials(lane)
         quarantine = Quarantine(lane, **settings.scope)
-        await quarantine.discard(*delivery_ids)  # first, so that it takes effect even if Orbit fails
+        await discard_events(quarantine, *delivery_ids)  # first, so that it takes effect even if Orbit fails
         # `known_ids` collects the deliveries to discard in Orbit: first the given ones that have a row, and then the
         # failed ones that Orbit finds. A given id that neither of them knows is reported as an error at the end.
         known_ids = set(await quarantine.read_states(delivery_ids))
@@ -355,7 +355,7 @@ async def _discard_failed_deliveries(
         if delivery.delivery_id in delivery_ids or (cause is not None and delivery_cause(delivery, discarded) == cause)
     }
     await results.add_missing_rows(client, subscription_id, quarantine, chosen.values())
-    await quarantine.discard(*chosen)
+    await discard_events(quarantine, *chosen)
     return list(chosen)
 
 

@@ -32,9 +32,10 @@ from orbit.runtime.task_logs import escaped, id_label
 from orbit.sdk import RetryLater, Unavailable
 from orbit.sdk.events.handling import NeverAtOnce
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
-from receiver.app.exactly_once import CELERY_BODIES, USE_ONCE_ADVICE, awaits_body, handed_back_versions
+from receiver.app.exactly_once import USE_ONCE_ADVICE
 from receiver.django.installed import DJANGO_TASK_HANDLER
 from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
+from receiver.handler.hand_backs import CELERY_BODIES, awaits_body, handed_back_versions
 from receiver.inbox.attempts import GivingUp, Retrying
 from receiver.inbox.decision import Acknowledge, Pause, Release, retry_delay
 from receiver.inbox.outcome import (

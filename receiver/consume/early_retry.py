@@ -53,6 +53,7 @@ from receiver.quarantine.retry import RETRY_TIMEOUT_S, retry_in_queue
 from receiver.records.access import if_migrated
 from receiver.records.quarantine import MAX_EVENTS
 from receiver.repair import results
+from receiver.repair.discards import discard_events
 from receiver.restore.deliveries import discarded_in_orbit, fetch_events
 from receiver.setup.binding import none_if_unsupported
 
@@ -203,8 +204,8 @@ class EarlyRetry:
                 # If a delivery was discarded in Orbit, mark its entry in the quarantine as discarded too, because not
                 # every reader of the quarantine asks Orbit.
                 if open_ids:
-                    await self._quarantine.discard(
-                        *await discarded_in_orbit(self._client, self._subscription_id, open_ids)
+                    await discard_events(
+                        self._quarantine, *await discarded_in_orbit(self._client, self._subscription_id, open_ids)
                     )
             except (OrbitError, DatabaseError) as error:
                 if isinstance(error, OrbitError) and not error.temporary:  # other log lines report an outage

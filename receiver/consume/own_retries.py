@@ -28,6 +28,7 @@ from receiver.inbox.decision import retry_delay
 from receiver.inbox.outcome import HandlerFailed, Outcome
 from receiver.observe.backlog import DISCARDED
 from receiver.quarantine.refusal import GIVEN_UP_SUFFIX, RefusedEvent
+from receiver.repair.discards import give_up
 
 if TYPE_CHECKING:
     from orbit.sdk import Delivery, OrbitClient
@@ -79,7 +80,7 @@ class OwnRetries:
             await self._quarantine.keep(refused, even_if_full=True)
             # This marks the quarantine's new entry as discarded, and sends an internal task that runs Celery's failure
             # hooks. `decision.end` is the serialised exception for that task.
-            await self._quarantine.give_up(delivery.delivery_id, event, decision.end)
+            await give_up(self._quarantine, delivery.delivery_id, event, decision.end)
         except DatabaseError as problem:
             # Nothing may be discarded without that record, so the delivery comes again like any that has failed.
             _log.warning("failure of a task not recorded", **log_fields, reason=str(problem))

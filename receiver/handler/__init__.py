@@ -6,6 +6,7 @@ handler. Below, a *call* is one run of the handler.
 
 call               loads the handler, makes one call in an asyncio task, and turns its errors into HandlerFailed
 router             a handler that has a function for each type of task
+hand_backs         reads the result with which an `exactly_once` task asks for its body
 function           checks that a function can be a handler, and whether it is async
 adapters           converts a framework's object, such as a Celery app, into a handler
 running            runs the function on the event loop or in a thread

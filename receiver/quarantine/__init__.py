@@ -6,8 +6,6 @@ refusal         what is kept about a refused event (no I/O)
 rows            adds, lists, reads and discards entries, and records requests for a retry
 keeper          writes refused events in the background of a running receiver
 retry           applies a quarantined event again, as if it had just arrived
-resubmission    replaces the waiting body of an `exactly_once` task with an ordinary task
-notice          builds the task that reports a discard to Celery (no I/O)
 
 Nothing here decides whether a delivery is acknowledged. A refused event stays refused, whether or not it could be
 written to the quarantine.

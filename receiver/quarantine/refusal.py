@@ -26,7 +26,7 @@ import msgspec
 from orbit.protocol.encrypted import ENCRYPTED
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_id, parse_key
-from receiver.app.exactly_once import CELERY_BODIES, handed_back_payload, handed_back_versions
+from receiver.handler.hand_backs import CELERY_BODIES, handed_back_payload, handed_back_versions
 from receiver.inbox.outcome import EventConflict, HandlerFailed, Outcome
 
 if TYPE_CHECKING:

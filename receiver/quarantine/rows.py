@@ -8,15 +8,10 @@ that the account may not use.
 
 A retry goes through these methods: `request_retry` marks the entry, a worker finds it with `requested_retries`, and
 claims it with `take_request`. The request ends with `end_request`, or with `keep` if the event is refused again.
-
-An event is a task's result, and a *delivery* is Orbit's record of sending it to this receiver. The *body* of an
-`exactly_once` task is its function, which runs in the transaction that stores the event. So if that event is discarded,
-the body never runs, and Celery must be told that the task has failed.
 """
 
 from __future__ import annotations
 
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -24,18 +19,15 @@ import msgspec
 
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
-from receiver.app import exactly_once
-from receiver.flows import repairs
+from receiver.handler import hand_backs
 from receiver.inbox.outcome import Outcome
-from receiver.outbox.poll_timer import note_write
-from receiver.quarantine.notice import failure_notice_row, notice_insert_statement
 from receiver.quarantine.refusal import GIVEN_UP_SUFFIX, delivery_cause, read_identifiers, split_detail
 from receiver.records import quarantine, view_sql
-from receiver.records.access import LONG_AGO, RowReader, if_migrated, keyset_pages
+from receiver.records.access import LONG_AGO, RowReader, keyset_pages
 from receiver.records.quarantine import MAX_EVENTS, QuarantineState
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
     from datetime import datetime
 
     from orbit.mysql.lane import Lane
@@ -46,7 +38,7 @@ if TYPE_CHECKING:
 
 CALL_S: Final = 5.0
 
-_BODY_MARK: Final = f'"{exactly_once.MARKER_KEY}":'
+_BODY_MARK: Final = f'"{hand_backs.MARKER_KEY}":'
 """A text that occurs in the result event of each `exactly_once` task. Other events can have it too."""
 
 
@@ -106,7 +98,7 @@ class Quarantine:
     """
 
     def __init__(self, lane: Lane | LanePool, *, consumer_name: str, queue_id: str) -> None:
-        self._lane = lane
+        self.lane, self.queue_id = lane, queue_id
         self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
         self._rows = RowReader(lane, self._scope, CALL_S)
         self._fetch = self._rows.fetch
@@ -143,7 +135,7 @@ class Quarantine:
             ids = {"event_id": refused.event_id, "task_id": refused.task_id}
             await tx.execute(quarantine.ADD, {**row_key, **refusal_columns, **ids, "event": refused.text})
 
-        await self._lane.run(work, budget_s=CALL_S)
+        await self.lane.run(work, budget_s=CALL_S)
 
     async def _find_conflicting_event(self, tx: Transaction, refused: RefusedEvent) -> tuple[str | None, str | None]:
         """Return the id and the digest of the stored event with which the refused one conflicts, or None for both."""
@@ -209,7 +201,7 @@ class Quarantine:
 
     async def read_abridged_events(self, delivery_ids: Sequence[str]) -> dict[str, str]:
         """Map these deliveries to the texts of their events. A large event lacks its result or its arguments."""
-        rows = await self._fetch(quarantine.OUTLINES, ids=list(delivery_ids), mark=exactly_once.MARKER_KEY)
+        rows = await self._fetch(quarantine.OUTLINES, ids=list(delivery_ids), mark=hand_backs.MARKER_KEY)
         return {delivery_id: event.decode(errors="replace") for delivery_id, event in rows}
 
     async def read(self, delivery_id: str) -> tuple[QuarantineEntry, str] | None:
@@ -229,55 +221,23 @@ class Quarantine:
 
     async def open_delivery_ids(self, *, budget_s: float = CALL_S) -> set[str]:
         """Return the deliveries whose events wait for an operator."""
-        rows = await RowReader(self._lane, self._scope, budget_s).fetch(quarantine.OPEN_IDS)
+        rows = await RowReader(self.lane, self._scope, budget_s).fetch(quarantine.OPEN_IDS)
         return {quarantine.QuarantinedIds(*row).delivery_id for row in rows}
 
-    async def discard(self, *delivery_ids: str) -> None:
-        """Mark events as not needed, and withdraw their retry requests.
-
-        If an event is for the body of a Celery task, also report the failure of that task to Celery.
-        """
-        if not delivery_ids:
-            return
-        # First discard the open events that may be for a body, because each may need a report to Celery. An event that
-        # cannot be parsed gets no report, and is discarded with all the others by DISCARD below.
+    async def open_hand_backs(self, delivery_ids: Collection[str]) -> AsyncIterator[tuple[str, Event]]:
+        """Yield those open entries that may be hand-backs, with their events, unless these cannot be parsed."""
         for (delivery_id,) in await self._fetch(quarantine.OPEN_WITH_MARKER, ids=list(delivery_ids), mark=_BODY_MARK):
             if (entry_and_text := await self.read(delivery_id)) is not None:  # one by one, because events can be large
                 _, text = entry_and_text
-                with suppress(InvalidJSON, InvalidValue):
-                    await self.give_up(delivery_id, Event.parse(text.encode()))
-        await self._execute(quarantine.DISCARD, ids=list(delivery_ids))
-        # Other tasks may wait for these results, and must learn that they were discarded.
-        for row in await self._fetch(quarantine.UNSTORED, ids=list(delivery_ids)):
-            entry = _entry_from_row(row)
-            if entry.key and entry.task_id:
-                await self._notify_waiting_tasks(entry.key, entry.task_id)
+                try:
+                    event = Event.parse(text.encode())
+                except (InvalidJSON, InvalidValue):
+                    continue
+                yield delivery_id, event
 
-    async def _notify_waiting_tasks(self, key: str, task_id: str) -> None:
-        """Mark the task's result as discarded, and have the tasks that wait for its key checked soon.
-
-        Each of the two has its own transaction, because the database or the account may lack its tables.
-        """
-        queue_id = self._scope["queue_id"]
-        mark = partial(repairs.note_discarded_result, key=key, task_id=task_id, queue_id=queue_id)
-        await if_migrated(self._lane.run(mark, budget_s=CALL_S))
-        await if_migrated(self._lane.run(partial(repairs.make_checks_due, key=key, queue_id=queue_id), budget_s=CALL_S))
-
-    async def give_up(self, delivery_id: str, event: Event, outcome: Mapping[str, object] | None = None) -> None:
-        """Discard an event. In the same transaction, write the task that reports this to Celery, if it needs one.
-
-        `outcome` describes the exception of a body that has failed for the last time. It is None for an operator's
-        discard.
-        """
-        notice = failure_notice_row(event, outcome)
-
-        async def work(tx: Transaction) -> None:
-            await tx.execute(quarantine.DISCARD, {**self._scope, "ids": [delivery_id]})
-            if notice is not None:
-                await tx.execute(notice_insert_statement(notice), notice)
-
-        await self._lane.run(work, budget_s=CALL_S)
-        note_write()  # wakes this process's relay, which submits the outbox's tasks to Orbit
+    async def mark_discarded(self, tx: Transaction, delivery_ids: Collection[str]) -> None:
+        """Mark events as not needed, and withdraw their retry requests. `repair.discards` also tells who waits."""
+        await tx.execute(quarantine.DISCARD, {**self._scope, "ids": list(delivery_ids)})
 
     async def request_retry(self, delivery_ids: Collection[str]) -> None:
         """Ask the workers to try these events once more. Repeating a pending request adds no further try."""
@@ -305,7 +265,7 @@ class Quarantine:
             await check(tx)
             return bool(taken.rowcount)
 
-        return await self._lane.run(work, budget_s=CALL_S)
+        return await self.lane.run(work, budget_s=CALL_S)
 
     async def end_request(self, delivery_id: str) -> None:
         """Record that a request is carried out. After a refusal, `keep` does that."""
@@ -319,7 +279,7 @@ class Quarantine:
         await self._execute(quarantine.SET_DIGEST, delivery_id=delivery_id, event_sha256=sha256)
 
     async def _execute(self, statement: Statement, **parameters: str | list[str]) -> None:
-        await self._lane.run(lambda tx: tx.execute(statement, {**self._scope, **parameters}), budget_s=CALL_S)
+        await self.lane.run(lambda tx: tx.execute(statement, {**self._scope, **parameters}), budget_s=CALL_S)
 
 
 def _entry_from_row(row: Sequence[Any]) -> QuarantineEntry:

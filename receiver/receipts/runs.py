@@ -38,9 +38,9 @@ from orbit.protocol.json import strict
 from orbit.runtime.settings import Environment
 from orbit.sdk.runner.current import ATTEMPT, RUNNING, CancelledOnRequest, GaveWay, Stopped
 from orbit.sdk.runner.handlers import StopReason, WorkerInterrupted
-from receiver.app.exactly_once import CELERY
 from receiver.config.names import DSN_VARIABLE
 from receiver.django.installed import is_django_app_configured
+from receiver.handler.hand_backs import CELERY
 from receiver.handler.origin import ORIGIN
 from receiver.receipts.content import Conflict, differs
 from receiver.receipts.receipt_cache import ReceiptCache

@@ -35,6 +35,7 @@ from receiver.inbox.cause import read_cause
 from receiver.inbox.outcome import Outcome
 from receiver.quarantine.refusal import QUARANTINED_OUTCOMES, RefusedEvent
 from receiver.records.quarantine import QuarantineState
+from receiver.repair.discards import discard_events
 from receiver.restore.deliveries import MAX_IDS_PER_REQUEST, fetch_events
 
 if TYPE_CHECKING:
@@ -77,7 +78,7 @@ async def retry_results(
     # Discarding an entry withdraws its request, but an entry that is already discarded can get one. If a delivery is
     # discarded in Orbit, a running receiver soon discards its open entry too. So do that now, before the request.
     open_entries = _entry_ids_in(QuarantineState.OPEN, states)
-    await quarantine.discard(*(_delivery_ids_in(DeliveryState.DISCARDED, failed) & open_entries))
+    await discard_events(quarantine, *(_delivery_ids_in(DeliveryState.DISCARDED, failed) & open_entries))
     acknowledged_without_entry = _delivery_ids_in(DeliveryState.ACKED, deliveries) - states.keys()
     stored = _entry_ids_in(QuarantineState.STORED, states) | acknowledged_without_entry
     requested = states.keys() - stored - due - counting_down
@@ -98,7 +99,7 @@ async def discard_results(
     deliveries = await find_deliveries(client, subscription_id, delivery_ids)
     tried = [delivery for delivery in deliveries if _has_failed(delivery) or _is_counting_down(delivery)]
     await add_missing_rows(client, subscription_id, quarantine, tried)
-    await quarantine.discard(*delivery_ids)
+    await discard_events(quarantine, *delivery_ids)
     not_discarded_in_orbit = {delivery.delivery_id for delivery in tried} - _delivery_ids_in(
         DeliveryState.DISCARDED, tried
     )

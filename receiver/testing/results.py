@@ -24,10 +24,10 @@ from orbit.protocol.json.values import new_id
 from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.usercode.results import Unfit, payload_of
 from receiver.app.encrypted import decrypt_payload
-from receiver.app.exactly_once import CELERY
 from receiver.django.config import get_test_dsn, get_test_dsn_async, query_test_database
 from receiver.encryption.messages import decrypt_message
 from receiver.handler.call import Handler
+from receiver.handler.hand_backs import CELERY
 from receiver.inbox.outcome import HandlerFailed, Outcome
 from receiver.inbox.store import STORE_TIMEOUT_S, Store
 from receiver.outbox.request import decode_request

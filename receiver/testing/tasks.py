@@ -45,11 +45,11 @@ from receiver.inbox.attempts import ATTEMPTS, GivingUp, Retrying
 from receiver.inbox.store import STORE_TIMEOUT_S
 from receiver.outbox.request import decode_request
 from receiver.outbox.revoked import RevocationReader
-from receiver.quarantine.notice import failure_notice_row, notice_insert_statement
 from receiver.records.access import RowReader, sql
 from receiver.records.outbox.transitions import MARK_SUBMITTED
 from receiver.records.revocations.rows import REVOKED
 from receiver.records.testing import WAITING, WITH_AFTER
+from receiver.repair.notice import failure_notice_row, notice_insert_statement
 from receiver.testing.results import QUEUE_ID, apply, make_event
 
 if TYPE_CHECKING:

@@ -52,6 +52,7 @@ from receiver.celery.sending.collecting import OutcomeCollector
 from receiver.celery.sending.writing import defer_successors
 from receiver.celery.tracer import awaiting, errbacks
 from receiver.celery.tracer.run import COMMITTED, TracedRun
+from receiver.handler import hand_backs
 from receiver.handler.guard import NotAllowed
 from receiver.handler.router import NoRoute
 from receiver.inbox.attempts import Retrying, attempt_of
@@ -96,11 +97,11 @@ def run_body(
         raise NoRoute  # a map of a task that has lost the option, or that only a newer release knows
     extra_kwargs = {"tx": tx} if exactly_once.takes_tx(called_task.run) else {}
     execute = partial(run.execute_body, called_task, extra_kwargs, attempt)
-    skips_announcement = exactly_once.can_skip_announcement(event)
+    skips_announcement = hand_backs.can_skip_announcement(event)
     # The format tag CELERY_WITH_END means that the worker had our result backend, and so expects the outcome to commit
     # with the body. Go by that tag, and not only by this process's setting, which may have changed since. A replay then
     # sends the next steps in the same way as the first time, and so with the same idempotency keys.
-    commits_outcome = exactly_once.handed_back_versions(event) == exactly_once.CELERY_WITH_END
+    commits_outcome = hand_backs.handed_back_versions(event) == hand_backs.CELERY_WITH_END
     try:
         if commits_outcome and has_our_backend:
             collector = OutcomeCollector(event.task_id, message["headers"]["id"])

@@ -55,11 +55,12 @@ from receiver.celery.messages import concurrency, encrypted, envelope, steps, va
 from receiver.celery.messages.envelope import Message as Message  # noqa: PLC0414 - for all other folders
 from receiver.encryption.cipher import argument_digests
 from receiver.encryption.messages import decrypt_message, find_ciphertext
+from receiver.handler import hand_backs
 from receiver.outbox.keys import DerivedKey, derive_key, generate_key
 from receiver.outbox.request import Options
 from receiver.records.outbox.inserts import DIGEST_LABEL
 
-PAYLOAD_VERSION: Final = exactly_once.CELERY
+PAYLOAD_VERSION: Final = hand_backs.CELERY
 """The text "celery", by which a task in Orbit says that its payload is a Celery message."""
 OTHER_QUEUE_HANDLER: Final = "celery.other-queue"
 """The handler of all calls that name another queue than their task's route. A worker can only ask for 1,000 kinds of
@@ -274,8 +275,8 @@ def hand_back_versions(message: Message, *, commits_outcome: bool) -> str:
     That case and encryption have tags of their own, so that a receiver of 0.6.0, which knows neither, refuses them.
     """
     if commits_outcome:
-        return exactly_once.CELERY_WITH_END
-    return exactly_once.CELERY_ENCRYPTED if ENCRYPTED in message else exactly_once.CELERY
+        return hand_backs.CELERY_WITH_END
+    return hand_backs.CELERY_ENCRYPTED if ENCRYPTED in message else hand_backs.CELERY
 
 
 def _body_if_it_may_have_signatures(celery: Any, message: Message) -> object:

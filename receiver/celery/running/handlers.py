@@ -27,7 +27,6 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.task_logs import enter_task
 from orbit.sdk.runner.handlers import TaskContext, WorkerFailure
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
-from receiver.app import exactly_once
 from receiver.celery import backend
 from receiver.celery.exactly_once import body
 from receiver.celery.messages import encrypted
@@ -47,6 +46,7 @@ from receiver.celery.sending import outages, revoking
 from receiver.celery.sending.collecting import OutcomeCollector
 from receiver.celery.tracer import errbacks
 from receiver.encryption.cipher import RESTORE_KEY_ADVICE, Damaged, KeyMissing, max_ciphertext_length
+from receiver.handler import hand_backs
 from receiver.handler.origin import ORIGIN, Origin
 
 if TYPE_CHECKING:
@@ -113,7 +113,7 @@ class Handlers:
         """Run an `exactly_once` task whose message `run` has handed back, in the transaction that stores it."""
         enter_task(event.task_id, event.handler, event.labels)  # for the logs; `event.handler` is the task's name
         message = encrypted.mark_if_task_is_encrypted(
-            self._celery, parse_and_decrypt_message(exactly_once.handed_back_payload(event))
+            self._celery, parse_and_decrypt_message(hand_backs.handed_back_payload(event))
         )
         with encrypted.track_run(message):
             task = self._task_of(message)

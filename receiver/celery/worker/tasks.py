@@ -68,6 +68,7 @@ from receiver.celery.tracer import aio_pool, awaiting
 from receiver.celery.tracer.run import CODES_KNOWN_TO_CELERY, NON_FINAL_CODES, TracedRun
 from receiver.celery.transport import Transport
 from receiver.celery.worker.gate import CeleryGate
+from receiver.handler import hand_backs
 from receiver.handler.function import UserFunction
 from receiver.handler.router import STATES, Router
 
@@ -180,7 +181,7 @@ class TaskRegistrar:
         # The App finds a body by the handler's name and by a tag that the worker has put into the result, such as
         # "celery-encrypted". So register it for each tag, and for each handler under which the message can arrive. That
         # includes `celery.map` and `celery.starmap`, which call another task for each item of a list.
-        for tag in exactly_once.CELERY_BODIES if is_exactly_once(task) else ():
+        for tag in hand_backs.CELERY_BODIES if is_exactly_once(task) else ():
             for shared_handler in (OTHER_QUEUE_HANDLER, LARGE_HANDLER):
                 self._app.add_body(shared_handler, tag, UserFunction(self._dispatch_by_task_label))
             for handler_name in (name, *MAP_TASKS):

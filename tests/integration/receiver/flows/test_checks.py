@@ -11,10 +11,11 @@ from receiver.app import exactly_once
 from receiver.handler.call import Handler
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.store import Store
-from receiver.quarantine import resubmission
 from receiver.quarantine.refusal import RefusedEvent
 from receiver.quarantine.retry import retry_event
 from receiver.quarantine.rows import Quarantine
+from receiver.repair import resubmission
+from receiver.repair.discards import discard_events
 from receiver.settings import DEFAULT_NAME
 from receiver.testing import make_event, run_tasks, submitted
 from receiver.testing.results import QUEUE_ID
@@ -149,7 +150,7 @@ async def refuse(flows, event):
 async def test_a_discarded_result_is_an_end_without_success_until_it_is_stored(flows):
     await flows.joined(task("a"), task("last", "a"), task("tidy", "a", after_any_end=True))
     quarantine, delivery_id = await refuse(flows, await flows.event("a"))
-    await quarantine.discard(delivery_id)
+    await discard_events(quarantine, delivery_id)
     await flows.commit(task("late", "a"))
     await flows.checks().check_due()
     assert [await flows.state(key) for key in ("last", "tidy", "late")] == [HELD, RELEASED, HELD]

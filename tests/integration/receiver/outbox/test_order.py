@@ -5,10 +5,10 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from receiver.outbox.request import build_row
-from receiver.quarantine.notice import notice_insert_statement
 from receiver.records.outbox import claims, rows
 from receiver.records.outbox.claims import SendResult
 from receiver.records.outbox.states import RowState
+from receiver.repair.notice import notice_insert_statement
 
 YEAR = timedelta(days=365)
 

@@ -16,6 +16,7 @@ from receiver.quarantine.rows import Quarantine, QuarantineFull
 from receiver.records import quarantine as table
 from receiver.records import view_sql
 from receiver.records.quarantine import QuarantineState
+from receiver.repair.discards import discard_events
 from tests.support.processes.waiting import DEADLINE_S, until
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id
@@ -64,8 +65,8 @@ async def test_a_delivery_that_is_refused_again_is_counted_in_its_row(receiver: 
 async def test_a_discarded_event_stays_discarded(receiver: Bench) -> None:
     quarantine = opened(receiver)
     await quarantine.keep(conflict(1))
-    await quarantine.discard(an_id(1, kind="d"))
-    await quarantine.discard(an_id(2, kind="d"))
+    await discard_events(quarantine, an_id(1, kind="d"))
+    await discard_events(quarantine, an_id(2, kind="d"))
     await quarantine.keep(conflict(1))
     assert (await states(quarantine), await quarantine.open_delivery_ids()) == (
         {an_id(1, kind="d"): QuarantineState.DISCARDED},
@@ -107,7 +108,7 @@ async def test_when_it_is_full_only_the_row_of_a_stored_event_is_used_again(
     with pytest.raises(QuarantineFull):
         await quarantine.keep(conflict(4))
     await quarantine.keep(conflict(2))
-    await quarantine.discard(an_id(2, kind="d"))
+    await discard_events(quarantine, an_id(2, kind="d"))
     await quarantine.keep(conflict(4))
     with pytest.raises(QuarantineFull):
         await quarantine.keep(conflict(5))
@@ -197,7 +198,7 @@ async def test_a_request_has_one_taker_until_its_lease_ends(receiver: Bench, is_
     quarantine, refused = opened(receiver), conflict(1)
     one = refused.delivery_id
     await quarantine.keep(refused)
-    await quarantine.discard(*[one] * is_discarded)
+    await discard_events(quarantine, *[one] * is_discarded)
     assert not await quarantine.take_request(one, 3600, admit)
 
     await quarantine.request_retry([one])

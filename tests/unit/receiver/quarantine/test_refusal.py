@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from orbit.protocol.errors import InvalidValue
-from receiver.app.exactly_once import CELERY, hand_back
+from receiver.app.exactly_once import hand_back
+from receiver.handler.hand_backs import CELERY
 from receiver.inbox.outcome import HandlerFailed, Outcome
 from receiver.quarantine.refusal import (
     DETAIL_LENGTH,

@@ -17,6 +17,7 @@ from receiver.quarantine.retry import retry_event
 from receiver.quarantine.rows import Quarantine
 from receiver.records import event_sql
 from receiver.repair import RepairRefused
+from receiver.repair.discards import discard_events
 from receiver.repair.prune import prune as module
 from receiver.repair.prune import removal
 from receiver.repair.prune.prune import PruneCounts, Pruner
@@ -153,7 +154,7 @@ async def test_a_refused_event_cannot_be_stored_twice_after_its_task_was_removed
         await quarantine.keep(RefusedEvent.from_error(an_id(number, kind="d"), event, conflict.outcome, conflict))
     for event in (stored, recorded, discarded):
         await store.apply(event)
-    await quarantine.discard(an_id(3, kind="d"))
+    await discard_events(quarantine, an_id(3, kind="d"))
 
     async with pruner(deleting) as one:
         assert (await one.prune_tasks(LATER, dry_run=False)).views == 2

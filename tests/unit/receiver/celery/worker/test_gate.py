@@ -17,6 +17,7 @@ from receiver.celery.messages.conversion import (
 )
 from receiver.celery.worker.gate import CeleryGate
 from receiver.flows.outcome import BackendState, MemberReport, NewChord, OutboxStep, TaskOutcome, build_result
+from receiver.handler import hand_backs
 
 TASK_ID = "7" * 32
 STATES = [BackendState("id", "SUCCESS", "1", 60)]
@@ -62,7 +63,7 @@ def test_an_end_from_which_more_follows_is_urgent(gate, follows):
     assert not may_wait(gate, build_result(TaskOutcome(states=STATES, **follows), TASK_ID))
 
 
-@pytest.mark.parametrize("versions", exactly_once.CELERY_BODIES)
+@pytest.mark.parametrize("versions", hand_backs.CELERY_BODIES)
 def test_a_body_is_urgent(gate, versions):
     assert not may_wait(gate, exactly_once.hand_back(TASK_ID, versions, {"headers": {}}))
 

@@ -30,6 +30,7 @@ from orbit.protocol.http.tasks import LABELS_MAX
 from receiver.app import exactly_once
 from receiver.app.encrypted import decrypt_payload, handler_for_key
 from receiver.encryption.cipher import Damaged, KeyMissing
+from receiver.handler import hand_backs
 from receiver.handler.guard import NotAllowed
 from receiver.outbox.request import build_row, with_payload_comparison
 from receiver.outbox.statement import build_companion_statement, build_insert
@@ -53,10 +54,10 @@ def make_handler(app: App) -> OnResult:
     async def resubmit(tx: Transaction, event: Event) -> None:
         if not is_ready(app, event):
             raise NotAllowed(_REFUSAL)
-        payload = exactly_once.handed_back_payload(event)
+        payload = hand_backs.handed_back_payload(event)
         if (task := _find_task(app, event)) is not None:
             # If the payload is encrypted, the task's version names the key. Otherwise, nothing is decrypted.
-            task_version = (exactly_once.handed_back_versions(event) or "").partition(" ")[0]
+            task_version = (hand_backs.handed_back_versions(event) or "").partition(" ")[0]
             await _submit(tx, event, task, decrypt_payload(task_version, payload))
             return
         # It is none of the App's own tasks, so it is a Celery task, and the payload is its message. Sending that again
@@ -129,11 +130,11 @@ def is_ready(app: App, event: Event) -> bool:
 
     If the task still had the option, its worker would only return the payload again.
     """
-    if exactly_once.handed_back_versions(event) in exactly_once.CELERY_BODIES and app.celery is not None:
+    if hand_backs.handed_back_versions(event) in hand_backs.CELERY_BODIES and app.celery is not None:
         from receiver.celery.messages import conversion
 
         return conversion.calls_ordinary_task(
-            app.celery, conversion.parse_and_decrypt_message(exactly_once.handed_back_payload(event))
+            app.celery, conversion.parse_and_decrypt_message(hand_backs.handed_back_payload(event))
         )
     task = _find_task(app, event)
     return task is not None and task.body is None  # only a task with `exactly_once` has a `body`
@@ -145,7 +146,7 @@ def _find_task(app: App, event: Event) -> Task[Any, Any, Any] | None:
     A result has the versions of the task that handed it back. For an encrypted task, these include the id of the
     encryption key, so `handler_for_key` adds that id to each task's own versions before they are compared.
     """
-    versions = exactly_once.handed_back_versions(event) or ""
+    versions = hand_backs.handed_back_versions(event) or ""
     key_id = key_id_in(versions)
     for task in app.tasks:
         handler = task.handler if key_id is None else handler_for_key(task.handler, key_id)

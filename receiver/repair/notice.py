@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
-from receiver.app import exactly_once
+from receiver.handler import hand_backs
 from receiver.outbox.request import build_row, with_payload_comparison
 from receiver.records.access import pyformat_sql
 from receiver.records.outbox.inserts import insert_for
@@ -25,7 +25,7 @@ from receiver.records.outbox.inserts import insert_for
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
 
-_log: Final = get_logger(__name__)
+_log: Final = get_logger("receiver.quarantine.notice")  # users' filters know this name
 
 
 def failure_notice_row(event: Event, outcome: Mapping[str, object] | None = None) -> dict[str, Any] | None:
@@ -35,7 +35,7 @@ def failure_notice_row(event: Event, outcome: Mapping[str, object] | None = None
     """
     # A payload that was handed back has a tag (its "versions") that tells the receiver which body to call.
     # CELERY_BODIES are the tags of Celery's tasks. Any other result has another tag, or none.
-    if exactly_once.handed_back_versions(event) not in exactly_once.CELERY_BODIES:
+    if hand_backs.handed_back_versions(event) not in hand_backs.CELERY_BODIES:
         return None
     if find_spec("celery") is None:
         _log.warning("Celery not told of a discard", event_id=event.event_id, reason="Celery is not installed here")
@@ -45,7 +45,7 @@ def failure_notice_row(event: Event, outcome: Mapping[str, object] | None = None
 
     if outcome is None:
         outcome = failures.failure_outcome(failures.Discarded(f"the result of task {event.task_id} was discarded"))
-    task = conversion.build_discard_announcement(exactly_once.handed_back_payload(event), event.event_id, outcome)
+    task = conversion.build_discard_announcement(hand_backs.handed_back_payload(event), event.event_id, outcome)
     # The notice's idempotency key is derived from the event's id, so a second discard finds the first notice's row. For
     # such a derived key, `with_payload_comparison` makes the INSERT accept that row, even if it has another `outcome`.
     return with_payload_comparison(build_row(*task), task.key)
