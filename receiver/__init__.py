@@ -11,7 +11,6 @@ consume/            takes deliveries from Orbit, and acknowledges or releases th
 observe/            metrics, problems, the state of each task, and the diagnostic pages
 repair/             reprocess, verify and prune
 restore/            detects that the database was restored from a backup, and replays the events that it has lost
-quarantine/         the dead-letter table: events that were refused, kept for an operator
 celery/             the transport and the result backend for Celery, whose tasks an App then runs
 dedup/              `first_time`, which records a message or a step in the application's own transaction
 receipts/           `once`, with which a task's own transaction commits once
@@ -19,6 +18,7 @@ explanations        error messages for operators, which name the setting to chec
 django/             the Django app: the ORM in a handler, `manage.py receiver`, and migrations
 app/                App, which defines each task once, and its worker beside a receiver
 flows/              what commits with a result: the outcome of a Celery task, and the tasks that have waited for it
+quarantine/         the dead-letter table: events that were refused, kept for an operator
 outbox/             the tasks that an application commits, and the relay that submits them
 embedded/           an Orbit in the same database, whose node is a child process
 setup/              the tables, the subscription, and the checks before the first event

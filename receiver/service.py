@@ -27,7 +27,8 @@ from orbit.sdk import InvalidConfiguration
 from orbit.sdk.greenlets import separate_loops
 from receiver.commands.errors import describe_fatal_error, log_fatal_error
 from receiver.commands.ignored import warn_of_ignored_settings
-from receiver.consume.run import consume, resolve_subscription
+from receiver.consume.run import consume
+from receiver.consume.subscription import resolve_subscription
 from receiver.django.config import from_running_django
 from receiver.django.missing_app import warn_of_missing_app
 from receiver.settings import SETTINGS_ERRORS, settings_from_arguments, warn_of_weak_tls

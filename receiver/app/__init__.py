@@ -4,6 +4,7 @@ This package only combines other parts: the outbox that submits tasks, the runne
 passes their results to functions, and Orbit's schedules.
 
   definition       `App`
+  detection        whether a handler is an App
   task             one of its tasks
   options          a task's default options and its schedule
   queues           the queue names by which a process chooses its tasks

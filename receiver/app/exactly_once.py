@@ -46,12 +46,6 @@ NO_ON_SUCCESS_MESSAGE: Final = (
     "with exactly_once, the task's own function is the one for its success; move on_success into it"
 )
 
-USE_ONCE_ADVICE: Final = (
-    "replace that option with @once, deploy while its queue is paused, and run `receiver quarantine resubmit --all`"
-)
-"""The advice for a body that is too slow for the receiver's transaction. Unless the queue is paused for that deploy,
-one task could commit twice: once on a worker with the new code, and once through one with the old code."""
-
 _LIMITS: Final = Limits()
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from orbit.runtime.settings import unless_blank
 from orbit.sdk.errors import InvalidConfiguration
-from receiver.app.definition import App
+from receiver.app.detection import is_app
 from receiver.app.extension import EXTENSIONS, IgnoredSetting
 from receiver.encryption.keys import configured_keys, encrypts_all
 from receiver.setup.spelling import SETTINGS, similar_setting
@@ -30,7 +30,7 @@ def find_ignored(variables: Mapping[str, str], project: object, handler: object)
     }
     environment_settings = {name: text for name in variables if (text := unless_blank(variables, name))}
     ignored = [*_misspelt_settings(environment_settings, project_settings), *_invalid_encryption()]
-    if isinstance(handler, App):
+    if is_app(handler):
         checked = project_settings.keys() | environment_settings.keys()
         # The plugins for Celery and `django.tasks` check their own settings and options. They get the names in
         # `checked`, which were already dealt with above.

@@ -20,7 +20,7 @@ from msgspec import UNSET
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
 from receiver.commands.run import connect_orbit_and_database, print_stderr, with_settings
-from receiver.consume.run import find_subscription
+from receiver.consume.subscription import find_subscription
 from receiver.settings import load_consume_settings
 from receiver.setup.binding import NODE_CANNOT_BIND, rebind
 from receiver.setup.senders import read_other_senders

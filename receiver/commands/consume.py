@@ -17,7 +17,8 @@ from receiver.commands.ignored import warn_of_ignored_settings
 from receiver.commands.page_servers import make_page_server
 from receiver.commands.run import EXIT_FAILURE, fail, read_settings, run_or_exit
 from receiver.commands.waiting import wait_for_services
-from receiver.consume.run import DRAIN_S, consume, resolve_subscription
+from receiver.consume.run import DRAIN_S, consume
+from receiver.consume.subscription import resolve_subscription
 from receiver.django.missing_app import warn_of_missing_app
 from receiver.settings import load_consume_settings, warn_of_weak_tls
 from receiver.setup.patches import check_patches

@@ -32,7 +32,7 @@ from receiver.commands.orbit_access import get_orbit_variables
 from receiver.commands.run import EXIT_FAILURE, connect_orbit_and_database, export_django_handler, run_or_exit
 from receiver.commands.status import survey_receiver
 from receiver.commands.without_orbit import database_has_orbit, settings_have_orbit
-from receiver.consume.run import find_subscription
+from receiver.consume.subscription import find_subscription
 from receiver.django.installed import has_embedded_app
 from receiver.django.missing_app import describe_missing_app
 from receiver.embedded.child import EmbeddedFailed

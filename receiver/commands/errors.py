@@ -41,7 +41,7 @@ _EXPECTED_ERRORS: Final = (
 )
 _EXPECTED_ERRORS_IF_IMPORTED: Final = (
     "receiver.consume.demo:DemoFailed",
-    "receiver.consume.run:SubscriptionRefused",
+    "receiver.consume.subscription:SubscriptionRefused",
     "receiver.restore.replay:ReplayRefused",
 )
 """These are named by text, because most commands do not need their large modules.

@@ -60,7 +60,7 @@ from receiver.commands.inspection import (
     try_orbit_request,
 )
 from receiver.commands.run import EXIT_FAILURE, EXIT_USAGE, fail, print_stderr, with_settings
-from receiver.consume.run import UNAVAILABLE_STATUSES
+from receiver.consume.subscription import UNAVAILABLE_STATUSES
 from receiver.inbox.outcome import EventRefused, HandlerFailed, Undecided
 from receiver.inbox.store import Store
 from receiver.observe.backlog import delivery_cause

@@ -36,7 +36,7 @@ from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
 from receiver.commands.inspection import resolve_task_id
 from receiver.commands.run import EXIT_FAILURE, fail, print_stderr, read_subscribed_settings, run_or_exit
-from receiver.consume.run import find_subscription
+from receiver.consume.subscription import find_subscription
 from receiver.django.missing_app import warn_of_missing_app
 from receiver.handler.function import is_handler_named
 from receiver.handler.mistakes import MistakeKind

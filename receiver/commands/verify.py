@@ -28,7 +28,7 @@ from receiver.commands.run import (
     read_subscribed_settings,
     run_or_exit,
 )
-from receiver.consume.run import find_subscription
+from receiver.consume.subscription import find_subscription
 from receiver.records.outbox.rows import Outbox
 from receiver.repair.verify.examine import find_faults
 from receiver.repair.verify.orbit_comparison import compare_inbox, compare_outbox

@@ -24,7 +24,7 @@ from orbit.sdk import HTTPError, InvalidResponse, OrbitClient, TransportError
 from receiver.commands.errors import explain_error
 from receiver.commands.reload import drain_when_pipe_closes
 from receiver.commands.run import read_settings, run_or_exit
-from receiver.consume.run import UNAVAILABLE_STATUSES
+from receiver.consume.subscription import UNAVAILABLE_STATUSES
 from receiver.django.installed import has_embedded_app
 from receiver.embedded.access import may_be_embedded
 from receiver.records.state import CALL_TIMEOUT_S

@@ -56,7 +56,8 @@ from receiver.commands.run import (
     run_or_exit,
 )
 from receiver.commands.waiting import wait_for_services
-from receiver.consume.run import DRAIN_S, consume, retry_while_unavailable
+from receiver.consume.run import DRAIN_S, consume
+from receiver.consume.subscription import retry_while_unavailable
 from receiver.django.config import PROJECT_APP_NAME, is_debug, set_up_django_and_read_variables
 from receiver.django.installed import is_django_app_ready
 from receiver.django.missing_app import warn_of_missing_app

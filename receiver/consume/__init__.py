@@ -1,8 +1,19 @@
 """The receiver's main loop: take deliveries from Orbit, store their events, and tell Orbit the outcome of each.
 
-run           connects the receiver's parts, and runs them until shutdown
-deliveries    stores the events of a batch of deliveries, and acknowledges or releases each
-own_retries   handles functions that decide about their retries themselves, such as `exactly_once` Celery tasks
-early_retry   retries failed events ahead of their backoff, once the cause may be fixed
-demo          the command `receiver demo`
+The event's path knows neither an App nor Celery:
+
+path           lets an EventConsumer feed a Store
+deliveries     stores the events of a batch of deliveries, and acknowledges or releases each
+reporting      counts and logs their outcomes
+database       the lanes, and the checks that guard them
+
+Around it:
+
+run            starts the path and the services, and runs them until shutdown
+subscription   finds and checks the subscription
+services       the relay, the watch for restores, retention and monitoring
+early_retry    retries failed events ahead of their backoff, once the cause may be fixed
+app_hooks      what an App plugs into the path and the relay
+own_retries    handles functions that decide about their retries themselves, such as `exactly_once` Celery tasks
+demo           the command `receiver demo`
 """

@@ -42,7 +42,7 @@ from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from orbit.sdk import DeliveryState, OrbitError
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
-from receiver.consume.deliveries import report_stored
+from receiver.consume.reporting import report_stored
 from receiver.inbox.attempts import RETRYING
 from receiver.inbox.decision import Acknowledge
 from receiver.inbox.outcome import EventRefused, HandlerFailed, NoRoute, Outcome, Undecided

@@ -23,9 +23,10 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk import HTTPError, OrbitError, new_operation_key
 from orbit.sdk.events.handling import NeverAtOnce
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
+from receiver.handler.hand_backs import CELERY_BODIES, handed_back_versions
 from receiver.inbox.attempts import RETRYING, GivingUp, Retrying
-from receiver.inbox.decision import retry_delay
-from receiver.inbox.outcome import HandlerFailed, Outcome
+from receiver.inbox.decision import Pause, Release, retry_delay
+from receiver.inbox.outcome import Discarded, HandlerFailed, Outcome
 from receiver.observe.backlog import DISCARDED
 from receiver.quarantine.refusal import GIVEN_UP_SUFFIX, RefusedEvent
 from receiver.repair.discards import give_up
@@ -43,7 +44,7 @@ _log: Final = get_logger(__name__)
 
 
 class OwnRetries:
-    """Releases and discards the deliveries of such functions.
+    """The `RetryRules` for one batch of deliveries.
 
     The methods are safe to cancel and raise nothing. What they leave undone shows in the next delivery or in `status`.
     """
@@ -51,13 +52,31 @@ class OwnRetries:
     def __init__(self, client: OrbitClient, quarantine: Quarantine) -> None:
         self._client = client
         self._quarantine = quarantine
+        self._given_up: list[str] = []
 
-    async def prepare_release(self, delivery: Delivery, decision: Retrying | GivingUp) -> NeverAtOnce:
+    async def release_for(self, deliveries: Sequence[Delivery], decision: Release | Pause) -> Exception | None:
+        """Return the release that a function has asked for, if any, and note the deliveries to discard."""
+        error = decision.error
+        if isinstance(error, HandlerFailed) and isinstance(error.error, Retrying | GivingUp):
+            (delivery,) = deliveries  # such a function is called for one event
+            release = await self._prepare_release(delivery, error.error)
+            if release.cause == DISCARDED:
+                self._given_up.append(delivery.delivery_id)
+            return release
+        if isinstance(error, Discarded):
+            # A Celery task may have given up in a process that died before it told Orbit. No operator would finish
+            # that discard.
+            self._given_up += [
+                delivery.delivery_id for delivery in deliveries if handed_back_versions(delivery.event) in CELERY_BODIES
+            ]
+        return None
+
+    async def _prepare_release(self, delivery: Delivery, decision: Retrying | GivingUp) -> NeverAtOnce:
         """Prepare the release of a delivery, and return the exception that tells the SDK to release it.
 
         `NeverAtOnce` is a kind of the SDK's `RetryLater`: "deliver this again, but only after a delay". It carries the
         delay and a `cause`, by which Orbit groups released deliveries. The cause RETRYING marks a retry that the
-        function has asked for, and DISCARDED makes the caller pass the delivery to `discard`.
+        function has asked for, and DISCARDED one that `finish` will discard.
         """
         event, error = delivery.event, decision.error
         # The reason says "the task has given up". A retry only logs `failure.signature`, which is the exception's class
@@ -97,9 +116,9 @@ class OwnRetries:
         except OrbitError as error:
             _log.warning("no more attempts granted", delivery_id=delivery.delivery_id, reason=str(error))
 
-    async def discard(self, delivery_ids: Sequence[str]) -> None:
+    async def finish(self) -> None:
         """Discard released deliveries in Orbit too, because only that outlasts a restore of the receiver's database."""
-        for delivery_id in delivery_ids:
+        for delivery_id in self._given_up:
             try:
                 await self._discard_when_released(delivery_id)
             except OrbitError as error:

@@ -29,6 +29,12 @@ CELERY_ENCRYPTED: Final = "celery-encrypted"
 """The tag for an encrypted message. It means the same as CELERY, but a receiver of 0.6.0 refuses it too."""
 CELERY_BODIES: Final = (CELERY, CELERY_WITH_END, CELERY_ENCRYPTED)
 
+USE_ONCE_ADVICE: Final = (
+    "replace that option with @once, deploy while its queue is paused, and run `receiver quarantine resubmit --all`"
+)
+"""The advice for a body that is too slow for the receiver's transaction. Unless the queue is paused for that deploy,
+one task could commit twice: once on a worker with the new code, and once through one with the old code."""
+
 MARKER_KEY: Final = "$exactly_once"
 """Canonical JSON has sorted keys, and this one sorts before `payload`, so the text of a result begins with it. Stored
 results have this name, so it may never change."""

@@ -25,8 +25,8 @@ from orbit.page.problem import Problem
 from orbit.page.words import span
 from orbit.runtime import advice as runtime_advice
 from orbit.terminal.shell import option
-from receiver.app.exactly_once import USE_ONCE_ADVICE
 from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
+from receiver.handler.hand_backs import USE_ONCE_ADVICE
 from receiver.inbox.cause import read_cause
 from receiver.inbox.outcome import Outcome
 from receiver.observe.backlog import DISCARDED, REPORTED_ATTEMPTS

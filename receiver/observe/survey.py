@@ -31,7 +31,7 @@ from orbit.page.problem import Problem
 from orbit.protocol.json.values import format_time
 from orbit.runtime.advice import as_typed
 from orbit.sdk import OrbitClient, OrbitError
-from receiver.app.definition import App
+from receiver.app.detection import is_app
 from receiver.explanations import explain_error
 from receiver.flows.reading import FlowOverview, FlowReader
 from receiver.observe.backlog import read_backlog
@@ -137,7 +137,7 @@ async def read_symptoms(lanes: LanePool, settings: ConsumeSettings, budget_s: fl
         flows=await FlowReader(lanes, settings.credentials.queue_id, budget_s=budget_s).overview(),
         beat=await BeatStore(lanes, settings.scope, budget_s=budget_s).lease(),
         other_senders=await read_other_senders(lanes, settings, budget_s),
-        has_plain_handler=settings.handler is not None and not isinstance(settings.handler, App),
+        has_plain_handler=settings.handler is not None and not is_app(settings.handler),
     )
 
 

@@ -19,7 +19,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.sdk import Capability, OrbitClient, OrbitError, TaskState
-from receiver.app.definition import App
+from receiver.app.detection import is_app
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -41,7 +41,7 @@ async def count_waiting(client: OrbitClient, handler: object) -> dict[str, int] 
     `handler` is the receiver's result handler. Return None if it is not an App, and so knows no queue names, or if
     Orbit does not answer in time.
     """
-    if not isinstance(handler, App):
+    if not is_app(handler):
         return None
     try:
         async with asyncio.timeout(TIMEOUT_S):

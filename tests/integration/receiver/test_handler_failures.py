@@ -13,7 +13,7 @@ from orbit.mysql.pool import LanePool
 from orbit.protocol.limits import Limits
 from orbit.sdk import OrbitClient
 from receiver import Receiver
-from receiver.consume.run import MAX_IN_FLIGHT_UNBATCHED
+from receiver.consume.path import MAX_IN_FLIGHT_UNBATCHED
 from receiver.handler.call import Handler
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.store import Store

@@ -20,7 +20,7 @@ from orbit.mysql.connection.blocking import connect
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted, Stage, classify
 from orbit.runtime.logs import configure_logging, get_logger
 from receiver.cli import run_consume
-from receiver.consume import run as consume
+from receiver.consume import path as event_path
 from receiver.consume.deliveries import DeliveryHandler
 from receiver.inbox.outcome import Applied
 from receiver.inbox.record import Record, record_of
@@ -225,12 +225,12 @@ def main() -> None:
     store: type[Store] = HandWritten
     match sys.argv[1]:
         case "drops-redelivered":
-            vars(consume).update(DeliveryHandler=DropsRedelivered)
+            vars(event_path).update(DeliveryHandler=DropsRedelivered)
         case "unchecked-tables":
             vars(probe).update(check_at_start=_no_check)
         case name:
             store = STORES[name]
-    vars(consume).update(Store=store)
+    vars(event_path).update(Store=store)
     run_consume(load_consume_settings(os.environ))
 
 

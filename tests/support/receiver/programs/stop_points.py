@@ -21,7 +21,7 @@ from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import configure_logging, get_logger
 from receiver.cli import run_consume, run_demo
-from receiver.consume import demo, run
+from receiver.consume import demo, path
 from receiver.consume.demo import Demo
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import STORE_TIMEOUT_S, Store
@@ -92,11 +92,11 @@ def main() -> None:
     configure_logging()
     match sys.argv[1]:
         case "hold-after-commit":
-            run.InboxQueue = HoldAfterCommit
+            path.InboxQueue = HoldAfterCommit
         case "gate":
-            run.InboxQueue, run.Store = OneByOne, Gated
+            path.InboxQueue, path.Store = OneByOne, Gated
         case "deadly":
-            run.InboxQueue = Deadly
+            path.InboxQueue = Deadly
         case "stranger":
             demo.Demo = WithStranger
             run_demo(load_settings(os.environ))

@@ -42,7 +42,7 @@ class Rig:
             self.queue,
             self.tally,
             lambda *kept: self.kept.append(kept[2]),
-            own_retries=OwnRetries(None, None),
+            retry_rules=lambda: OwnRetries(None, None),
             name="n",
             subscription_id="s",
         )
