@@ -11,7 +11,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit.runtime.logs import get_logger
-from receiver.app.definition import App
+from receiver.app.detection import is_app
 from receiver.django.config import get_database_name
 from receiver.django.installed import ALIAS_SETTING, RECEIVER_APP, database_alias
 from receiver.handler.mistakes import ACCEPT_VARIABLE
@@ -60,7 +60,7 @@ def describe_missing_app(handler: object, dsn: DSN, mistakes: Mistakes) -> tuple
 
 def _has_user_code(handler: object) -> bool:
     """Whether the handler is known to run the user's code in a result's transaction. An ordinary task runs outside."""
-    if isinstance(handler, App):
+    if is_app(handler):
         # With Celery, each task has result functions of our own, so their presence says nothing.
         return handler.has_bodies or (handler.celery is None and has_functions(handler))
     return has_functions(handler) if isinstance(handler, Router) else handler is not None
