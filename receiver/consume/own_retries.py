@@ -15,11 +15,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import DatabaseError
 from orbit.protocol.errors import ErrorCode
 from orbit.runtime.logs import get_logger
+from orbit.runtime.retry import retry
 from orbit.sdk import HTTPError, OrbitError, new_operation_key
 from orbit.sdk.events.handling import NeverAtOnce
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
@@ -129,12 +131,10 @@ class OwnRetries:
 
         The release goes over the consumer's socket, and nothing confirms it.
         """
-        for pause_s in _DISCARD_BACKOFF_S:
-            await asyncio.sleep(pause_s)
-            try:
-                await self._client.discard_delivery(delivery_id)
-            except HTTPError as error:
-                if error.code != ErrorCode.STATE_CONFLICT or pause_s == _DISCARD_BACKOFF_S[-1]:
-                    raise
-            else:
-                return
+        await asyncio.sleep(_DISCARD_BACKOFF_S[0])
+        await retry(partial(self._client.discard_delivery, delivery_id), _delay_while_leased)
+
+
+def _delay_while_leased(error: Exception, tries: int) -> float | None:
+    is_leased = isinstance(error, HTTPError) and error.code == ErrorCode.STATE_CONFLICT
+    return _DISCARD_BACKOFF_S[tries] if is_leased and tries < len(_DISCARD_BACKOFF_S) else None

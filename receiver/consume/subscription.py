@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -10,6 +9,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from orbit.protocol.backoff import reconnect_delay
 from orbit.protocol.events.event import RESULT_EVENT_TYPES
 from orbit.runtime.logs import get_logger
+from orbit.runtime.retry import retry
 from orbit.sdk import HTTPError, InvalidResponse, OrbitClient, TransportError
 from receiver.setup.subscribe import with_subscription
 
@@ -66,18 +66,18 @@ async def retry_while_unavailable(call: Callable[[], Awaitable[T]], *, has_answe
 
     No answer at all may mean a wrong address, so that is only waited out if Orbit `has_answered` before.
     """
-    failures = 0
-    while True:
-        try:
-            return await call()
-        except (HTTPError, InvalidResponse, TransportError) as error:
-            if not (
-                error.status in UNAVAILABLE_STATUSES if isinstance(error, HTTPError | InvalidResponse) else has_answered
-            ):
-                raise
-            retry_after_s = min(getattr(error, "retry_after_s", None) or 0.0, MAX_RETRY_AFTER_S)
-            delay_s = retry_after_s + reconnect_delay(failures, random.random())  # noqa: S311 - spreads retries, guards nothing
-            reason = error.reason if isinstance(error, InvalidResponse) else str(error)
-        failures += 1
+
+    def delay_after(error: Exception, tries: int) -> float | None:
+        if isinstance(error, HTTPError | InvalidResponse):
+            is_unavailable = error.status in UNAVAILABLE_STATUSES
+        else:
+            is_unavailable = has_answered and isinstance(error, TransportError)
+        if not is_unavailable:
+            return None
+        retry_after_s = min(getattr(error, "retry_after_s", None) or 0.0, MAX_RETRY_AFTER_S)
+        delay_s = retry_after_s + reconnect_delay(tries - 1, random.random())  # noqa: S311 - spreads retries
+        reason = error.reason if isinstance(error, InvalidResponse) else str(error)
         _log.warning("Orbit is not available yet", reason=reason, delay_s=round(delay_s, 3))
-        await asyncio.sleep(delay_s)
+        return delay_s
+
+    return await retry(call, delay_after)

@@ -6,7 +6,6 @@ shared by several receivers, and a *scope* selects the rows of one: its `consume
 
 from __future__ import annotations
 
-import asyncio
 import re
 from dataclasses import dataclass
 from datetime import datetime
@@ -15,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, CommitUnconfirmed, NotCommitted, StatementFailed
 from orbit.mysql.statement import Parameter, Statement, with_names
+from orbit.runtime.retry import retry
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -117,14 +117,13 @@ async def retry_transient(
 
     After an unconfirmed COMMIT, the call is only repeated if it is `idempotent`.
     """
-    for _ in range(tries - 1):
-        try:
-            return await call()
-        except (NotCommitted, CommitUnconfirmed) as error:
-            if not (idempotent if isinstance(error, CommitUnconfirmed) else error.kind.is_transient):
-                raise
-        await asyncio.sleep(pause_s)
-    return await call()
+
+    def delay_after(error: Exception, tries_so_far: int) -> float | None:
+        is_transient = isinstance(error, NotCommitted) and error.kind.is_transient
+        can_repeat = is_transient or (idempotent and isinstance(error, CommitUnconfirmed))
+        return pause_s if can_repeat and tries_so_far < tries else None
+
+    return await retry(call, delay_after)
 
 
 async def if_migrated(reading: Awaitable[T], *, or_denied: bool = True) -> T | None:
