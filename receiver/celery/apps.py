@@ -1,9 +1,4 @@
-"""Find the Celery apps of this process, and the `receiver.App` that runs the tasks of each.
-
-Two kinds of app meet here. A parameter `celery` is always an instance of `celery.Celery`. An `App` is ours: it holds
-the tasks and result functions that `receiver work` runs. The decorators `on_success` and `on_failure` add result
-functions to a Celery task, which are called in the transaction that stores the task's result.
-"""
+"""Find the Celery apps of this process, and the `receiver.App` that runs the tasks of each."""
 
 from __future__ import annotations
 
@@ -56,7 +51,6 @@ def celery_apps() -> list[Any]:
 
 
 def uses_our_transport(celery: Any) -> bool:
-    """Whether the setting `broker_transport` of a Celery app names our transport."""
     return "receiver.celery" in str(celery.conf.broker_transport)
 
 

@@ -3,22 +3,13 @@
 A state, such as STARTED or SUCCESS, is written in one of two ways:
 
 - While a task runs, or outside of a task, it commits at once on a separate connection, as it would with Redis.
-- When a task finishes, Celery's *tracer* (the function that runs it) calls `mark_as_done` or a similar method. From
-  then on, states are only gathered in an `OutcomeCollector`, also those that the application's *hooks* store
-  (`on_success`, signal listeners and the like). With the task's next steps, they are its *outcome*, which commits later
-  in one transaction; see `sending.collecting`.
+- When a task finishes, the tracer calls `mark_as_done` or a similar method. From then on, states are only collected,
+  also those that hooks store. They commit later, with the rest of the outcome; see `sending.collecting`.
 
-`current_collector` returns the running task's collector in both phases, and `collector_if_task_ended` only in the
-second. Reads use a separate connection too, so they see what is committed, whatever the caller's transaction has seen.
-
-A collector is `secondhand` if it reports on a task from outside of that task's run. It then belongs to an internal task
-that reports a crash, a cancellation or the end of a chord, or to a caller such as a web process that completes a
-chord's member with `mark_as_done`.
+Reads use a separate connection too, so they see what is committed, whatever the caller's transaction has seen.
 
 A state is a row of `receiver_results`, under its `stored_id`: the task's id, or a digest if that is long or not ASCII.
 Its *content* is Celery's serialized `meta` dictionary as text, which may be encrypted, or split into several rows.
-
-A chord is a group of tasks (its *header*, or its *members*) with a callback (its *body*).
 """
 
 from __future__ import annotations

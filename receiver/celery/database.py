@@ -88,7 +88,6 @@ def environment_for_app(celery: Any) -> dict[str, str]:
     makes messages say `receiver -A module:name status` instead of `receiver status`.
     """
     dsn_variable = dsn_variable_from_celery(os.environ)
-    # `advice.program` is what messages write for `receiver`, and `name_app` sets it. If it is already set, it stays.
     if dsn_variable and advice.program is None:
         advice.name_app(_import_name_of(celery))
     return {**os.environ, **dsn_variable}

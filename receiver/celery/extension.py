@@ -1,9 +1,5 @@
 """The hooks through which `receiver.App` supports Celery; `receiver.app.extension` says when each is called.
 
-An `App` is our own registry of the tasks that `receiver work` runs. To support other frameworks, the App, the
-discovery of a Django project's tasks, and `receiver work` call the hooks of each registered `Extension`. This one
-attaches a Celery app to an App, as its attribute `celery`, and then copies Celery's tasks and settings into it.
-
 Every App loads this module. So each method imports what it needs only when it is called, and a process that has not
 imported Celery does not import it here either.
 """
@@ -30,10 +26,7 @@ class CeleryExtension(Extension["App"]):
     """Does nothing for an App unless its attribute `celery` has a Celery app."""
 
     def app_for(self, found: object) -> App | None:
-        """Return the App that runs the tasks of `found`, or None if that is no Celery app.
-
-        `found` is an object that the user has named, as in RECEIVER_HANDLER.
-        """
+        """Return the App that runs the tasks of `found`, or None if that is no Celery app."""
         if _APP_MODULE not in sys.modules or not isinstance(found, sys.modules[_APP_MODULE].Celery):
             return None
         from receiver.celery.apps import app_of
@@ -69,7 +62,7 @@ class CeleryExtension(Extension["App"]):
             registrar_for(app).add_new()
 
     def permissions(self, app: App) -> Collection[Permission]:
-        """Return the extra permissions that the worker needs in Orbit, the task server.
+        """Return the extra permissions that the worker needs in Orbit.
 
         When a Celery task calls `retry()`, a new task goes on with its work, and the worker ends the old one as
         CANCELLED. Orbit only accepts that after a request to cancel it.
@@ -79,10 +72,7 @@ class CeleryExtension(Extension["App"]):
         return () if app.celery is None else (Permission.TASKS_CANCEL,)
 
     def ignored(self, app: App, checked: Collection[str]) -> Iterable[IgnoredSetting]:
-        """Return warnings about the options in Celery's tasks, schedule and settings that have no effect.
-
-        `checked` names the settings that the caller has already checked, which are skipped.
-        """
+        """Return warnings about the options in Celery's tasks, schedule and settings that have no effect."""
         if app.celery is None:
             return ()
         from receiver.celery.sending.misspelt import find_ignored_options
@@ -110,10 +100,7 @@ class CeleryExtension(Extension["App"]):
         return is_transactional_send(callback)
 
     def prepare_worker(self, app: App, options: WorkOptions) -> Companion | None:
-        """Apply the settings of Celery's worker when `receiver work` starts. Raises InvalidConfiguration.
-
-        The returned `Companion` runs Celery's own services, such as remote control, beside our worker.
-        """
+        """Apply the settings of Celery's worker when `receiver work` starts. Raises InvalidConfiguration."""
         if app.celery is None:
             if options.beat:
                 from orbit.sdk.errors import InvalidConfiguration
@@ -127,6 +114,5 @@ class CeleryExtension(Extension["App"]):
         from receiver.celery.worker.lifecycle import Worker
 
         # As under Celery, a program that a finished task has left running is not killed with the child process.
-        # The registry has the tasks and options of Orbit's worker.
         registry_of(app).keeps_programs = True
         return Worker(app, options)

@@ -1,11 +1,8 @@
 """Convert the exception of a Celery task into the forms in which it is stored, each with a bounded size.
 
-- `failure_details` is for Orbit, the task queue, whose dashboard shows failures and groups them by their cause.
+- `failure_details` is for Orbit, whose dashboard groups failures by their cause.
 - `serialize_exception` is for a result backend.
-- `failure_outcome` is for the failure of a task with the option `exactly_once`. The function of such a task, its
-  *body*, runs in the receiver's transaction that stores the task's result, and Celery's hooks and errbacks are not
-  called there. So if it fails for good, an internal task, an *announcement*, takes the exception to a worker, which
-  reads it with `restore_exception`, and calls them.
+- `failure_outcome` is for the announcement of a body that has failed for good.
 """
 
 from __future__ import annotations
@@ -76,11 +73,9 @@ def _failing_line(error: BaseException) -> str:
 
     The frames that lead to the task's own function are ignored. Of an exception group, the first member counts.
     """
-    # `members` flattens an exception group. Any other exception is its own only member.
     frames = list(traceback.walk_tb(traceback_of(members(error)[0])))
     codes = [frame.f_code for frame, _ in frames]
     first_own_frame = _index_of_task_code(codes)
-    # `line_among` picks the last of these lines that is not in a library.
     return line_among([f"{frame.f_code.co_filename}:{number}" for frame, number in frames[first_own_frame:]])
 
 
@@ -128,7 +123,7 @@ def truncate_traceback(text: str | None) -> str | None:
 
 
 def failure_outcome(error: Exception) -> dict[str, object]:
-    """Return an announcement's field `end`, which says how the task has ended, for a body that has raised `error`."""
+    """Return an announcement's field `end` for a body that has raised `error`."""
     exception = serialize_exception(error)
     traceback_text = "".join(traceback.format_tb(error.__traceback__))[-_MAX_TEXT_LENGTH:]
     # This is JSON within the payload's JSON, because an exception can have strings that Orbit refuses in a payload.

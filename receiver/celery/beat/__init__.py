@@ -1,6 +1,7 @@
 """`receiver work --beat`: run Celery's scheduler ("beat") in one of the workers, and send each due run exactly once.
 
 The workers elect a leader with a lease in MySQL. The time for which one worker holds that lease is called a turn.
+An entry is one periodic task, a run is one due sending of it, and a tick is one round of the scheduler's loop.
 
     worker ──forks once──▶ fork server ──forks──▶ a child for each turn, which runs the scheduler
 

@@ -1,19 +1,7 @@
 """A mixin that makes a Celery beat scheduler send each due run exactly once.
 
-With `receiver work --beat`, the workers elect a leader with a lease, and the leader runs the scheduler in a child
-process. One term as the leader is called a turn. For each due run, this mixin commits one MySQL transaction. It inserts
-the run's tasks into the outbox, stores the entry's time of last run, and checks that this turn still has the lease.
-
 Celery's `tick` decides what is due. It calls `reserve`, which advances the entry in memory, and then `apply_entry`,
-which sends the task and only logs an exception. So the transaction surrounds `apply_entry`. One run goes like this:
-
-    tick
-      reserve                   remembers the run in `_reserved_run`
-      apply_entry
-        _commit_reserved        begins the transaction, and sets `_is_sending`
-          Celery's apply_entry
-            apply_async         sends the task, whose outbox row is only collected; keeps an error in `_send_error`
-          (inserts the collected rows, saves the entry, checks the lease, and commits)
+which sends the task and only logs an exception. So the transaction surrounds `apply_entry`.
 
 Whenever the entries in memory may differ from the database, `turn.end` exits the child process, and MySQL rolls back
 an open transaction. The next turn has a new child, which reads what has committed. So no run is sent twice.
@@ -55,10 +43,9 @@ _log: Final = get_logger(__name__)
 
 
 class Turn(Protocol):
-    """The current term as the leader, as the scheduler sees it. `process` implements this."""
+    """The current term as the leader, as the scheduler sees it."""
 
     scope: Mapping[str, str]
-    """The receiver's `consumer_name` and `queue_id`, which select its rows."""
     token: str
     """The random id of this turn. The lease has it for as long as this worker is the leader."""
 
@@ -77,7 +64,7 @@ class DueRun(NamedTuple):
 
 
 class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no types
-    """The mixin. It comes before the application's scheduler among the bases of a class.
+    """A mixin that comes before the application's scheduler among the bases of a class.
 
     The subclasses in `in_table` and `in_django` implement the methods that depend on where the entries are stored.
     """
@@ -185,7 +172,6 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         return event_t(self._when(entry, 0 if is_due else pause_s), _HEAP_PRIORITY, entry)
 
     def reserve(self, entry: Any) -> Any:
-        """Advance an entry in memory, and remember the run for `_commit_reserved`."""
         runs_before = entry.total_run_count
         entry_after = super().reserve(entry)
         self._reserved_run = DueRun(runs_before, entry_after)
@@ -220,7 +206,6 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         result = None
         try:
             with self._checking_lease(self._transaction_of(run)) as writer:
-                # `capture_writes` collects the outbox rows of the tasks that are sent, instead of committing them.
                 with self._sending(), writing.capture_writes() as task_writes:
                     result = send()
                 # `companion_writes` are further statements that must run before the INSERT of that row.
@@ -250,7 +235,6 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
             self._is_sending = False
 
     def _record_run(self, writer: BeatWriter, run: DueRun) -> None:
-        """Save a run, and write the entry's row with the class of the exception if sending has failed."""
         error = None if self._send_error is None else class_name(self._send_error)
         entries.write_row(writer, self.turn.scope, self._save_run(writer, run)._replace(error=error))
 

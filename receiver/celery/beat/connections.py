@@ -2,9 +2,8 @@
 
 Celery's scheduler is synchronous, so these use blocking PyMySQL connections instead of the worker's async pool.
 
-Only one worker, the *leader*, runs the scheduler. It keeps renewing a *lease* in MySQL, and another worker takes over
-when that expires. The timeouts here are for a leader's child that is *frozen* (suspended) inside a transaction, whose
-locks would otherwise block the next leader.
+The timeouts here are for a child that is *frozen* (suspended) inside a transaction, whose locks would otherwise block
+the next leader.
 """
 
 from __future__ import annotations
@@ -64,10 +63,6 @@ class _LazyWriter:
             return list(cursor.fetchall())
 
     def write_task(self, row: dict[str, Any] | None, companion_writes: Sequence[CompanionWrite]) -> None:
-        """Send a task, by inserting its `row` (if there is one) into the outbox, the table of tasks to submit.
-
-        `companion_writes` are pairs of SQL and parameters that must commit with the task. They are executed first.
-        """
         for sql, values in companion_writes:
             self.execute(sql, values)
         if row is not None:

@@ -1,16 +1,10 @@
 """Make django-celery-beat's `DatabaseScheduler` send each due run exactly once under `receiver work --beat`.
 
-The workers elect a *leader*, which holds a *lease* and runs the scheduler in a child process. A *run* is one due
-sending of an entry's task. `committing.CommittingScheduler` commits each run in one transaction, which writes the task
-into the outbox, and checks that the worker still has the lease. Here, that transaction is on Django's connection, and
-also updates the entry's row in django-celery-beat's own table (`PeriodicTask`). Our table `receiver_beat` only has a
-copy of the entries, for `receiver status` and the dashboard.
+A run's transaction is on Django's connection, and also updates the entry's row in django-celery-beat's own table
+(`PeriodicTask`). Our table `receiver_beat` only has a copy of the entries, for `receiver status` and the dashboard.
 
 The application can edit those rows at any time. Waiting for one of its locks would stop every entry, so the scheduler
 checks for a lock before it writes a row, and postpones only that entry.
-
-An *entry* is one periodic task in the scheduler's memory, and `entry.model` is its `PeriodicTask`. `beat_schedule` is
-Celery's setting with entries that are defined in code, which django-celery-beat copies into its table.
 """
 
 from __future__ import annotations
@@ -64,7 +58,6 @@ class _DjangoWriter:
             return list(cursor.fetchall())
 
     def write_task(self, row: dict[str, Any] | None, companion_writes: Sequence[CompanionWrite]) -> None:
-        """Execute `companion_writes`, the SQL that must commit with a task, and insert its outbox `row`, if any."""
         outbox.insert(row, self._connection, companion_writes)
 
 
@@ -104,14 +97,7 @@ class NonBlockingEntry:
 class DjangoTableScheduler(CommittingScheduler):
     """The mixin for `django_celery_beat.schedulers.DatabaseScheduler` and its subclasses.
 
-    The public methods override those of `DatabaseScheduler`, which is "the base class" in the comments below. For a due
-    entry, `CommittingScheduler` calls these private methods, in this order:
-
-    1. `_is_entry_row_locked`: if it is, the entry is postponed.
-    2. `_transaction_of` opens the transaction. In it, the task is sent, with `_is_sending` set, and goes to the outbox.
-    3. `_save_run` saves the entry's new run count and time. The lease is then checked, and the transaction commits.
-
-    It calls `_load_rows` whenever it builds its heap of upcoming runs, to refresh the copy in `receiver_beat`.
+    The public methods override those of `DatabaseScheduler`, which is "the base class" in the comments below.
     """
 
     keep_removed_s = 0
@@ -121,13 +107,12 @@ class DjangoTableScheduler(CommittingScheduler):
         self._entries_alias = router.db_for_write(self.Model)
         self._postponed_entries: dict[str, Any] = {}
         """The entries of `beat_schedule` that could not be written into the table yet."""
-        # Replace the scheduler's class of entries with a subclass that has the mixin `NonBlockingEntry`.
         self.Entry: Any = type(self.Entry.__name__, (NonBlockingEntry, self.Entry), {"can_save": self._can_save})
         connection_created.connect(self._set_idle_timeouts)
         super().__init__(*arguments, **options)
 
     def _set_idle_timeouts(self, connection: Any, **_: object) -> None:
-        """Let MySQL release the locks of a frozen scheduler. This receives Django's `connection_created`.
+        """Let MySQL release the locks of a frozen scheduler.
 
         The scheduler also locks entries outside of a run, so the timeouts are set for the whole connection.
         """
@@ -162,7 +147,6 @@ class DjangoTableScheduler(CommittingScheduler):
         return not (is_locked(changes) or is_locked(self._periodic_tasks().filter(name=name)))
 
     def setup_schedule(self) -> None:
-        """Write `beat_schedule` into the table."""
         with self._preserving_date_changed():
             super().setup_schedule()
 
@@ -190,7 +174,7 @@ class DjangoTableScheduler(CommittingScheduler):
             post_save.disconnect(restore, sender=self.Model)
 
     def _restore_date_changed(self, never_run: Mapping[object, Any], instance: Any, **_: object) -> None:
-        """Undo the new `date_changed` of a saved entry, unless its schedule has changed. This receives `post_save`."""
+        """Undo the new `date_changed` of a saved entry, unless its schedule has changed."""
         original = never_run.get(instance.pk)
         if original and all(
             getattr(original, key, None) == getattr(instance, key, None) for key in _SCHEDULE_FOREIGN_KEYS
@@ -242,9 +226,6 @@ class DjangoTableScheduler(CommittingScheduler):
         """Open the transaction of a run, and lock the entry's row.
 
         It begins before the task is sent, so that the rows which a subclass writes for the run commit with it.
-
-        `run.entry_after` is the entry with this run already counted. If the row's count is not the one from before the
-        run, the entry in memory is out of date, and `_require_run_count` ends the scheduler's process.
         """
         with self._atomic() as writer:
             locked = self._periodic_tasks().select_for_update().filter(pk=run.entry_after.model.pk)
@@ -288,7 +269,6 @@ class DjangoTableScheduler(CommittingScheduler):
 
 
 def _make_row(model: Any) -> EntryRow:
-    """Return the row of `receiver_beat` for a `PeriodicTask`."""
     try:
         schedule = model.schedule
     except Exception:  # noqa: BLE001 - the scheduler itself deals with an entry that has no valid schedule

@@ -1,11 +1,6 @@
 """Make Celery's default beat scheduler keep its state in the table `receiver_beat` instead of a file.
 
-`receiver work --beat` uses this. An *entry* is one periodic task of the schedule. Its time of last run can then commit
-together with its task, and any worker can take over as the *leader*, the one worker that runs the scheduler. One term
-as the leader is a *turn*. When a turn ends, its process exits, and the next turn reads the table anew.
-
-The base class `committing.CommittingScheduler` sends the tasks and writes the rows. It calls three methods here:
-`_load_rows` to restore the schedule from the table, and `_transaction_of` and `_save_run` for each run that is due.
+An entry's time of last run can then commit together with its task, and any worker can take over as the leader.
 """
 
 from __future__ import annotations
@@ -54,17 +49,10 @@ class BeatTableScheduler(CommittingScheduler):
     keep_removed_s = 24 * 3600
 
     def _transaction_of(self, _run: DueRun) -> AbstractContextManager[BeatWriter]:
-        """Return the transaction that commits a run. It is on a new connection of our own."""
         return standalone_transaction()
 
     def _save_run(self, writer: BeatWriter, run: DueRun) -> EntryRow:
-        """Return the entry's row as it is after this run, for the base class to write.
-
-        If the stored run count is not the expected one, as when another scheduler has run the entry, this worker's
-        turn as the leader ends instead.
-        """
         row = _make_row(run.entry_after)
-        # `turn.scope` is the receiver's name and queue, which select its rows in the table.
         self._require_run_count(run, entries.lock_run_count(writer, self.turn.scope, row.entry_id))
         return row
 
@@ -80,7 +68,6 @@ class BeatTableScheduler(CommittingScheduler):
 
 
 def _find_schedule_error(entry: Any) -> str | None:
-    """Return an error text if an entry's next run cannot be calculated."""
     try:
         entry.is_due()
     except Exception as error:  # noqa: BLE001 - the application's schedule can do anything

@@ -1,21 +1,12 @@
 """The child process that runs Celery's scheduler under `receiver work --beat`, and the worker's handle of it.
 
-A worker starts a new child for each *turn*, which is one term as the elected leader; see `turns`. The children come
-from a fork server of their own, like the children that run tasks. That server is also a watchdog: it kills the child
-when a tick takes too long, even while the worker is frozen, and when the worker has died. Killing is the usual way to
-stop the child too, because it has nothing to save.
+The children come from a fork server of their own, like the children that run tasks. That server is also a watchdog: it
+kills the child when a tick takes too long, even while the worker is frozen, and when the worker has died. Killing is
+the usual way to stop the child too, because it has nothing to save.
 
-A *run* is one due execution of a periodic task, and a *tick* is one round of the scheduler's loop. The leader holds a
-*lease* in MySQL. The worker and the child exchange pickled messages over the socket `links.jobs`. The deadlines are in
-`Times`, which is memory that both share with the fork server. An *entry* is one periodic task in the schedule.
-
-A turn goes like this:
-
-1. The worker sets a deadline, asks the fork server for a child, and sends it the turn's token (`started`).
-2. The child runs Celery's beat service. At each tick, it moves its deadline ahead (`_Turn.on_tick`).
-3. The worker calls `wait_for_end` again and again, and renews the lease in between.
-4. Either the child sends `TurnEnded` and exits, or the fork server kills it, because it is late or the worker has
-   called `kill`. In both cases, the fork server then sends the worker an `Exit`.
+The worker and the child exchange pickled messages over the socket `links.jobs`. The deadlines are in `Times`, which is
+memory that both share with the fork server. Whether the child sends `TurnEnded` and exits, or is killed, the fork
+server then sends the worker an `Exit`.
 """
 
 from __future__ import annotations
@@ -83,17 +74,14 @@ class SchedulerProcess:
         self._server = server
         self._server_reader, self._child_reader = Reader(server.link), Reader(links.jobs)
         self.has_caught_up = False
-        """Whether the scheduler has sent all due runs at least once. The worker then clears an earlier failure."""
+        """Whether the scheduler has sent all due runs at least once."""
         self._reported_end: TurnEnded | None = None
         self._exit: Exit | None = None
 
     @classmethod
     @contextmanager
     def started(cls, server: ForkServer, scope: Mapping[str, str], token: str) -> Iterator[SchedulerProcess]:
-        """Start the child for a turn. Call `kill` before this context ends.
-
-        `scope` has the receiver's name and queue, which select its rows. `token` is the turn's id in the lease.
-        """
+        """Start the child for a turn. Call `kill` before this context ends."""
         _set_deadline(server.times, START_TIMEOUT_S)
         links, child_sockets = server.start_child(_SLOT)
         try:
@@ -159,7 +147,7 @@ def _set_deadline(times: Times, seconds: float) -> None:
 
 
 class _Turn:
-    """The child's implementation of `committing.Turn`. It moves the deadline, and reports to the worker."""
+    """The child's implementation of `committing.Turn`."""
 
     def __init__(self, links: Links, times: Times) -> None:
         self._link, self._times = links.jobs, times

@@ -1,8 +1,7 @@
 """Import and check the application's beat scheduler for `receiver work --beat`, and build the subclass that it runs.
 
-`turns.BeatRunner` calls these functions when the worker starts. A due run is only sent exactly once if the scheduler's
-state can commit in the same transaction as the task. So only Celery's default scheduler, django-celery-beat and their
-subclasses are supported.
+A due run is only sent exactly once if the scheduler's state can commit in the same transaction as the task. So only
+Celery's default scheduler, django-celery-beat and their subclasses are supported.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Make a separate `celery beat` process log an error if a worker with `--beat` sends one of its entries too.
 
-Both would send each run, and neither can stop the other. The transport calls this module when it publishes a task. A
-second scheduler with other entries, such as one for jobs in a table of the application, is no mistake.
+Both would send each run, and neither can stop the other. A second scheduler with other entries, such as one for jobs in
+a table of the application, is no mistake.
 """
 
 from __future__ import annotations
@@ -72,10 +72,8 @@ def _entry_being_sent() -> Any:
 def _read_worker_by_entry() -> dict[tuple[str, str], str]:
     """Return the name of the worker that runs the scheduler, by the id and task of each of its entries.
 
-    Of the workers with --beat, only the one that holds a lease in MySQL runs the scheduler. Each queue of Orbit has its
-    own lease. If several are held, the name is a text such as "a or b".
+    Each queue of Orbit has its own lease. If several are held, the name is a text such as "a or b".
     """
-    # The rows are stored under the receiver's name. `own_connection` reads them outside of any open transaction.
     name = unless_blank(os.environ, "RECEIVER_NAME") or receiver_name()
     leases = (
         parse_lease(*row)

@@ -1,11 +1,10 @@
 """Leader election for `receiver work --beat`, so that only one worker at a time runs Celery's scheduler.
 
 Each such worker polls a lease in MySQL. The one that acquires it starts the scheduler in a child process, renews the
-lease while that child runs, and releases it when the child ends or the worker shuts down. One such term as the leader
-is called a *turn*, and has a random token. `receiver.records.beat.lease` has the SQL.
+lease while that child runs, and releases it when the child ends or the worker shuts down.
 
-A *run* is one sending of a periodic task. The child commits each run in a transaction that also checks the lease, so a
-leader that has lost its turn without noticing sends nothing.
+The child commits each run in a transaction that also checks the lease, so a leader that has lost its turn without
+noticing sends nothing.
 """
 
 from __future__ import annotations
@@ -54,11 +53,8 @@ class BeatRunner:
     def __init__(self, celery: Any, scheduler: object, worker: str) -> None:
         with importing_application():
             scheduler_class = schedulers.import_scheduler(scheduler)
-        # Refuse to start if encrypted tasks would be skipped for lack of a key, or if the name of a schedule's entry
-        # shows arguments that should be encrypted.
         schedulers.require_encryption_key(celery)
         schedulers.refuse_revealing_names(celery)
-        # The user's scheduler class, with a mixin that commits each run.
         committing_class = schedulers.make_committing_class(scheduler_class)
         self._candidate = lease.Candidate(worker, schedulers.import_path_of(scheduler_class))
         try:
@@ -76,7 +72,7 @@ class BeatRunner:
 
         After a cancellation, the lease expires by itself.
         """
-        # A connection (lane) of its own, because those of the pool can all be busy with exactly_once tasks.
+        # A lane of its own, because those of the pool can all be busy with exactly_once tasks.
         async with Lane(settings.dsn, name="receiver-beat", hosts=lanes.hosts, allowance=settings.allowance) as writer:
             election = _LeaderElection(self._server, settings, self._candidate, lanes, writer)
             election_task = asyncio.create_task(election.run_until_drain(shutdown), name="receiver-beat")
@@ -91,8 +87,6 @@ class BeatRunner:
 
 
 class _LeaderElection:
-    """The loop that acquires the lease, runs the scheduler, and releases the lease again."""
-
     def __init__(
         self, server: ForkServer, settings: ConsumeSettings, candidate: lease.Candidate, lanes: LanePool, writer: Lane
     ) -> None:
@@ -106,7 +100,6 @@ class _LeaderElection:
         self._has_warned = False
 
     async def run_until_drain(self, shutdown: Shutdown) -> None:
-        """Run the loop until the worker begins its graceful shutdown (drain), and then release the lease."""
         failure = None
         try:
             await shutdown.unless(self._run())  # cancels the loop when the drain begins
@@ -168,8 +161,7 @@ class _LeaderElection:
 
         After a database error, the child goes on, because each of its transactions checks the lease too.
 
-        `has_caught_up` says that the child has sent all due runs at least once. That clears the failure of an earlier
-        turn, which is stored with the lease.
+        `has_caught_up` clears the failure of an earlier turn, which is stored with the lease.
         """
         renew = partial(lease.renew, scope=self._scope, token=self._token, has_caught_up=has_caught_up)
         try:

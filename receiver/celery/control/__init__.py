@@ -1,6 +1,7 @@
 """Celery's remote control (`celery inspect`, `celery control`) without a broker.
 
 The commands and replies of kombu's mailbox are rows of the table `receiver_control`, which clients and workers poll.
+A *ticket* is kombu's id that ties replies to their command.
 
 replies    builds the message for a reply, and the stored text of any message
 client     sends a command, and collects its replies

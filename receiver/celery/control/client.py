@@ -1,8 +1,6 @@
 """The sending side of Celery's remote control: publish a command, and collect the workers' replies.
 
-Our kombu transport calls `publish_command` for a call such as `app.control.ping()`, and then `take_replies` when kombu
-begins to read the reply queue. Commands and replies are rows in MySQL; see `database`. kombu's *ticket* is the id that
-ties replies to their command, and a command without one wants no replies.
+A command without a ticket wants no replies.
 """
 
 from __future__ import annotations

@@ -1,16 +1,14 @@
 """Count the due tasks in one of Celery's queues that no worker has begun, for kombu's `queue_declare`.
 
-A sent task is first a row in the outbox table. A worker's relay then submits it to Orbit, the task server. So the count
-has two parts: the rows that are not relayed yet, and the tasks that wait in Orbit.
+The count has two parts: the outbox rows that are not relayed yet, and the tasks that wait in Orbit.
 
 A process that only sends tasks has no credentials for Orbit, so it asks a worker by remote control. If none answers, it
 counts the outbox rows whose tasks have no result yet. Without a worker, none of those is running.
 
 `queue_name` is the name of a Celery queue. `queue_id` is the id of the one queue in Orbit that has all of those.
 
-Orbit does not know Celery's queues. It counts the *due* tasks, whose delay has ended, by their *kind*, also called a
-capability: a handler (here, the name of a task type), a handler version and a payload version. The worker's `App`, its
-registry of tasks, knows which kinds belong to which Celery queue.
+Orbit does not know Celery's queues. It counts due tasks by their *kind*, or capability: a handler, a handler version
+and a payload version.
 """
 
 from __future__ import annotations
@@ -129,8 +127,7 @@ def _ask_worker(queue_name: str) -> int | None:
 def _count_without_worker(queue_name: str) -> int:
     """Count from the database alone: the submitted rows that have no stored result, plus the unsubmitted ones."""
     queue_id = _queue_id()
-    # Results are stored under a receiver's name, so list all names: SCOPES returns each pair of a name and a queue that
-    # has stored results. `[""]` avoids an invalid, empty IN list.
+    # Results are stored under a receiver's name, so list all names. `[""]` avoids an invalid, empty IN list.
     names = [consumer_name for consumer_name, _ in _fetch(SCOPES.text)] or [""]
     in_orbit = _count_rows(WITHOUT_RESULT, queue_name, queue_id, names=names)
     return in_orbit + _count_rows(NOT_RELAYED, queue_name, queue_id, age_us=0)

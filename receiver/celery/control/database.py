@@ -1,12 +1,10 @@
 """Write a Celery remote control command into the table `receiver_control`, and poll that table for its replies.
 
-A command, such as `celery inspect ping`, normally goes through the broker. Here, the workers poll the table for it, and
-write their replies into it too. A reply is addressed to the command's *ticket*, which is kombu's id for it. Each row
-names a queue of Orbit (the task server, not a queue of Celery), so that only that queue's workers get the command.
+Each row names an Orbit queue, so that only that queue's workers get the command.
 
-The module `client` calls this in the process that sends the command. Each call opens its own connection, so it joins no
-transaction of the application, and no forked process shares it. It connects with PyMySQL and a DSN, as a worker does.
-It does so even with Django, whose connections refuse SQL in a thread with an event loop.
+Each call opens its own connection, so it joins no transaction of the application, and no forked process shares it. It
+connects with PyMySQL and a DSN, as a worker does. It does so even with Django, whose connections refuse SQL in a thread
+with an event loop.
 """
 
 from __future__ import annotations
@@ -57,15 +55,14 @@ def write_command(exchange: str, message: Message) -> None:
 
     Rows expire after a minute. Reusing them keeps the table small, although a sender never deletes one.
 
-    Raises NotOffered, our error for a feature of Celery that is not available, if the table or a privilege is missing
-    or the queue is ambiguous. Raises kombu's OperationalError for other failures, after which the command may have
-    committed.
+    Raises NotOffered if the table or a privilege is missing or the queue is ambiguous. Raises kombu's OperationalError
+    for other failures, after which the command may have committed.
     """
     queue_id = configured_queue()
     row = table.new_row_parameters(queue_id, exchange, serialize_message(message))
     with _own_cursor(autocommit=False) as cursor:
-        # The sender has named no queue of Orbit. That is only allowed if the receivers of just one queue use this
-        # database. PyMySQL's `execute` returns the number of rows.
+        # A sender may only leave out the Orbit queue if the receivers of just one queue use this database. PyMySQL's
+        # `execute` returns the number of rows.
         if queue_id == NO_QUEUE and cursor.execute(RECEIVED_QUEUES.sql()) > 1:
             raise NotOffered(_AMBIGUOUS_QUEUE)
         if cursor.execute(table.LOCK_EXPIRED.sql()):
@@ -109,7 +106,6 @@ def _own_cursor(*, autocommit: bool) -> Iterator[Any]:
             yield connection.cursor()
     except pymysql.MySQLError as error:
         if error.args and error.args[0] in _REQUIREMENT_BY_ERRNO:
-            # `as_typed` rewrites `receiver migrate` in the message to the form that works in this project.
             raise NotOffered(as_typed(f"remote control needs {_REQUIREMENT_BY_ERRNO[error.args[0]]}")) from error
         raise OperationalError(f"remote control cannot use the database: {error}") from error
 

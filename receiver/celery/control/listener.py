@@ -1,13 +1,10 @@
 """The worker's side of Celery's remote control: poll the table `receiver_control` for commands, and write the replies.
 
-A client, such as `celery inspect ping`, writes its command as a row of that table. Each worker reads the row, executes
-the command, and writes its reply as another row, for which the client polls. Every row is addressed to a *mailbox*. For
-a command, that is the name of Celery's control exchange. For a reply, it is the command's *ticket*, the id that the
-client has given it. Reading does not remove a row. It expires after a minute, and can then be overwritten.
+Every row is addressed to a *mailbox*. For a command, that is the name of Celery's control exchange. For a reply, it is
+the command's ticket. Reading does not remove a row. It expires after a minute, and can then be overwritten.
 
-`node.ControlNode` executes the commands, one at a time, in a separate thread. A *lane* is a connection to MySQL. Polls
-use the pool of the receiver, which is the part of this process that stores results, and replies use a lane of their
-own. Both count towards the receiver's connection limit, the `allowance`.
+Commands are executed one at a time, in a separate thread. Polls use the receiver's pool, and replies use a lane of
+their own. Both count towards the receiver's connection limit, the `allowance`.
 """
 
 from __future__ import annotations
@@ -118,7 +115,6 @@ class Listener:
         return 0 if len(rows) == table.PAGE_SIZE else POLL_INTERVAL_S
 
     def _forget_expired(self) -> None:
-        """Forget the ids of executed commands whose rows have expired."""
         oldest = time.monotonic() - 2 * table.LIFETIME_S  # twice, because the database's clock may be set back
         self._seen_at = {message_id: seen_at for message_id, seen_at in self._seen_at.items() if seen_at > oldest}
 

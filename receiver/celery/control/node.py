@@ -1,8 +1,4 @@
-"""Execute a Celery remote control command in a worker, with Celery's own handlers and those of the application.
-
-`listener.Listener` reads the commands from MySQL, passes each to `ControlNode.execute`, and writes the reply. `ok` and
-`nok` are Celery's forms for a positive and a negative reply.
-"""
+"""Execute a Celery remote control command in a worker, with Celery's own handlers and those of the application."""
 
 from __future__ import annotations
 
@@ -32,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class Reply(NamedTuple):
-    """The stored text of a reply, and the ticket (kombu's id) of the command that it answers."""
+    """The stored text of a reply, and the ticket of the command that it answers."""
 
     ticket: str
     text: str
@@ -85,7 +81,6 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
             # With our transport, `revoke` writes a row in the caller's process, and needs no worker.
             return nok("a revocation is written by its sender")
         if peers.is_peer_query(method, arguments):
-            # A starting worker asks the others which tasks they run, and whether they use our result backend.
             return peers.build_reply(self._celery, has_backend=backend.is_used_by(self._celery))
         if method == counting.COUNT_COMMAND:
             return ok(self._count_waiting(arguments["queue"]))

@@ -39,12 +39,11 @@ def find_incompatible_workers(celery: Any) -> IncompatibleWorkers:
 
 
 def is_peer_query(method: str, arguments: Mapping[str, Any]) -> bool:
-    """Whether a command comes from `find_incompatible_workers`."""
     return method == METHOD and _MARKER_ARGUMENT in arguments
 
 
 def build_reply(celery: Any, *, has_backend: bool) -> dict[str, object]:
-    """Return a worker's reply to that query. `has_backend` says whether it uses our result backend."""
+    """Return a worker's reply to the query of `find_incompatible_workers`."""
     return {"tasks": sorted(_application_task_names(celery)), "has_backend": has_backend}
 
 

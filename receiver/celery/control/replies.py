@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def make_reply_message(mailbox: Any, ticket: str, reply_by_worker: Mapping[str, object]) -> Message:
-    """Return a reply as the message that kombu's mailbox expects. `ticket` is the id of the command that it answers.
+    """Return a reply as the message that kombu's mailbox expects.
 
     Raises kombu's EncodeError if the mailbox's serializer cannot write the reply.
     """

@@ -1,4 +1,4 @@
-"""Celery tasks with `exactly_once=True`, whose body (their function) runs in the transaction that stores the result.
+"""Celery tasks with `exactly_once=True`, whose body runs in the transaction that stores the result.
 
 body               passes the message from the worker to the receiver, and calls the body there
 exceptions         decides whether a body's exception means a retry, a failure or a bug

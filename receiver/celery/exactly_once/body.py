@@ -1,18 +1,15 @@
-"""Run the body (the function) of a Celery task with `exactly_once=True`, in the transaction that stores its result.
+"""Run the body of a Celery task with `exactly_once=True`, in the transaction that stores its result.
 
 This takes up to three stages:
 
-1. The worker does not call the task. It *hands the message back* as the task's result (`hand_back`).
-2. The receiver (the consumer of results) stores that result exactly once, and calls the body in the same transaction
-   (`run_body`). With our result backend, the task's *outcome* commits there too: its state, and its next steps, such
-   as the rest of its chain. An `OutcomeCollector` gathers these while the body runs.
-3. Hooks and signals must wait for that commit. So the transaction also sends an *announcement*, an internal task in
-   which a worker runs them. It is left out if nothing needs it, which the stored result calls `quiet`.
+1. The worker hands the message back as the task's result (`hand_back`).
+2. The receiver calls the body in the transaction that stores that result (`run_body`). With our result backend, the
+   task's outcome commits there too.
+3. Hooks and signals must wait for that commit. So the transaction also sends an announcement. It is left out if nothing
+   needs it, which the stored result calls `quiet`.
 
-The *tracer* is Celery's function that calls a task, and then stores its state and calls its hooks. The field `end` of
-an announcement's message says how the task has ended. A *map* is Celery's built-in task `celery.map` or
-`celery.starmap`, which calls another task for each item of a list. If that task has `exactly_once`, all those calls are
-one body.
+A *map* is Celery's built-in task `celery.map` or `celery.starmap`, which calls another task for each item of a list. If
+that task has `exactly_once`, all those calls are one body.
 
 After a success, `run_body` has two cases:
 
@@ -89,8 +86,7 @@ def run_body(
     If the body fails, this raises what `translate_exception` makes of its exception: `Retrying` to have the result
     delivered again, `GivingUp` to fail the task for good, or else the exception itself.
 
-    `attempt` counts how often Orbit has delivered this result. It is 0 in a *replay*, which fetches old results after a
-    restore. There is no delivery to repeat or to give up then, so the first two are not raised.
+    In a replay, `attempt` is 0. There is no delivery to repeat or to give up then, so the first two are not raised.
     """
     run, attempt = _BodyRun(task, message), attempt_of(event.event_id)
     if (called_task := find_exactly_once_task(celery, message)) is None:
@@ -110,7 +106,6 @@ def run_body(
             _write_outcome_in_transaction(tx, event, collector)
             if end:
                 # COMMITTED tells the announcement's worker that the state and the next steps are already written.
-                # `require_our_backend` keeps the announcement from workers that have another backend.
                 announcement = build_announcement(message, **end, **{COMMITTED: True})
                 writing.write(require_our_backend(announcement, message["queue"]))
         else:
@@ -211,7 +206,7 @@ class _BodyRun(TracedRun):
     def collecting_body(self, key: str, collector: OutcomeCollector) -> AbstractContextManager[object]:
         """Return a context that collects the outcome of `execute_body`.
 
-        `key` is the task's idempotency key. Those of its next steps are derived from it, and so match in every attempt.
+        The keys of the next steps are derived from the task's `key`, and so match in every attempt.
         """
         stack = ExitStack()
         stack.enter_context(collecting.collect_into(collector))

@@ -1,8 +1,7 @@
 """The argument `tx` for a Celery task with `exactly_once=True` that is called eagerly, as with `task.apply()` in tests.
 
-In a worker, such a task gets the transaction in which the receiver stores its result. An eager call has no result to
-store. It gets an ordinary transaction in the caller's thread, which neither detects duplicates nor guards against
-writes through other connections.
+An eager call has no result to store. It gets an ordinary transaction in the caller's thread, which neither detects
+duplicates nor guards against writes through other connections.
 """
 
 from __future__ import annotations
@@ -44,7 +43,6 @@ class EagerTransaction:
         return execute_statement(self.connection, statement, parameters)
 
     def fetch(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> list[tuple[Any, ...]]:
-        """Run a statement and return its rows, as `Transaction.fetch` does."""
         return fetch_rows(self.connection, statement, parameters)
 
 
@@ -64,8 +62,8 @@ class _SavepointSession(Session):
 def open_transaction() -> Iterator[EagerTransaction | SyncTransaction | None]:
     """Yield a transaction, and commit it unless the block raises. Yield None in tests that have no MySQL.
 
-    Inside another eager call, this is a savepoint in the transaction that is already open. The same goes for a result
-    function (`CURRENT_CALL`), the application's code in the transaction that stores a result.
+    Inside another eager call, this is a savepoint in the transaction that is already open. The same goes for a call
+    inside a result function.
     """
     call = CURRENT_CALL.get()
     if outer := _OPEN_TRANSACTION.get() or (call.sync_transaction if call else None):

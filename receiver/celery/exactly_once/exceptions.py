@@ -1,8 +1,6 @@
 """Translate the exception of a Celery task with `exactly_once=True` into what the receiver should do next.
 
-A worker does not run the function of such a task, its *body*, but returns the task's message as the result. The body
-runs in the receiver's transaction when that result is delivered, and an exception rolls the transaction back. Celery's
-rules then decide between three cases:
+A body's exception rolls the transaction back. Celery's rules then decide between three cases:
 
 - `self.retry()`, and `Reject` with `requeue`, become `Retrying`: the same result is delivered again later.
 - An exception that the task declares as final, or that has used up its retries, becomes `GivingUp`: the task fails.
@@ -44,8 +42,7 @@ def translate_exception(error: Exception, task: Any, *, delivered: bool) -> Exce
             return error
         outcome = failure_outcome(error)
         return GivingUp(error, encrypted.encrypt_outcome(outcome) if encrypted.is_encrypted_run() else outcome)
-    # The body has called `self.retry()`. `sig` is the call that Celery would send, `exc` the cause that the body has
-    # given, and `when` the countdown or eta. NotAllowed makes a retry with other arguments count as a bug.
+    # `sig` is the call that `self.retry()` would send. NotAllowed makes a retry with other arguments count as a bug.
     if error.sig is not None and not _has_arguments_of(error.sig, task.request):
         return NotAllowed(_CHANGED_ARGUMENTS_MESSAGE)
     reason = error.exc if isinstance(error.exc, Exception) else error

@@ -1,14 +1,11 @@
 """Find out whether any hook or signal handler listens for the success of a Celery task with `exactly_once=True`.
 
-The function of such a task, its *body*, is not run by the worker. It runs in the transaction in which the receiver
-stores the task's result. So its hooks and signals must run after the commit, in a second, internal task: the
-*announcement*. If nobody listens, that task is not sent, and `log_after_commit` writes the line that Celery would have
-logged in it.
+If nobody listens, no announcement is sent, and `log_after_commit` writes the line that Celery would have logged in it.
 
 The worker calls `has_listeners` and puts the answer into the task's result, instead of leaving it to the receiver, for
 two reasons. The worker has the listeners that an announcement would reach, also those that are only connected in a
-child process. And a result never changes, so a *replay*, which processes old results again, sends the same
-announcements as the first delivery, whatever code it has.
+child process. And a result never changes, so a replay sends the same announcements as the first delivery, whatever code
+it has.
 """
 
 from __future__ import annotations

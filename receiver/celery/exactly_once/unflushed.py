@@ -1,14 +1,10 @@
 """Warn if a Celery task with `exactly_once=True` leaves unflushed changes in a session of the application's own.
 
 Some applications commit their SQLAlchemy session in a hook such as `after_return`, which Celery calls in the task's
-thread. With `exactly_once`, the task's function runs in the transaction that stores its result, and its hooks run in a
-separate, internal task after the commit. They find another session there, so those changes would be lost silently.
+thread. With `exactly_once`, the hooks run in an announcement after the commit. They find another session there, so
+those changes would be lost silently.
 
-The module `body` runs the function inside `watching`, calls `note_return` when it returns, and `report_unwritten` after
-the signal `task_postrun`. Importing this module registers two listeners for all sessions, which only act in `watching`.
-
-`CURRENT_CALL` describes the receiver's running call of the task's function. Its `dbapi` is the connection of the
-transaction that stores the result.
+Importing this module registers two listeners for all sessions, which only act in `watching`.
 """
 
 from __future__ import annotations
@@ -59,9 +55,9 @@ class SessionTracker:
     def report_unwritten(self, task: Any, *, has_hooks: bool) -> None:
         """Log a warning about the changes, and report a `Mistake` if a hook of the task might have committed them.
 
-        A mistake is more than a line in the log: the receiver stores it, so that an operator sees it. It counts as a
-        write outside of the task's transaction, which the user can allow with RECEIVER_ACCEPT_OUTSIDE_WRITES. The task
-        commits anyway, because its hook may just as well have discarded the changes.
+        The mistake counts as a write outside of the task's transaction, which the user can allow with
+        RECEIVER_ACCEPT_OUTSIDE_WRITES. The task commits anyway, because its hook may just as well have discarded the
+        changes.
 
         Listeners of `task_postrun` only justify the warning. They have already been called in this thread, and most
         only clean up or trace. Whether one would have committed after a success cannot be known.

@@ -2,7 +2,7 @@
 
 Otherwise, a task whose work is done would fail when it stores its state. Celery's `result_backend_always_retry` does
 not cover that, and the backend has no hook for it. So the worker calls `retry_during_outages`, which wraps the methods
-of the instance that the task uses. `receiver.outbox.outages` has the retry loop.
+of the instance that the task uses.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """Run a Celery task whose app does not use our result backend, and make the result that the worker reports to Orbit.
 
-With our backend, the worker *collects* what Celery writes when a task ends: its state, and its next steps, such as the
-rest of a chain. This *outcome* travels in the result, and commits when the receiver stores that. With another backend,
-Celery itself writes the state and sends the steps while the task runs. So nothing is collected, and the result is
+Celery itself then writes the state and sends the steps while the task runs. So nothing is collected, and the result is
 normally just the task's return value.
 """
 
@@ -31,8 +29,8 @@ def run_without_collecting(work: Callable[[], object], context: TaskContext) -> 
     try:
         return _run_encrypted(work, context.task_id) if encrypted.is_encrypted_run() else work()
     except Withdrawn as stop:
-        # A receiver of release 0.6.0 would refuse such a success. So it is limited to tasks that have called `once`,
-        # our decorator for writes that commit only once: no such receiver runs an app with these tasks.
+        # A receiver of release 0.6.0 would refuse such a success. So it is limited to tasks that have called `once`: no
+        # such receiver runs an app with these tasks.
         if context.effect_uncertain and stop.code in NON_FINAL_CODES and receipts.has_used_once():
             # The outcome is empty, because the receiver has nothing to write for Celery. The fields mark the result as
             # `continued`, so that the receiver does not take it for the task's real success.
@@ -41,11 +39,7 @@ def run_without_collecting(work: Callable[[], object], context: TaskContext) -> 
 
 
 def _run_encrypted(work: Callable[[], object], task_id: str) -> object:
-    """Call `work`, and encrypt its value or its failure.
-
-    The function of a task with the option `exactly_once` does not run here, but later, in the transaction that stores
-    this result. For such a task, `work` only *hands back* the task's payload, and that value is passed on as it is.
-    """
+    """Call `work`, and encrypt its value or its failure. A handed-back payload is passed on as it is."""
     with encrypting_failures(task_id):
         value = work()
     return value if is_hand_back_value(task_id, value) else encrypt_result(value, task_id)

@@ -1,7 +1,6 @@
 """The parts of our result backend (`receiver.celery.backend`), with which a task's outcome commits as a whole.
 
-A task's *outcome* is its final state and all that follows from it, such as the next steps of its canvas. The worker
-collects it and attaches it to the task's result, and the transaction that stores that result writes it.
+A *content* is the text in which a state is stored.
 
 contents    encodes a state as the text of its row
 packing     makes a collected outcome fit into the size limit of a result

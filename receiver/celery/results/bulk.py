@@ -2,7 +2,7 @@
 
 Methods of Celery's `ResultSet`, such as `ready()`, ask the backend for each member's state in turn. `install` wraps
 them, so that the backend knows which group is being read, and can prefetch its members. Celery's methods still decide
-everything. A *content* is the text in which a state is stored; see `contents`.
+everything.
 """
 
 from __future__ import annotations
@@ -29,11 +29,10 @@ def read_in_batches(query: str, ids: Sequence[str], **parameters: object) -> Ite
 
     A batch takes one round trip.
     """
-    # `own_connection` reads outside of any transaction of the caller, and avoids a read-only server, whose rows may be
-    # stale. On such a server, this addition returns a row of NULLs, which saves `fetch` a separate query to find out.
+    # `own_connection` avoids a read-only server, whose rows may be stale. On such a server, this addition returns a row
+    # of NULLs, which saves `fetch` a separate query to find out.
     query += f" UNION ALL SELECT NULL, NULL FROM DUAL WHERE {IS_READ_ONLY}"  # noqa: S608 - a constant
     for start in range(0, len(ids), _BATCH_SIZE):
-        # The backend's table can have several rows for one id. TASK_PART selects the one with the task's state.
         values = {"ids": tuple(ids[start : start + _BATCH_SIZE]), "part": results.TASK_PART, **parameters}
         for result_id, content in own_connection.fetch(query, values):
             yield result_id, content.decode()

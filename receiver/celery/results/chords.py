@@ -1,9 +1,7 @@
 """Celery's chords with our result backend: write a chord when it is sent, and send its callback once it is complete.
 
-A chord is a group of *members* (its *header*, not to be confused with a message's `headers`) and a callback.
-
-1. The sender calls `begin_chord`. It writes the *join*, a row that counts the members as they end, and the *chord
-   task*, an internal task that has the callback in its message, and waits as a blocked row in the outbox.
+1. The sender calls `begin_chord`. It writes the join and the *chord task*, an internal task that has the callback in
+   its message, and waits as a blocked row in the outbox.
 2. The transaction that stores a member's result updates the join. Once all have succeeded, it unblocks the chord task;
    see `receiver.flows.joins`. It does not send the callback itself, because errbacks and signals are the application's
    code, and the members' values can be large.
@@ -14,13 +12,10 @@ chord task under another idempotency key. For the copy, `finish_chord` only tell
 is revoked. After a failure, the original stays blocked, so that an operator who retries the member can still complete
 the chord. The original's key belongs to the chord, and does not depend on which member ends last.
 
-Orbit runs only one task for each key. A *step* is what a task's message names to run after it, such as the rest of its
-chain. Its key is derived from that task's key and its own id, so a task that runs twice sends no step twice; see
-`steps`. A chord can be such a step, and the callback is always treated as a step of the chord task. A `collector`
-gathers what a running task sends, so that it commits together with that task's result.
+A chord can be a step of another task, and its callback is always treated as a step of the chord task.
 
-Internal tasks like the chord task are called *announcements*. Most report how a task has ended, so their data is in the
-message's field `end`. Blocked chord tasks outlast a deploy, so that data may get new fields, but none may change.
+A chord task has the format of an announcement, with its data in the field `end`. Blocked chord tasks outlast a deploy,
+so that data may get new fields, but none may change.
 """
 
 from __future__ import annotations
@@ -83,19 +78,16 @@ def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Call
     If the chord is the next step of the running task, both are not written now, but added to that task's `collector`,
     and commit with its result.
     """
-    # `stored_id` is the id itself, or its digest if the id does not fit our columns.
     chord, tracker = stored_id(group_id), steps.CURRENT_TRACKER.get()
     callback_id = next(steps.task_ids_in(callback), group_id)
-    # `tracker` exists while a task runs, and has the ids of that task's steps. If this chord is one of them, and Celery
-    # has frozen it (given it its ids), the group's id is among those. Otherwise, Celery has only just chosen that id,
-    # and the chord can only be recognised by its callback's.
+    # If this chord is a step of the running task, and Celery has frozen it, the group's id is among the steps' ids.
+    # Otherwise, Celery has only just chosen that id, and the chord can only be recognised by its callback's.
     step_id = group_id if tracker and group_id in tracker.step_ids else callback_id
     # These stand-in headers are never sent. `first_sent`, `collector_for` and `collector.add` tell from a message's
     # headers whether it continues the running task: by the id of a step, or by a higher count of `Task.replace` calls
     # (NESTING_HEADER), which means that the task is replacing itself with this chord.
     headers = {"task": callback.name, "id": step_id, steps.NESTING_HEADER: callback.options.get(steps.NESTING_HEADER)}
     transactional = is_transactional(celery, callback.name, callback.options.get("transactional"))
-    # `key_of` derives the chord task's key if the chord is a step. Any other chord gets a new key.
     key = (tracker.key_of(step_id, ANNOUNCE_HANDLER) if tracker else None) or generate_key(ANNOUNCE_HANDLER)
     chord_fields = {
         "state": JOINED,
@@ -106,17 +98,14 @@ def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Call
         # generator, Celery wraps it in a subclass of list, which must not be used up here. Such a chord has no shape,
         # so its callback gets a flat list, as with Redis.
         "shape": _shape_of(members) if type(members) is list else None,
-        # To the application's signals and hooks, the chord task appears as Celery's own `celery.chord_unlock`.
         "request": unlock.build_request(celery, group_id, callback),
     }
     message_fields = {
         "headers": {"task": _display_name(callback), "id": callback_id},
-        # When this work was first sent. A revocation only applies to what was sent before it.
         **first_sent.fields_for_new_message(headers, step_id),
     }
     if encrypted.needs_encryption(celery, callback.name, callback.options.get(ENCRYPTED), lambda: callback):
         message_fields[ENCRYPTED] = True
-    # `chord_fields` becomes the field `end`. A worker of any queue can run this task, if it has our result backend.
     task = build_any_worker_announcement(message_fields, chord_fields, key)
     row, parts = writing.build_rows(task)  # `parts` are the statements that store a large message
     if (collector := writing.collector_for(headers, transactional=transactional)) is not None:
@@ -153,16 +142,15 @@ def add_member(celery: Any, group_id: str, task_id: str) -> None:
 
 
 def finish_chord(celery: Any, message: Message, collector: OutcomeCollector, key: str) -> None:
-    """Run a chord task. `key` is the idempotency key of the running task.
+    """Run the chord task that has this `key`.
 
     The message has the key of the original chord task. If `key` is the same, this is the original, which is only
     released when all members have succeeded. Otherwise, this is the copy for a failed or cancelled chord.
     """
     chord_fields = message["end"]
     callback = signature(values.decode(chord_fields["callback"], celery.conf), app=celery)
-    # This stand-in request makes the callback a step of this task. `track_steps` then derives the callback's key from
-    # `key` (its "lineage") and the callback's id, so it is the same if this task runs again. `propagate` passes on when
-    # the chord was first sent.
+    # This stand-in request makes the callback a step of this task. So the callback's key is the same if this task runs
+    # again.
     request = {"id": None, "task": ANNOUNCE_HANDLER, "chord": callback}
     # A task that an errback sends is no step, and is only collected once the running task counts as ended, as in
     # Celery's hooks. Set that from the start, so that such tasks commit with the result too.
@@ -294,7 +282,6 @@ def _flatten(shape: list[Any]) -> Iterator[str]:
 
 
 def _fill_in_values(shape: list[Any], metas: Mapping[str, Mapping[str, Any]]) -> list[Any]:
-    """Return nested lists of ids with each id replaced by that member's value."""
     return [_fill_in_values(item, metas) if isinstance(item, list) else metas[item]["result"] for item in shape]
 
 

@@ -1,13 +1,11 @@
-"""Tell a Celery chord that one of its members (a task of its header) has succeeded or failed.
+"""Tell a Celery chord that one of its members has succeeded or failed.
 
-With our result backend, a row in MySQL (the chord's *join*) counts these reports. A report is added to an
-`OutcomeCollector`, which gathers all that follows from a task's outcome, and is counted when that outcome commits.
+A report is added to a collector, and the chord's join counts it when that outcome commits.
 
 Usually the member's own run makes the report. But a member can also be a step that will never be reached, and any
-process can complete one with `mark_as_done`. Such a report is called *secondhand*.
+process can complete one with `mark_as_done`.
 
-A *request* is Celery's description of one task, as in `self.request`. For a member, its `group` is the id of the
-chord's header, and its `chord` is the callback. A *frozen* signature is one whose task ids Celery has already chosen.
+In a member's request, `group` is the id of the chord's header, and `chord` is the callback.
 """
 
 from __future__ import annotations
@@ -37,7 +35,7 @@ def collector_for(celery: Any, request: Any) -> Iterator[OutcomeCollector]:
 
     Otherwise, as when a web process calls `mark_as_done`, the member's state has been committed at once, and its report
     must follow. But only the transaction that stores a task's result counts members. So this yields a new collector,
-    and after the block sends an internal task, the *carrier*, which has what was collected as its outcome.
+    and after the block sends a carrier with what was collected.
     """
     current = collecting.current_collector()
     # The report is part of the outcome if it is made while the running task finishes (`has_ended`), if that task only
@@ -108,8 +106,6 @@ def requests_for_last_tasks(
 
 def requests_for_all_tasks(canvas: Mapping[str, Any] | Iterable[Any] | None) -> Iterator[Any]:
     """Yield a Celery request for each task in one or more frozen signatures, except their callbacks and errbacks.
-
-    `chords` uses this to mark all tasks in the callback of a cancelled chord as revoked.
 
     Unlike those of `requests_for_last_tasks`, these requests have only an id and a name, and belong to no chord.
     """

@@ -1,24 +1,13 @@
 """Make a Celery task's outcome fit into the size limit of the result that a worker reports to Orbit. No I/O.
 
-With our result backend, the *outcome* is all that follows from a task: its states, its reports to chords, and the
-messages of its next steps. It is attached to the task's result, and the transaction that stores the result writes it.
-
 Most outcomes fit as they are. Otherwise, there are two remedies:
 
 - Large states and messages are written to MySQL beforehand, and the outcome only refers to them. Those rows have no
   effect until the outcome commits. A message that is stored in this way is sent `by_reference`.
-- If that is not enough, as for a chord of thousands of tasks, the outcome is split into parts. Each part is sent as an
-  internal *carrier* task, which does nothing but return that part as its own outcome.
+- If that is not enough, as for a chord of thousands of tasks, the outcome is split into parts. Each part is sent in a
+  carrier.
 
 So the transaction that stores a result never has more to write than a result can hold.
-
-A `TaskOutcome` has `states` (rows of the result backend), `steps` (messages to send), `chords` (chords that the task
-has started), `members` (reports that a member of a chord has finished), `closed` (chords whose callback it sends), and
-the time `at`, which orders the states of one task. An `OutcomeCollector` has gathered all this while the task ran.
-
-A message is sent by writing a row into the outbox table. `writing.build_rows` returns that row, and the statements that
-store the message separately if it is large or `by_reference`. Such a statement is a `CompanionWrite`, because it
-accompanies that row.
 """
 
 from __future__ import annotations
@@ -43,10 +32,7 @@ if TYPE_CHECKING:
     from receiver.records.outbox.inserts import CompanionWrite
 
 CARRIED: Final = "CARRIED"
-"""Marks a carrier task, whose message has the field `"end": {"state": CARRIED, "part": ...}`.
-
-A carrier uses the format of an *announcement*, the internal task whose field `end` says how another task has ended.
-"""
+"""Marks a carrier task, whose message has the field `"end": {"state": CARRIED, "part": ...}`."""
 
 AVAILABLE_BYTES: Final = Limits().result_bytes - 32 * KIB
 """The bytes for an outcome and the task's value. The rest of a result is reserved for the prefix that marks it as
@@ -136,8 +122,7 @@ def _move_into_carriers(
 def pack_without_limit(collector: OutcomeCollector) -> PackedOutcome:
     """Return the outcome whatever its size.
 
-    This is for a task with the option `exactly_once`. Its function runs in the transaction that stores its result, and
-    that writes the outcome directly, so the outcome never passes through Orbit.
+    This is for a body, whose transaction writes the outcome directly, so that it never passes through Orbit.
     """
     return _build_outcome(collector)
 
@@ -161,7 +146,6 @@ def _build_outcome(
         if sent.chord is None:
             outcome.steps.append(step_from_row(row))
         else:
-            # This internal task sends a chord's callback. Its row is blocked until the `sent.size` members have ended.
             outcome.chords.append(NewChord(sent.chord, step_from_row(chords.as_blocked_row(row)), sent.size))
     return PackedOutcome(outcome, prior_writes)
 

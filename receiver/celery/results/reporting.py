@@ -1,8 +1,5 @@
 """Run a Celery task with our result backend, and attach its outcome to the result that the worker reports to Orbit.
 
-The *outcome* is all that follows from the task: its state, its report to a chord, and the messages of its next steps.
-While the task runs, these are only collected. They take effect together, in the transaction that stores the result.
-
 An attempt has an *uncertain effect* (`context.effect_uncertain`) if an earlier one may have done the work, as after a
 crash. Unless it succeeds or is retried, Orbit then puts the task into NEEDS_REVIEW, where an operator decides.
 
@@ -49,8 +46,8 @@ def run_and_attach_outcome(
 ) -> object:
     """Call `work`, and return its value or raise its failure, with the collected outcome attached if there is one.
 
-    `work` runs the Celery task, whose message has these `headers`. After an exception other than WorkerFailure or
-    WorkerCancelled, the task needs a review, and nothing of its outcome takes effect.
+    After an exception other than WorkerFailure or WorkerCancelled, the task needs a review, and nothing of its outcome
+    takes effect.
 
     The value and the outcome share the size limit of one result. Celery reads the value from the state in the outcome,
     so the result can do without it. It is left out if it is `Unfit` (it has no valid JSON), or needs more than a
@@ -73,8 +70,8 @@ def run_and_attach_outcome(
         if encrypted.is_encrypted_run() or not collector.is_empty:
             _attach_to_failure(stop, collector, headers, context)
         raise
-    # With no outcome to attach, the value is only wrapped if it must be encrypted. That excludes a "hand-back value":
-    # the payload of an `exactly_once` task, which the worker passes on unchanged for the receiver to run.
+    # With no outcome to attach, the value is only wrapped if it must be encrypted. A handed-back payload is passed on
+    # unchanged even then.
     if collector.is_empty and (is_hand_back_value(context.task_id, value) or not encrypted.is_encrypted_run()):
         return value
     # The value will be nested one level deeper in the result, so it is checked against Orbit's limits inside a list.
@@ -101,8 +98,8 @@ def _attach_to_failure(
     """Put the outcome into the details of a failure, or send it in a task of its own if those would get lost.
 
     They get lost if the effect is uncertain: the task goes to NEEDS_REVIEW, and that event carries no details. A
-    *carrier* then brings the outcome. It is an internal task that does nothing but return it. None is sent if the
-    outcome is empty, or if Orbit will make another attempt, which has an outcome of its own.
+    carrier then brings the outcome. None is sent if the outcome is empty, or if Orbit will make another attempt, which
+    has an outcome of its own.
     """
     outcome = _pack_and_write(collector, headers, packing.AVAILABLE_BYTES)
     if encrypted.is_encrypted_run():
@@ -121,7 +118,6 @@ def _pack_and_write(collector: OutcomeCollector, headers: Mapping[str, Any], max
     """Fit the outcome into `max_bytes`, commit the large parts that it only refers to, and return it."""
     outcome, prior_writes = packing.pack(collector, headers, max_bytes)
     for writes in prior_writes:
-        # These are statements without an outbox row (None), and they commit at once. Nothing refers to their rows until
-        # the outcome commits, so pruning is told to leave them alone for now.
+        # Nothing refers to these rows until the outcome commits, so pruning is told to leave them alone for now.
         writing.write_row(None, large.with_delayed_pruning(writes), transactional=False)
     return outcome

@@ -1,8 +1,7 @@
 """Make the internal task that sends a chord's callback appear to the application as `celery.chord_unlock`.
 
-A chord is a group of tasks with a callback that runs when all of them have finished. With result backends that poll
-their chords, Celery's built-in task `celery.chord_unlock` sends that callback. With ours, a task of our own does. The
-module `chords` has that task, and calls these functions.
+With result backends that poll their chords, Celery's built-in task `celery.chord_unlock` sends that callback. With
+ours, a task of our own does.
 
 Applications and plugins pass a tenant or a correlation id from task to task: they add a header when one is published,
 and read it when one begins. A callback and its errbacks only get that header if the task that sends them also goes
@@ -33,10 +32,7 @@ class _RecordingProducer(Producer):  # type: ignore[misc]  # - kombu ships no ty
 
 
 def build_request(celery: Any, group_id: str, callback: Any) -> dict[str, Any]:
-    """Pretend to publish `celery.chord_unlock`, and return its request with all that hooks and signals have added.
-
-    The request has the message's headers, which a task sees as `self.request`. `run_as_unlock_task` gets it later.
-    """
+    """Pretend to publish `celery.chord_unlock`, and return its request with all that hooks and signals have added."""
     with celery.connection_for_write() as connection:
         recorder = _RecordingProducer(connection)
         celery.tasks[CHORD_UNLOCK].apply_async(
@@ -59,10 +55,8 @@ def run_as_unlock_task(
         task.before_start(request["id"], args, {})
         work()
 
-    # The tracer is Celery's wrapper that sends a task's signals and calls its hooks. It is built as eager only so that
-    # it stores no state. The request says that it is not eager, which is what the application sees.
-    # `TaskProxy` looks like `task` to the signals, but runs `body`. It ignores the tracer's call of `before_start`, so
-    # `body` calls that hook itself.
+    # The tracer is built as eager only so that it stores no state. The request says that it is not eager, which is what
+    # the application sees. `TaskProxy` ignores the tracer's call of `before_start`, so `body` calls that hook itself.
     tracer = build_tracer(CHORD_UNLOCK, TaskProxy(task, body), app=celery, eager=True, propagate=True)
     tracer(request["id"], args, {}, {**request, "is_eager": False, "ignore_result": True})
 
@@ -71,8 +65,7 @@ def run_as_unlock_task(
 def using_parent(celery: Any, task_id: str | None, root_id: str | None) -> Iterator[None]:
     """Within `run_as_unlock_task`, make another task the parent of all that the block sends, whatever canvas it is.
 
-    Celery takes a new task's `parent_id` and `root_id` from the running request. `chords` uses this to make the last
-    task of the group the callback's parent, much as Celery's Redis backend does.
+    Celery takes a new task's `parent_id` and `root_id` from the running request.
     """
     task = celery.tasks[CHORD_UNLOCK]
     task.push_request(**vars(task.request) | {"id": task_id, "root_id": root_id})

@@ -43,8 +43,7 @@ class WaitHint:
         try:
             # `own_connection.commit` would retry during an outage of MySQL, which a hint is not worth, so call the pool
             # directly. As there, the empty context hides this write from the guard that forbids a result handler to use
-            # another connection. The argument None means that no task is inserted, only the hints, and OperationalError
-            # is the class that `send` raises if MySQL fails.
+            # another connection.
             Context().run(pool.send, None, OperationalError, [write_awaited(result_ids)])
         except (OperationalError, pool.error):
             WaitHint._paused_until = time.monotonic() + _PAUSE_AFTER_FAILURE_S

@@ -1,8 +1,5 @@
 """Run Celery's messages, in the thread or child process that a worker has for each running task (its slot).
 
-An *announcement* is an internal task. It runs Celery's hooks, signals and next steps for an outcome that Celery's
-tracer has not seen, as after a crash or an operator's decision.
-
 handlers       the functions that the worker calls, from a task's payload to its result
 execution      calls the task with its time limits
 announcing     sends an announcement, and runs the internal tasks of our result backend

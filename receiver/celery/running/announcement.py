@@ -1,26 +1,12 @@
 """Run Celery's hooks, signals and next steps for a task outcome that Celery's tracer has not seen.
 
-The tracer is Celery's function that calls a task and then does all that. It sees no outcome if a worker died, a task
-was revoked or timed out, an operator decided its result, or an `exactly_once` task ran in the transaction that stores
-its result. An internal task, the *announcement*, is then sent with the original message and the outcome; see
-`announcing`. This module runs it.
+The tracer sees no outcome if a worker died, a task was revoked or timed out, an operator decided its result, or it ran
+as a body.
 
-An `outcome` here is the field `end` of that message: a dict with Orbit's `state` and error `code`, and possibly the
+An `outcome` here is the field `end` of an announcement: a dict with Orbit's `state` and error `code`, and possibly the
 task's value, its exception (`error`), or the `signal` that has terminated it. With our result backend, it can also have
 the ended task's idempotency `key`, and the flag COMMITTED. That flag says that an `exactly_once` task has already
 committed its state and its *next steps*, which are its callbacks and the next task of its chain.
-
-The base class rebuilds from the message what a Celery worker would have. `_request` is the worker's `Request` object.
-`_request_dict` is what the tracer gets, and has the next steps. `_stores_result` is false if the task has
-`ignore_result`, or no result backend.
-
-Three methods of the base class do the reporting. `_trace` runs the tracer with a stand-in for the task's function,
-which returns the known value or raises the known error. `_fail` and `_time_out` do what Celery's worker does for a
-failure outside of the tracer.
-
-Two of its contexts prepare the next steps. In `_tracking_steps`, they get the same idempotency keys in every attempt,
-so each is sent once. In `_propagating_first_sent`, they count as sent when the application sent the first task of their
-chain. Celery's `revoke` only applies to what was sent before it, so a step would otherwise escape an earlier `revoke`.
 """
 
 from __future__ import annotations
@@ -64,9 +50,7 @@ class AnnouncementRun(TracedRun):
             self._announce(outcome, final_states={states.SUCCESS, states.FAILURE})
 
     def announce_with_backend(self, outcome: Mapping[str, Any], key: str, collector: OutcomeCollector) -> None:
-        """Like `announce`, but with our result backend, which does not write the state and the next steps at once.
-
-        They are added to `collector` instead, and later commit together with this announcement's own result.
+        """Like `announce`, but with our result backend, so the state and the next steps go to `collector`.
 
         The next steps' keys are derived from `key`. That is `outcome["key"]`, the key of the ended task, if the outcome
         has it. Otherwise it is the announcement's own key or id, which is also the same in each of its attempts.

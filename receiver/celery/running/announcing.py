@@ -1,22 +1,11 @@
 """Send announcements, and run the internal tasks of our Celery result backend.
 
-An *announcement* is an internal task that runs Celery's hooks, signals and next steps for an outcome which Celery's
-tracer (its function that calls a task) has not seen, as after a crash or an operator's decision. Its message is that of
-the original task, with the outcome in the field `end`. The receiver sends it when it stores such a result, and a worker
-runs it with `announcement.AnnouncementRun`.
+The receiver sends an announcement when it stores a result that Celery has not seen, and a worker runs it.
 
 Two other internal tasks also use the field `end`, and any worker can run them. `end["state"]` tells them apart:
 
-- JOINED is a *chord's task*. It waits in the outbox until the chord's members, the tasks of its header, have succeeded,
-  and then sends the chord's callback (see `results.chords`).
-- CARRIED is for a task that has produced more states and next steps than fit into its result. It carries a part of
-  them, and only returns that part as its own result (see `results.packing`).
-
-`send_announcement` runs in the receiver. `run_with_backend` and `run_for_any_worker` run in a worker.
-
-An `OutcomeCollector` gathers the states and next steps that such a task produces, so that they commit with its result.
-It is `secondhand` here, which means that they do not come from the run of the task that they are about. A *key* is
-always a task's idempotency key.
+- JOINED is a chord's task, which sends the callback; see `results.chords`.
+- CARRIED is a carrier; see `results.packing`.
 """
 
 from __future__ import annotations
@@ -60,8 +49,8 @@ CHORD_INCOMPLETE: Final = "CHORD_INCOMPLETE"
 async def send_announcement(tx: Transaction, event: Event, task: Any, *, has_backend: bool) -> None:
     """Send the announcement of a result, in the transaction that stores it.
 
-    `has_backend` says whether the task uses our result backend. The announcement is then marked so that only a worker
-    with that backend takes it. Nothing is sent if the original message is gone and cannot be replaced.
+    With `has_backend`, only a worker with our result backend takes it. Nothing is sent if the original message is gone
+    and cannot be replaced.
     """
     outcome: dict[str, object] = {"state": event.state, "code": event.error_code}
     if event.state == "SUCCEEDED":
@@ -118,14 +107,11 @@ def run_for_any_worker(celery: Any, message: Message, context: TaskContext) -> o
     if end["state"] == packing.CARRIED and "part" in end:
         return build_result(packing.unpack_carried_part(end), context.task_id)
     if end["state"] != chords.JOINED or "callback" not in end:
-        # The message has neither a part nor a callback. A message that is too large for Orbit is kept in the table
-        # `receiver_bodies`, and Orbit only has a summary of it. This is such a summary, and those rows are gone.
+        # The message has neither a part nor a callback. So it only stands in for a large message whose rows are gone.
         raise WorkerFailure(large.MESSAGE_MISSING, details={"table": "receiver_bodies"})
     collector = OutcomeCollector(context.task_id, celery_id="", secondhand=True)
     key = context.key or context.task_id
-    # If a chord fails or is cancelled, its task is not released. The receiver sends a copy of it under another key
-    # instead, for which `finish_chord` fails or revokes the callback. Only the original, whose own key is the one in
-    # the message, sends the callback, so only it needs a complete chord.
+    # Only the original chord task sends the callback, so only it needs a complete chord; see `chords.finish_chord`.
     if key == end["key"] and not _is_callback_due(end["chord"], key):
         return None
     return run_and_attach_outcome(
@@ -136,9 +122,9 @@ def run_for_any_worker(celery: Any, message: Message, context: TaskContext) -> o
 def _is_callback_due(chord: str, key: str) -> bool:
     """Whether a chord's task must send the callback: False if that is done, or the chord was given up.
 
-    Raises WorkerFailure if the chord's join, which is the row that counts its members, is incomplete. A chord's task is
-    only sent once the join is complete. But a separate Orbit still has that task after a restore of the application's
-    database, which may know only some members until a replay of the results has brought the others back.
+    Raises WorkerFailure if the chord's join is incomplete. A chord's task is only sent once the join is complete. But a
+    separate Orbit still has that task after a restore of the application's database, which may know only some members
+    until a replay of the results has brought the others back.
     """
     rows = own_connection.fetch(SELECT_STATE_AND_KEY, {"join_id": chord_join_id(chord)})
     state, stored_key = rows[0] if rows else (JoinState.UNKNOWN, None)

@@ -1,15 +1,7 @@
 """Load a large Celery message from MySQL, in the thread or the process that runs its task.
 
-A message that is too large for a task of Orbit is stored in parts in the table `receiver_bodies`. The task's payload is
-then only a *reference*, which has the message's main headers, and its location in REFERENCE_FIELD; see
-`receiver.celery.messages.large`. The location has the task's idempotency `key`, and the digest `sha256` of that key and
-the message. The digest both finds the parts and shows whether they are complete.
-
-A *handler* here is the function that a worker calls with a task's payload, and not an application's result handler. It
-raises WorkerFailure to make the attempt fail. This module wraps such handlers, so that they get the whole message.
-
-An *announcement* is an internal task that tells Celery how another task has ended, so that its state is stored and its
-callbacks run. Its message is a copy of that task's, with the outcome in the field `end`.
+This module wraps handlers, so that they get the whole message instead of its reference; see `messages.large`. The
+reference's digest both finds the message's parts and shows whether they are complete.
 """
 
 from __future__ import annotations
@@ -41,9 +33,9 @@ def wrap_task_handler(run: Handler) -> Handler:
         reference = parse_stored_message(bytes(payload))
         text = _read_message(reference[REFERENCE_FIELD], context)
         if text is None:
-            # Celery must learn of this failure, so write an announcement into the outbox, the table of tasks to send.
-            # Usually, the receiver does that when it stores the failure, and builds it from the task's own outbox row.
-            # But a restore from a backup that has lost the message has lost that row too.
+            # Celery must learn of this failure, so send an announcement. Usually, the receiver does that when it stores
+            # the failure, and builds it from the task's own outbox row. But a restore from a backup that has lost the
+            # message has lost that row too.
             with outages.wait_during_task(context):
                 writing.write(build_announcement(reference, state="FAILED", code=large.MESSAGE_MISSING))
             raise WorkerFailure(large.MESSAGE_MISSING, details={"table": "receiver_bodies"})

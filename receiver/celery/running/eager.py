@@ -1,12 +1,7 @@
 """Make Celery's eager calls (`apply()`, `task_always_eager`) behave as tasks do in our worker.
 
 An eager call then awaits an `async def` task, lets an encrypted task pass its encryption on to the tasks that it sends,
-and gives a transaction to a task with the option `exactly_once` and the parameter `tx`. In a worker, such a task gets
-the transaction that stores its result. The module `eager_hook` wraps `apply`, so that it enters `eager_call`.
-
-`awaiting.prepare_task` and `awaiting.prepare_hooks` wrap an async task and its async hooks, such as `on_success`, so
-that Celery's call runs their coroutines to the end. During the call, the context variable `EAGER_TASK_NAME` has the
-task's name. It tells those wrappers that the call is eager, and `_with_tx` which task gets a transaction.
+and gives a transaction to a task with the option `exactly_once` and the parameter `tx`.
 """
 
 from __future__ import annotations
@@ -71,12 +66,8 @@ def eager_call(task_or_canvas: Any, args: Any, kwargs: Any, options: Mapping[str
 def _warn_before_commit(name: str) -> None:
     """Warn if a task runs eagerly while its sender has an open transaction. A worker would only run it afterwards.
 
-    The task cannot be put off until the commit, because `.delay()` returns its outcome. A sender has such a transaction
-    in two cases:
-
-    - It is inside `with joining(session):`, the `block` that makes tasks commit with a session of SQLAlchemy. Each
-      block warns only once.
-    - It is a function with `@once(session=...)`, which runs in one transaction, and defers its tasks until the COMMIT.
+    The task cannot be put off until the commit, because `.delay()` returns its outcome. Each `joining` block warns only
+    once.
     """
     if (block := blocks.current_block()) is None:
         if is_deferring_tasks():

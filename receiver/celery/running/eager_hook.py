@@ -1,11 +1,9 @@
 """Patch Celery's `apply` to go through `eager.eager_call`, whether Celery is imported before this package or after it.
 
-An *eager call* (`task.apply()`, or any call under `task_always_eager`) runs a task in the caller's process, as tests
-do. `eager_call` makes it behave as in our worker: for example, an `async def` task is awaited. Apps that do not use our
-transport are not affected.
+Apps that do not use our transport are not affected.
 
-Celery offers no hook that is early enough for that. Its code that runs a task, the tracer, takes the task's function
-before it sends a signal such as `task_prerun`, and `apply` loads neither our transport nor our backend before that.
+Celery offers no hook that is early enough. The tracer takes the task's function before it sends a signal such as
+`task_prerun`, and `apply` loads neither our transport nor our backend before that.
 
 So every `import receiver` calls `install`, also in a process that never uses Celery. This module therefore must not
 import Celery itself. If Celery is not loaded yet, an import hook applies the patch later.

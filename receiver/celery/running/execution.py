@@ -1,8 +1,6 @@
 """Run an ordinary Celery task with Celery's tracer and its time limits, and translate the outcome for Orbit.
 
-The tracer is Celery's function that calls a task with its signals and hooks, and sends its next steps.
-
-Orbit is the task server that has given the task to this worker. The outcome reaches it in one of these ways:
+The outcome reaches Orbit in one of these ways:
 
 - A return value is a success.
 - WorkerFailure is a failure.
@@ -10,17 +8,9 @@ Orbit is the task server that has given the task to this worker. The outcome rea
   `retry()` or a requeue.
 - After any other exception, it is unknown whether the work was done.
 
-A task's *successors* are its retry or its replacement. Its *lineage* is what the idempotency keys of its next steps are
-derived from; see `messages.steps`. With our result backend, a *collector* gathers the task's state and next steps, so
-that they commit together. With any other backend, there is no collector.
+`_tracking_steps` and `_propagating_first_sent` surround the code that can send tasks.
 
-Two contexts of the base class surround all code that can send tasks. In `_tracking_steps`, next steps get the same
-idempotency keys in every attempt, so that each is sent once. In `_propagating_first_sent`, they inherit when the work
-was first sent, which decides whether a revocation applies to them.
-
-The base class also has `_message` (the stored message), `_request` (Celery's Request for it), `_request_dict` (the same
-as a dict, with the next steps), `_stores_result` (the result backend keeps this task's state), and `_fail`, which marks
-the task as failed in Celery. `_should_requeue` becomes true when the Request wants its message back in the queue:
+Celery's request can want its message back in the queue (`_should_requeue`) in two cases:
 
 - If the task has raised `Reject(requeue=True)`, we send the message again, as a new task.
 - If the task has failed, and Celery's settings for late acknowledgement ask for a requeue, we report the failure as
@@ -125,7 +115,6 @@ class TaskExecution(TracedRun):
             with (
                 tracking_steps(),
                 self._propagating_first_sent(context.key),
-                # This keeps a retry or a replacement back, and sends it after the block.
                 defer_successors(self._request_dict) as successors,
                 time_limits(soft_limit_s, self._hard_limit_s, SoftTimeLimitExceeded),
             ):
@@ -190,7 +179,6 @@ class TaskExecution(TracedRun):
         if state == states.RETRY:
             cause = error.exc if isinstance(error, Retry) and isinstance(error.exc, Exception) else error
             return Withdrawn(RETRIED, failures.failure_details(cause))
-        # DeclaredFailure is the WorkerFailure which says that the task has raised an exception.
         failure = DeclaredFailure(error, retryable=self._should_requeue)
         failure.details = failures.failure_details(error)
         if state == states.REJECTED and self._stores_result and not self._has_outcome():
@@ -226,7 +214,6 @@ class TaskExecution(TracedRun):
         )
         pause_s = failures.REQUEUE_PAUSE_S if requeue_count > _REQUEUES_WITHOUT_PAUSE else 0
         submission = submission._replace(options=submission.options | {"not_before": None, "delay_s": pause_s})
-        # Write the new task now, or with our result backend, together with the outcome of this one.
         if collector is None:
             write(submission)
         else:

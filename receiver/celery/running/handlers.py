@@ -1,16 +1,7 @@
 """The handlers that a worker calls for the tasks of Orbit whose payloads are Celery messages.
 
-Here, a *handler* is a function that a worker registers with Orbit, the task queue, under a task's name and a *handler
-version*. It gets the task's payload, and returns its result or raises WorkerFailure. It is not a result handler.
-
 `Handlers.run` is the place to start reading: it takes an ordinary task from its payload to its result. The others run
 the body of an `exactly_once` task, and our internal tasks. `worker.tasks` registers them all.
-
-With our result backend, a task's *outcome* (its state and its next steps) is collected while it runs, and attached to
-its result, so that all of it commits together.
-
-An `exactly_once` task is one whose function (its *body*) runs inside the transaction that stores its result. An
-*announcement* is an internal task that runs Celery's hooks for an outcome afterwards, as for such a body.
 
 Each message runs inside `encrypted.track_run`: if the message is encrypted, so is all that its task stores and sends.
 """
@@ -79,7 +70,7 @@ class Handlers:
     def run(self, payload: Raw, context: TaskContext) -> object:
         """Run a message, and return the result for Orbit. `worker.gate` has checked its revocation and rate limit.
 
-        An `exactly_once` task is not called here. Its message is *handed back* as the result, and the transaction that
+        An `exactly_once` task is not called here. Its message is handed back as the result, and the transaction that
         stores this result calls `run_body`.
         """
         message = self._parse_message(payload)
@@ -93,12 +84,9 @@ class Handlers:
             redelivered = context.effect_uncertain if task.rate_limit else context.attempt_number > 1
             execution = TaskExecution(task, message, redelivered=redelivered)
             execution.receive()  # sends Celery's signal `task_received`, or cancels the task if its message has expired
-            # Orbit runs tasks with the same concurrency key one at a time, but only if the key was sent with them. If
-            # the sender has left it out, this sends the message again with the key, and raises to end this run.
             execution.require_concurrency_key(context)
             # This must come after TaskExecution, which refuses a message whose content type the app does not accept.
             if find_exactly_once_task(self._celery, message) is not None:
-                # `needs_value` says whether Celery's result backend or a next step will get the body's return value.
                 return body.hand_back(task, message, payload, context.task_id, needs_value=execution.needs_value)
             value = execution.execute(context)
             return value if keeps_value else _json_copy_if_it_fits(task, value)
@@ -120,7 +108,7 @@ class Handlers:
             body.run_body(self._celery, task, message, tx, event, has_our_backend=self.has_our_backend(task))
 
     def announce(self, payload: Raw, context: TaskContext) -> object:
-        """Run an announcement: Celery's hooks, signals and next steps for an outcome that Celery has not seen."""
+        """Run an announcement."""
         message = self._parse_message(payload)
         # With ORIGIN set, the tasks that are sent from here get idempotency keys that are derived from this task's key,
         # not random ones. So another attempt of the announcement sends no callback twice.
@@ -129,15 +117,11 @@ class Handlers:
         with _waiting_for_mysql(task.backend, context), encrypted.track_run(message):
             if self.has_our_backend(task):
                 return announcing.run_with_backend(task, message, context)
-            # The message is that of the task that has ended, with its outcome in the further field `end`.
             AnnouncementRun(task, message).announce(message["end"])
         return None
 
     def run_for_any_worker(self, payload: Raw, context: TaskContext) -> object:
-        """Run an internal task that a worker of any queue can take.
-
-        It sends a chord's callback, or carries a part of an outcome that is too large for one result.
-        """
+        """Run a chord's task or a carrier, which a worker of any queue can take."""
         message = self._parse_message(payload)
         with outages.wait_during_task(context), encrypted.track_run(message), _translating_decryption_errors():
             return announcing.run_for_any_worker(self._celery, message, context)
@@ -162,8 +146,7 @@ class Handlers:
     def _task_of(self, message: Message) -> Any:
         if (task := self._celery.tasks.get(message["headers"]["task"])) is None:
             raise WorkerFailure("TASK_NOT_LOADED", retryable=True)  # during a deploy, the next worker may have it
-        # Celery calls some errbacks inside the failed task, where our options such as `once` cannot work. This makes
-        # the backend send those as tasks. It is done for each run, because each thread has its own backend.
+        # This is done for each run, because each thread has its own backend.
         errbacks.intercept_inline_errbacks(task.backend)
         return task
 

@@ -1,8 +1,5 @@
 """Run tasks with Celery's own `Request` and tracer, so that they behave as in Celery's worker.
 
-The tracer is the function from `celery.app.trace.build_tracer`. It calls a task, sends its signals, calls its hooks,
-stores its state, and sends its next steps.
-
 run             the base class that gives a message to the request and the tracer
 awaiting        awaits an async task, and async hooks
 aio_pool        puts Celery's tracer back in the place of celery-aio-pool's

@@ -1,9 +1,9 @@
 """Use Celery's own tracer even if the application has installed the tracer of the library celery-aio-pool.
 
-The tracer is the function that calls a task with its signals and hooks. To run `async def` tasks, applications let that
-library replace Celery's `build_tracer` with a copy of an old version. The copy calls a task in another thread, with
-another event loop. In our worker, an async database engine would then be shared between two loops, and no time limit
-would reach a task. Our module `awaiting` runs async tasks, so the library is not needed.
+To run `async def` tasks, applications let that library replace Celery's `build_tracer` with a copy of an old version.
+The copy calls a task in another thread, with another event loop. In our worker, an async database engine would then be
+shared between two loops, and no time limit would reach a task. Our module `awaiting` runs async tasks, so the library
+is not needed.
 """
 
 from __future__ import annotations
@@ -60,8 +60,7 @@ def _build_tracer(
     if not uses_our_transport(task.app):
         return library_builder(name, task, *args, **kwargs)
     tracer = celery_builder(name, task, *args, **kwargs)
-    # The library also awaits a coroutine that a plain function returns, so we do that too. `share_request` lets such a
-    # coroutine see the task's `self.request` although it runs in another thread.
+    # The library also awaits a coroutine that a plain function returns, so we do that too.
     awaiting.share_request(task)
     wrap_task_function(tracer, lambda call: awaiting.await_if_coroutine(call()))
     return tracer

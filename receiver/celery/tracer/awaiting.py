@@ -1,15 +1,10 @@
 """Support `async def` Celery tasks and hooks, by wrapping them so that their coroutines are run to completion.
 
-Celery itself would take a task's coroutine for its return value, and would drop that of a hook. A worker calls
-`prepare_task` for each task when it starts, and so does an eager call, which runs in the caller's process, as with
-`apply()`. The module `loops` has the event loop.
+Celery itself would take a task's coroutine for its return value, and would drop that of a hook.
 
 Only Celery's own call of a task is awaited. Any other caller, such as `await my_task()` in another task, gets the
 coroutine. The wrapper goes directly around the task's function, so that the wrappers of `autoretry_for` and `pydantic`
 see its real outcome. A base class with a custom `__call__` gets the coroutine, and must await or run it.
-
-A *hook* is a method such as `on_success`, which Celery calls around a task. A *request* is Celery's `task.request`, the
-context of one execution. A *runner* is a blocking function that runs a coroutine on an event loop.
 """
 
 from __future__ import annotations
@@ -49,7 +44,7 @@ _HOOKS: Final = ("before_start", "on_success", "on_failure", "on_retry", "after_
 _HOOK_CALLER_MODULES: Final = ("celery.", "receiver.celery.")
 
 EAGER_TASK_NAME: Final[ContextVar[str | None]] = ContextVar("receiver_celery_eager", default=None)
-"""The name of the task that is called eagerly, or None. `receiver.celery.running.eager` sets it."""
+"""The name of the task that is called eagerly, or None."""
 _WAITING_THREAD: Final[ContextVar[list[object] | None]] = ContextVar("receiver_celery_caller", default=None)
 """Celery's id of the thread that waits for the running coroutine, as the only item of a list.
 
@@ -62,7 +57,7 @@ _prepared_tasks: Final[WeakSet[Any]] = WeakSet()
 def prepare_task(task: Any) -> None:
     """Let Celery's calls of an async task or hook await it. Plain ones stay as they are.
 
-    Call this before Celery builds the task's tracer, the function that calls it with its hooks.
+    Call this before Celery builds the task's tracer.
     """
     if task in _prepared_tasks:
         return
@@ -72,9 +67,8 @@ def prepare_task(task: Any) -> None:
     function, cls = getattr(task, name), task.__class__
     if not (_may_be_async(function, set()) or inspect.iscoroutinefunction(cls.__call__)):
         return
-    # Wrap one of three things: a custom `__call__` of the task's class; or else the function inside the wrapper of
-    # `pydantic=True`; or else the task's function itself. A custom `__call__` is recognised by its module, because
-    # Celery's `task_has_custom` would also count the one that Celery's own worker patches in.
+    # A custom `__call__` is recognised by its module, because Celery's `task_has_custom` would also count the one that
+    # Celery's own worker patches in.
     if not cls.__call__.__module__.startswith("celery."):
         cls.__call__ = _wrap_custom_call(cls.__call__)
     elif (cell := _find_pydantic_cell(function)) is not None:

@@ -1,9 +1,9 @@
 """Let the `sync_to_async` calls of an eager async Celery task, such as Django's queries, run in the caller's thread.
 
-An *eager* task is not sent to a worker, but runs at once while its caller waits, as with `task_always_eager`. Under
-ASGI, asgiref has one thread for all blocking code of a request. If that thread calls an async task eagerly and just
-waits, the task's queries wait for that same thread, which is a deadlock. So the thread waits inside `async_to_sync`,
-where it runs the `sync_to_async` calls that are handed to its *executor*. They then also see the caller's transaction.
+Under ASGI, asgiref has one thread for all blocking code of a request. If that thread calls an async task eagerly and
+just waits, the task's queries wait for that same thread, which is a deadlock. So the thread waits inside
+`async_to_sync`, where it runs the `sync_to_async` calls that are handed to its *executor*. They then also see the
+caller's transaction.
 
 The coroutine itself still runs on the event loop that the module `loops` keeps for all tasks of the process. If
 `async_to_sync` ran it, it would get either a new loop for each call, which breaks clients that are shared between

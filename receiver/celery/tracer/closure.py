@@ -1,8 +1,6 @@
 """Put a wrapper between Celery's tracer and the task function that it calls. Celery has no hook there.
 
-The *tracer* is Celery's code around a task: it calls the task's function, and then stores the outcome and sends the
-next tasks. A wrapper can therefore change the function's outcome before Celery acts on it. The module `receipts` uses
-one to raise a cancellation again that the task has caught, and `aio_pool` to await a coroutine that it has returned.
+A wrapper can change the function's outcome before Celery acts on it.
 
 The tracer is the closure that `celery.app.trace.build_tracer` returns. It has the function in its free variable `fun`,
 whose cell this module overwrites.

@@ -1,12 +1,8 @@
 """Send an errback as a task of its own if it has `exactly_once`, `once` or a concurrency key.
 
-An *errback* is a task that Celery calls when another task fails (`link_error`). If it has the form
-`(request, exc, traceback)`, Celery calls it *inline*: as a plain function in the failed task's process, and again in
-every attempt. Three of our features cannot work there, because each needs a task of its own:
-
-- `exactly_once` runs the function in the transaction that stores the task's result.
-- `once` records for the task that its function has committed, so that a further attempt skips it.
-- A concurrency key is a lock: the tasks with the same key run one at a time.
+If an errback has the form `(request, exc, traceback)`, Celery calls it *inline*: as a plain function in the failed
+task's process, and again in every attempt. `exactly_once`, `once` and concurrency keys cannot work there, because each
+needs a task of its own.
 
 So the errback's three arguments are serialized into a message, and `restore_arguments` rebuilds them just before it
 runs. Such messages can still be in the queue after an upgrade, so their format may only be extended.
@@ -57,7 +53,6 @@ def _call_errbacks(
     errbacks = [celery.signature(errback) for errback in request.errbacks]
     needs_own_task = [_needs_own_task(celery, errback) for errback in errbacks]
     is_eager = celery.conf.task_always_eager or getattr(request, "is_eager", False)
-    # `celery_apps` has the apps that use our transport. A task of any other app is left to Celery.
     if not any(needs_own_task) or is_eager or celery not in celery_apps():
         original(request, error, traceback)
         return

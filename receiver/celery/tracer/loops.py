@@ -1,4 +1,4 @@
-"""Run the coroutine of an async Celery task from Celery's tracer, the blocking function that calls a task.
+"""Run the coroutine of an async Celery task from Celery's tracer, which blocks.
 
 A process uses the same event loop for all tasks, because async clients are bound to the loop on which they were made. A
 child process of the worker runs that loop in its main thread, where the signals for time limits work. In any other

@@ -1,11 +1,8 @@
 """Let a Celery task use `once`, by telling `receiver.receipts` about the running task.
 
-`once` commits a *receipt* with the application's rows, as proof that a piece of work is done, so that a later attempt
-or retry skips it. For that, it must know which tasks are tries of the same work, and whether the task has already
-failed. An *attempt* is one execution of a task by Orbit's runner, which keeps it in `ATTEMPT`.
+`once` must know which tasks are tries of the same work, and whether the task has already failed.
 
-The *tracer* is Celery's function that calls a task, and then stores its state and calls its *hooks*, such as
-`on_failure`. In each attempt, this module is called at three points:
+In each attempt, this module is called at three points:
 
 1. Before the tracer, `begin_run` puts a `CeleryRun` into the attempt, where `once` finds it.
 2. The tracer calls the task's function through `_call_in_attempt`, which `enforce_attempt_stops` has installed.
@@ -42,15 +39,13 @@ _FAILED_RUN: Final[ContextVar[runs.Run | None]] = ContextVar("receiver_celery_fa
 class CeleryRun(runs.Run):
     """What `once` knows about a running Celery task.
 
-    Celery's retry is a new task for Orbit, so receipts are stored under the task's *lineage*: the idempotency key that
-    retries inherit from the first task. A task that `Task.replace` has put in its place can inherit the lineage too,
-    and the items of `celery.map` share one. These do other work than the first task, and must not be skipped because of
-    its receipts. So each has its own `scope` within the lineage.
+    Celery's retry is a new task for Orbit, so receipts are stored under the task's lineage. A task that `Task.replace`
+    has put in its place can inherit the lineage too, and the items of `celery.map` share one. These do other work than
+    the first task, and must not be skipped because of its receipts. So each has its own `scope` within the lineage.
     """
 
     def __init__(self, attempt: RunningAttempt, task: Any, message: Message, lineage: steps.Lineage) -> None:
         super().__init__(attempt)
-        # Whether the task is declared safe to run twice, and whether `@once` decorates its whole function.
         self.is_idempotent = is_idempotent(task)
         self.is_wholly_in_once = is_wrapped_in_once(task)
         self.task = task
@@ -120,7 +115,6 @@ def begin_run(task: Any, message: Message, lineage: steps.Lineage, kwargs: dict[
     if (attempt := ATTEMPT.get()) is None:
         return kwargs
     run = attempt.state[runs.Run] = CeleryRun(attempt, task, message, lineage)
-    # Celery's built-in tasks `celery.map` and `celery.starmap` call another task for each item of their argument `it`.
     is_map = task.name in MAP_TASKS and isinstance(kwargs.get("it"), list | tuple)
     return kwargs | {"it": _MapItems(kwargs["it"], run)} if is_map else kwargs
 
@@ -132,8 +126,8 @@ def enforce_attempt_stops(tracer: Callable[..., object]) -> None:
     also records. If the task catches that and returns, the tracer would store a success and send the next steps. So the
     tracer's call of the task's function is wrapped, to raise the recorded exception again.
 
-    If a library has wrapped the tracer so that this call cannot be found, nothing is changed. The runner then still
-    raises the stop, but only after Celery has seen the task's own outcome.
+    If a library has wrapped the tracer so that this call cannot be found, this only warns. The runner then still raises
+    the stop, but only after Celery has seen the task's own outcome.
     """
     wrap_task_function(tracer, _call_in_attempt)
 

@@ -1,16 +1,7 @@
 """The base class that passes a stored Celery message to Celery's own `Request` and tracer, and the codes of outcomes.
 
-The tracer is Celery's function that calls a task, sends its signals, calls its hooks, stores its state, and sends its
-next steps. There are three subclasses:
-
-- `running.execution` calls an ordinary task in a worker's thread or child process.
-- `exactly_once.body` calls an `exactly_once` task in the transaction that stores its result.
-- `running.announcement` does not call the task, and only tells Celery how it has ended. Such an *announcement* follows
-  an outcome that the tracer has not seen, as after a crash.
-
 `TracedRun` itself runs nothing. Its constructor turns the message into Celery's `Request`, and its underscored methods
-are building blocks for these subclasses. A task's *next steps* are its callbacks, its errbacks and the rest of its
-chain.
+are building blocks for the subclasses in `running.execution`, `running.announcement` and `exactly_once.body`.
 """
 
 from __future__ import annotations
@@ -92,12 +83,10 @@ class TracedRun:
         # Build the tracer at the task's first run and no earlier, because Sentry replaces `build_tracer` when a child
         # process starts.
         if task.__trace__ is None:
-            # The library celery-aio-pool replaces `build_tracer` too, but we need Celery's own.
             aio_pool.bypass_tracer()
             tracer = trace.build_tracer(
                 task.name, task, hostname=TracedRun.hostname, app=task.app, Info=FailureNotingTraceInfo
             )
-            # Let the tracer see a cancellation or a shutdown, even if the task has caught that exception.
             enforce_attempt_stops(tracer)
             task.__trace__ = tracer
 

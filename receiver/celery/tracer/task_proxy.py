@@ -1,8 +1,4 @@
-"""Let Celery's tracer run another function in the place of a task's own, with that task's signals and hooks.
-
-The tracer is what `celery.app.trace.build_tracer` makes for a task. It gets a `TaskProxy` instead, for example to run
-the hooks for an outcome that is already known.
-"""
+"""Let Celery's tracer run another function in the place of a task's own, with that task's signals and hooks."""
 
 from __future__ import annotations
 

@@ -1,14 +1,9 @@
 """Run an application's own Celery bootsteps in `receiver work`, and send the signal `heartbeat_sent`.
 
-A *bootstep* is a plugin that Celery starts and stops with its worker or with the worker's consumer, and a *blueprint*
-is the list of steps of one of these two parents. Applications use bootsteps and `heartbeat_sent` for liveness probes,
-for example to touch a file every few seconds.
+Applications use bootsteps and `heartbeat_sent` for liveness probes, for example to touch a file every few seconds.
 
 `receiver work` replaces Celery's worker, and has only two of its built-in steps: the timer, and the consumer's
 connection. A bootstep that requires any other is skipped, and the module `lifecycle` logs its name.
-
-The worker in `lifecycle` uses `Blueprint` instead of Celery's. Its constructor calls `apply`, and it calls `start` and
-`stop` around the time in which it runs tasks. Each of the three also handles the consumer's blueprint.
 """
 
 from __future__ import annotations

@@ -1,21 +1,7 @@
 """The checks around each Celery task in a worker's main process: revocations, termination and rate limits.
 
-A *gate* is the object that Orbit's runner, the worker's main loop, consults about each task. `AppGate` is the gate for
-all tasks, and this subclass adds what Celery's worker does. The runner calls it in this order:
-
-1. `check` (inherited) cancels the task if it is revoked. It asks the database with the query from `lookup_for`.
-2. `admit` applies the task's rate limit.
-3. `began` notes the running task, so that it can be listed, and terminated if it is revoked meanwhile.
-4. `ended` reports a task that we have terminated as revoked.
-5. `may_wait` says whether Orbit may take its time to deliver the task's success to the receiver, which stores it.
-
-`check`, `admit` and `ended` can return an outcome (a `HandlerOutcome`), which is reported instead of the task's own.
-
-A *slot* is the capacity for one running task. `task.handler` is the name under which Orbit knows the task's type. An
-*internal task* is one that this package sends for its own work, such as running the hooks of a task that has crashed.
-
-The runner keeps a task's own outcome in `call.outcome`, which is None while it runs. The outcomes are `Returned`,
-`Failed`, `Withdrew` (cancelled), `Crashed` (its effect is unknown) and `Uncalled` (its function never began).
+This adds what Celery's worker does to `AppGate`. The runner calls `check`, `admit`, `began`, `ended` and `may_wait`, in
+this order.
 """
 
 from __future__ import annotations
@@ -140,13 +126,7 @@ class CeleryGate(AppGate):
         """Apply the rate limit. Return None once the task may start, or else the outcome to report. Safe to cancel.
 
         A task that is too early either waits here, or is *postponed*: it goes back to Orbit as a retryable failure with
-        a delay, which uses one of its attempts. Postponed tasks form a line, in which each has a *turn*, the time at
-        which it is to come back. At one task in 10 s, a task with five others before it goes through these attempts:
-
-        1. It is postponed without a turn, only until just after the next possible start. The five may have been
-           cancelled or taken by other workers, and by then the limiter can tell whether they still come.
-        2. They do, so it is postponed again, and gets the turn after theirs.
-        3. It comes back at its turn, and starts.
+        a delay, which uses one of its attempts. `rates` explains the turns at which postponed tasks come back.
         """
         if self._is_late_revocation_notice(task):
             # Report the internal task as done without running it, so that it does not store REVOKED.
@@ -189,8 +169,8 @@ class CeleryGate(AppGate):
         """
         running = self._running.pop(call, None)
         if running and isinstance(running.task.payload, dict) and envelope.may_have_steps(running.task.payload):
-            # A child process may have written a *step*, such as the next task of a chain, to the outbox. It cannot wake
-            # the relay of this process, which submits those rows to Orbit, so do that here.
+            # A child process may have written a step to the outbox. It cannot wake the relay of this process, so do
+            # that here.
             note_write()
         if running and running.terminate_signal and isinstance(call.outcome, Crashed | Uncalled):
             # Orbit only accepts "cancelled" after a request to cancel the task. The revocation is only a row in the
@@ -228,8 +208,7 @@ class CeleryGate(AppGate):
     def _is_awaited(self, task: AssignedTask) -> bool:
         """Whether a caller of `AsyncResult.get` is known to wait for the task's value. No I/O.
 
-        `self.revoked` is the reader that runs the queries of `lookup_for`, or None without a database. In `awaited`, it
-        keeps the latest ids for which such a query has found a waiting caller. One who began to wait later is missed.
+        This only knows the callers that a query of `lookup_for` has found. One who began to wait later is missed.
         """
         if self.revoked is None or (headers := _task_headers(task.payload_version, task.payload)) is None:
             return False
@@ -256,8 +235,7 @@ class CeleryGate(AppGate):
     def _is_late_revocation_notice(self, task: AssignedTask) -> bool:
         """Whether this is the notice of a revocation, and all the revoked tasks are already running in this worker.
 
-        The *notice* is an internal task that stores the state REVOKED for the ids in its payload. For running tasks,
-        the revocation has come too late, so they keep their states, as in Celery.
+        For running tasks, the revocation has come too late, so they keep their states, as in Celery.
         """
         if not _is_celery_payload(task.payload_version) or task.handler_version != revoking.NOTICE_VERSION:
             return False

@@ -1,12 +1,8 @@
 """Make `receiver work` look like Celery's worker: apply its settings, send its signals, and run its bootsteps.
 
-The runner of Orbit, our task queue, and not Celery, fetches and runs the tasks. The command creates a `Worker` if the
-application has a Celery app, awaits `check_start`, and then runs the tasks inside `serving`. The *drain* is its
-graceful shutdown, which Celery calls a warm shutdown.
+Orbit's runner, and not Celery, fetches and runs the tasks.
 
-In `Worker`, `self.app` is the Celery app, as Celery requires, and `self._app` is our `App`. `registry_of(app)` has the
-runner's settings for that App. *Bootsteps* are the plugins of Celery's worker, and its *blueprint* starts and stops
-them. `lanes` is the pool of connections to the application's database.
+In `Worker`, `self.app` is the Celery app, as Celery requires, and `self._app` is our `App`.
 
 The signals come in this order:
 
@@ -89,7 +85,6 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         _add_unknown_queues(app)
         pool = str(ALIASES.get(celery.conf.worker_pool, celery.conf.worker_pool))
         self._uses_processes = "prefork" in pool if options.processes is None else options.processes
-        # The same name goes to Celery's requests, which `TracedRun` builds, and to Orbit's runner.
         TracedRun.hostname = registry_of(app).name = _node_name(options.hostname)
         with importing_application():
             super().__init__(
@@ -207,9 +202,8 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         After a cancellation, what has begun runs on in its thread.
         """
         remote_control = self._remote_control(shutdown, settings, lanes)
-        # All workers with -B take part in an election, which decides who runs Celery's scheduler (beat).
         beat = nullcontext() if self._beat is None else self._beat.taking_turns(shutdown, settings, lanes)
-        # Bootsteps can block and use Django's ORM. `fresh_connections` closes its stale connections around the call.
+        # Bootsteps can block and use Django's ORM.
         await asyncio.to_thread(fresh_connections()(self.blueprint.start), self)
         try:
             async with remote_control, self._sending_ready_and_shutdown_signals(shutdown), beat:
@@ -227,8 +221,6 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
             return nullcontext()
         app = self._app
         count_waiting = partial(counting.count_in_worker, app, settings)
-        # The listener reads commands such as `celery inspect` from MySQL, and the node executes them. `gate.active` has
-        # the running tasks. While the worker is `stalled`, which means unhealthy, no command is answered.
         node = ControlNode(self.consumer, registrar_for(app).gate.active, count_waiting)
         # A first SIGTERM starts the drain, and a second one stops the process at once. The command `shutdown` starts
         # the drain without counting as the first, or the SIGTERM that a supervisor sends next would cut it short.
@@ -295,7 +287,6 @@ def _check_time_limits(celery: Any) -> None:
 
 
 def _has_other_backend(celery: Any) -> bool:
-    """Whether an app stores results, but not with our result backend."""
     return not (backend.is_used_by(celery) or isinstance(celery.backend, DisabledBackend))
 
 

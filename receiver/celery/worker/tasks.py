@@ -1,18 +1,8 @@
 """Register the tasks of a Celery app with our `App`, so that `receiver work` runs them and processes their results.
 
-Each task gets two kinds of function:
-
-- A *handler* runs its messages in the worker; see `running.handlers`.
-- A *result function* runs in the transaction that stores its result. Ours calls the application's `on_failure`. If
-  Celery has not seen the outcome, as after a crash, it also sends an *announcement*: an internal task that runs
-  Celery's hooks and signals.
-
-A task with the option `exactly_once=True` (which is not the decorator `@once`) gets a third. Its handler only returns
-the message as the result, and the task's own function, its *body*, runs in the transaction that stores this result.
-
-Orbit, the task server, gives a task only to a worker that has registered the task's handler name and *version*. So we
-use versions for routing: `version_for_queue` encodes the name of a Celery queue in one. For a task `shop.charge` and a
-Celery queue "mail", these handlers are registered:
+Orbit gives a task only to a worker that has registered the task's handler name and version. So we use versions for
+routing: `version_for_queue` encodes the name of a Celery queue in one. For a task `shop.charge` and a Celery queue
+"mail", these handlers are registered:
 
 | for                                            | handler name        | version      | in workers of   |
 | ---------------------------------------------- | ------------------- | ------------ | --------------- |
@@ -24,9 +14,7 @@ Celery queue "mail", these handlers are registered:
 | other internal tasks of that backend           | ANNOUNCE_HANDLER    | `end`        | all queues      |
 | a notice that tasks were revoked               | ANNOUNCE_HANDLER    | `revocation` | all queues      |
 
-The handlers of "mail" are *shared* by all tasks, so the label `task` has the name of the Celery task. A *large*
-message is too big for Orbit, and is stored in MySQL. The wrappers from `bodies` (message bodies, not those of
-`exactly_once`) load it before they call the handler.
+The handlers of "mail" are *shared* by all tasks, so the label `task` has the name of the Celery task.
 """
 
 from __future__ import annotations
@@ -88,7 +76,6 @@ class TaskRegistrar:
         self._task_names: set[str] = set()
         self._queue_names: set[str] = set()
         self._attached_function_count = 0
-        # Whether the Celery app uses our result backend. A task can have another, which `has_our_backend(task)` tells.
         self._has_backend = backend.is_used_by(self._celery)
         self._handlers = Handlers(self._celery)
         # The application's `on_failure` functions, by task name. `ignore("*")` lets a task have none.
@@ -109,16 +96,12 @@ class TaskRegistrar:
         trace.setup_worker_optimizations(self._celery, TracedRun.hostname)
         for name in (OTHER_QUEUE_HANDLER, LARGE_HANDLER):
             app.on(name)(self._dispatch_by_task_label)
-        # This internal task tells the result backend which tasks were revoked. Workers of all queues (None) run it.
         revocation_handler = register(
             self._handlers.announce_revocation, ANNOUNCE_HANDLER, revoking.NOTICE_VERSION, PAYLOAD_VERSION
         )
         app.add_handler(revocation_handler, None)
         if self._has_backend:
-            # These internal tasks send a chord's callback, or store the states and next steps of a task that has
-            # produced too many for its own result.
             self._add_announcement_handlers(self._handlers.run_for_any_worker, ANY_WORKER_VERSION, None)
-        # Orbit's runner consults the gate around each task. It applies Celery's revocations and rate limits.
         self.gate = registry_of(app).gate = CeleryGate(app)
 
     def add_new(self) -> None:
@@ -165,7 +148,6 @@ class TaskRegistrar:
         self._app.for_each_key(lambda key_id: self._app.add_handler(handler_for_key(handler, key_id), queue))
 
     def _add_task(self, task: Any) -> None:
-        """Register one Celery task: its handler, its result functions, and its body if it has `exactly_once`."""
         failures.register_task_code(task)  # so that a failure is blamed on the task's own code, not on a decorator
         awaiting.prepare_task(task)  # so that an async task or hook is awaited
         name = name_of(task.name)  # Orbit allows fewer characters in a name than Celery
@@ -188,7 +170,6 @@ class TaskRegistrar:
                 self._app.add_body(handler_name, tag, UserFunction(self._handlers.run_body))
 
     def _attach_result_function(self, task: Any, is_for_success: bool, function: Any) -> None:
-        """Register a function that the application has decorated with `on_success` or `on_failure`."""
         if not is_for_success:
             self._failure_functions.on(name_of(task.name))(function)
         elif is_exactly_once(task):
@@ -200,8 +181,8 @@ class TaskRegistrar:
 
     async def _on_failure_event(self, task: Any, tx: Transaction, event: Event) -> None:
         """Handle a result that is no success: announce it if Celery does not know of it, and call `on_failure`."""
-        # A retry, Ignore or a requeue ends the task in Orbit, but is no failure for Celery. NEEDS_REVIEW, the state of
-        # a task that waits for an operator's decision, always counts as one.
+        # A retry, Ignore or a requeue ends the task in Orbit, but is no failure for Celery. NEEDS_REVIEW always counts
+        # as one.
         if event.error_code in NON_FINAL_CODES and event.state != "NEEDS_REVIEW":
             return
         # An event has an `attempt_id` if it comes from a worker's attempt, and a `decision` if Orbit has decided how
@@ -229,7 +210,6 @@ class TaskRegistrar:
 
     async def _dispatch_by_task_label(self, tx: Transaction, event: Event) -> None:
         """Pass the result of a shared handler to the result functions of the task that its label names."""
-        # Calling the App routes an event by `event.handler`, which is the name of its task.
         await self._app(tx, dataclasses.replace(event, handler=event.labels["task"]))
 
 
