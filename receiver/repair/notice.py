@@ -1,11 +1,7 @@
 """Build the task that reports the failure of a discarded `exactly_once` task to Celery. No I/O.
 
-The worker of an `exactly_once` task does not run the task's function, its *body*. It only "hands back" the payload as
-the task's result (an *event*), and the receiver runs the body in the transaction that stores this event.
-
-If the body fails, the event goes into the quarantine, the dead-letter table. It is *discarded* there when the body has
-failed for the last time, or when an operator gives it up. The body then never commits, and Celery would never learn the
-task's outcome. So the discard also writes a *notice* into the outbox, the table of tasks to be submitted. The notice is
+The task's event is discarded when its body has failed for the last time, or when an operator gives it up. The body then
+never commits, and Celery would never learn the task's outcome. So the discard also writes a *notice* into the outbox,
 an internal task that reports the failure. `receiver.celery` calls such a task an announcement.
 """
 
@@ -33,8 +29,6 @@ def failure_notice_row(event: Event, outcome: Mapping[str, object] | None = None
 
     `outcome` describes the failure of a body that has given up. Without it, the failure is an operator's discard.
     """
-    # A payload that was handed back has a tag (its "versions") that tells the receiver which body to call.
-    # CELERY_BODIES are the tags of Celery's tasks. Any other result has another tag, or none.
     if hand_backs.handed_back_versions(event) not in hand_backs.CELERY_BODIES:
         return None
     if find_spec("celery") is None:

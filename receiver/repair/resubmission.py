@@ -1,19 +1,10 @@
 """Resubmit the quarantined result of a former `exactly_once` task as an ordinary task.
 
-The worker of an `exactly_once` task only *hands back* the payload: it returns it as the task's result. The task's
-function, its *body*, runs later, in the transaction that stores this result. If a deploy removes the option meanwhile,
-no body is left to run, and the result ends up in the quarantine (the dead-letter table). `receiver quarantine` uses
-this module to run such work as an ordinary task instead.
+If a deploy removes the option after a worker has handed back the payload, no body is left to run, and the result ends
+up in the quarantine.
 
-The result, an `Event`, is stored like any other, but with a result handler that submits the new task. The inbox accepts
-each event only once. So if a process with the old code runs the body at the same time, only one of the two commits.
-
-The task is either a Celery task, or one of the `App`, our own registry of tasks. A handed-back result tells which by
-its *versions*. For an App's task, they are the text "<task version> <payload version>". For a Celery task, they are one
-of the fixed tags in `CELERY_BODIES`.
-
-Apart from the result handler, two attributes have the name "handler": `event.handler` is the task's name, and
-`task.handler` is the task as a worker registers it, with its versions.
+The result is stored like any other, but with a result handler that submits the new task. The inbox accepts each event
+only once. So if a process with the old code runs the body at the same time, only one of the two commits.
 """
 
 from __future__ import annotations
@@ -56,7 +47,7 @@ def make_handler(app: App) -> OnResult:
             raise NotAllowed(_REFUSAL)
         payload = hand_backs.handed_back_payload(event)
         if (task := _find_task(app, event)) is not None:
-            # If the payload is encrypted, the task's version names the key. Otherwise, nothing is decrypted.
+            # If the payload is encrypted, the task's version names the key.
             task_version = (hand_backs.handed_back_versions(event) or "").partition(" ")[0]
             await _submit(tx, event, task, decrypt_payload(task_version, payload))
             return
@@ -65,8 +56,7 @@ def make_handler(app: App) -> OnResult:
         from receiver.celery.messages import conversion
 
         submission = conversion.build_submission(app.celery, conversion.parse_and_decrypt_message(payload))
-        # Write the task into the outbox. If that has the key already, the INSERT fails unless both rows are the same
-        # task. `with_payload_comparison` makes it compare only their payloads, so that their options may differ.
+        # If the outbox has the key already, only the payloads are compared, so that the options may differ.
         await tx.execute(build_insert(with_payload_comparison(build_row(*submission), submission.key)))
 
     return resubmit

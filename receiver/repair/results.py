@@ -1,20 +1,13 @@
 """Retry or discard results that the receiver could not store, for the dashboard and for `receiver quarantine`.
 
-Orbit, the task queue, sends each task's result as an *event* to the receiver's *subscription*. The receiver may fail to
-store it, for example because the user's result handler raises an error. Such a result is known in two places, which
-these functions keep in agreement:
-
-- Orbit has its *delivery*. That is PENDING while it waits to be sent again, LEASED while a receiver has it, and EXPIRED
-  when its attempts are used up. It ends as ACKED or DISCARDED. Its `cause` is a text about its last failure.
-- The quarantine, the receiver's dead-letter table, has an entry with a copy of the event, under the delivery's id. The
-  entry is OPEN until it is STORED or DISCARDED. A running receiver tries it again if a retry is *requested* in it.
+Such a result has a delivery in Orbit and an entry in the quarantine, which these functions keep in agreement.
 
 Two cases are special:
 
-- The function of a task with `exactly_once` runs in the transaction that stores its result. If it asks for a retry,
-  Orbit delivers the result again after a delay. Such a delivery has not failed, but is *counting down*.
-- A *replay* (`receiver replay`) reads events from Orbit by itself, even those that are older than the subscription.
-  These have no delivery, so if one cannot be stored, its entry is filed under the event's id.
+- If the body of an `exactly_once` task asks for a retry, Orbit delivers its result again after a delay. Such a delivery
+  has not failed, but is *counting down*.
+- A replay can read events that are older than the subscription. These have no delivery, so if one cannot be stored, its
+  entry is filed under the event's id.
 
 Nothing here runs a result handler, so any process can call it. All functions raise OrbitError and DatabaseError, and
 are safe to cancel.
@@ -133,8 +126,7 @@ async def add_missing_rows(
     lacking = {delivery.event_id: delivery for delivery in deliveries if delivery.delivery_id not in known}
     async for event in fetch_events(client, subscription_id, list(lacking)):  # an invalid one cannot be stored anyway
         cause = lacking[event.event_id].cause or "Orbit has no cause"
-        # Orbit's text of the cause names the outcome of the last try, such as HANDLER_FAILED. That becomes the entry's
-        # reason if it is one of those that put an event into the quarantine. Any other counts as a database outage.
+        # An outcome that would not have put the event into the quarantine counts as a database outage.
         reason = next(
             (outcome for outcome in QUARANTINED_OUTCOMES if outcome == read_cause(cause).outcome), Outcome.UNAVAILABLE
         )
@@ -221,10 +213,7 @@ async def _change_each(
 
 
 def _is_counting_down(delivery: DeliveryRecord) -> bool:
-    """Whether the delivery only waits for a retry that the function of an `exactly_once` task has asked for.
-
-    That function runs while its result is stored, so its retry is another delivery of the same result.
-    """
+    """Whether the delivery only waits for a retry that the function of an `exactly_once` task has asked for."""
     return delivery.cause == RETRYING and delivery.state in {DeliveryState.PENDING, DeliveryState.LEASED}
 
 

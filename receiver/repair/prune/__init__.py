@@ -1,8 +1,6 @@
 """Delete old data. An operator does that with `receiver prune`, and a worker does it periodically by its retention.
 
-An *event* is a task's result. The *inbox* has the stored events, a task's *view* has its newest one, and the
-*quarantine* has refused ones. The *outbox* has the tasks that the application has sent to Orbit, the task queue. A
-*join* counts the tasks for which another task waits, and a *receipt* proves that a function with `once` has committed.
+A *cleanup* deletes one kind of old row. A manual retry's *original* is the task that it repeats.
 
 prune           the command's deletion of old results, or of all rows of old tasks
 retention       the worker's periodic job, which deletes old tasks first in Orbit, and then here

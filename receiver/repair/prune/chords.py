@@ -1,13 +1,9 @@
 """Find the Celery chords that are abandoned: no task can report to them any more, even if an operator retries it.
 
-A chord is a group of tasks, its *members*, with a callback that runs when all of them have finished. The module `joins`
-deletes abandoned chords, and `receiver status` decodes messages with the same functions to find stalled ones.
-
 A chord's own rows only list the members that have already finished, so they cannot answer the question. But every task
 that can lead to a member's outcome has the id of the chord's group in its message: the member itself, an earlier task
-in the member's chain, or the callback of an inner chord. And every task has a row in the outbox, the table of sent
-tasks, for as long as it can run or be retried. So this module searches the messages of all tasks that have not
-succeeded for that id.
+in the member's chain, or the callback of an inner chord. And every task has a row in the outbox for as long as it can
+run or be retried. So this module searches the messages of all tasks that have not succeeded for that id.
 """
 
 from __future__ import annotations
@@ -60,7 +56,7 @@ _READ_PARTS: Final = pyformat_sql(READ_PARTS)
 class IncompleteChord(NamedTuple):
     """A chord whose members have not all finished.
 
-    `key` is the idempotency key of the outbox row that will send its callback, and is *blocked* until then.
+    `key` is that of the blocked outbox row that will send its callback.
     """
 
     group_id: str
@@ -79,7 +75,6 @@ class MessageText(NamedTuple):
     sent_at: datetime
 
     def mentioned_groups(self, group_ids: Iterable[str]) -> set[str]:
-        """Return those of these group ids that occur in the message."""
         return {group_id for group_id in group_ids if group_id.encode() in self.text}
 
     def may_lead_to(self, chord: IncompleteChord, *, is_blocked: bool) -> bool:
@@ -138,7 +133,7 @@ async def find_abandoned_chords(
 ) -> set[IncompleteChord]:
     """Return those of the chords to which no task can report any more.
 
-    `receiver_names` are the names under which results are stored. Raises NotCommitted. Safe to cancel.
+    Raises NotCommitted. Safe to cancel.
     """
     abandoned = set(chords)
     if not abandoned:
@@ -160,8 +155,7 @@ async def find_abandoned_chords(
 async def _read_unsuccessful_rows(rows: RowReader, receiver_names: Sequence[str]) -> AsyncIterator[tuple[Any, ...]]:
     """Yield the key, state and request of each outbox row that is not discarded and has no stored success.
 
-    A success only counts if it was stored before this search has `begun`. The requests are read in batches of limited
-    size, and `run_paced` pauses after each, to spare the database.
+    A success only counts if it was stored before this search has `begun`.
     """
     async for page in rows.pages(outbox.WITHOUT_SUCCESS, PAGE_SIZE, names=list(receiver_names), begun=await rows.now()):
         for keys in split_into_batches((key, size) for key, size, is_unsuccessful in page if is_unsuccessful):

@@ -1,9 +1,4 @@
-"""What this package's cleanups share: a base class, and helpers for small transactions with pauses between them.
-
-A *cleanup* deletes one kind of old row from the receiver's tables, for the command `receiver prune` or for a worker's
-periodic retention. The *outbox* is the table of the tasks that the application has sent to Orbit, the task server. A
-task's *key* is its idempotency key.
-"""
+"""What this package's cleanups share: a base class, and helpers for small transactions with pauses between them."""
 
 from __future__ import annotations
 
@@ -66,8 +61,8 @@ async def can_still_run(client: OrbitClient, key: str) -> bool:
 class Cleanup:
     """The base class of the cleanups that delete old rows of the client's queue.
 
-    `lane` is the database connection for reading, and `commit` runs transactions with an account that may delete. The
-    methods of subclasses raise OrbitError and DatabaseError, and are safe to cancel and to repeat.
+    `lane` is only used for reading. The methods of subclasses raise OrbitError and DatabaseError, and are safe to
+    cancel and to repeat.
     """
 
     def __init__(self, client: OrbitClient, lane: Lane | LanePool, commit: Commit) -> None:

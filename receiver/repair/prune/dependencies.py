@@ -1,18 +1,13 @@
 """Find the old rows that pruning must keep, because something else still depends on them.
 
-Retention (a worker's periodic cleanup) and `receiver prune` ask here before they delete the rows of a task: its row in
-the outbox (the table of sent tasks), its events (stored results), and its view (the row with its latest state). Tasks
-are identified by their keys (idempotency keys). There are two reasons to keep a task's rows:
+There are two reasons to keep a task's outbox row, events and view:
 
-- Another task was submitted with `after=`, and waits for this one. It reads this task's result from these rows. A
-  *join* records such a wait, and the tasks that are waited for are its *members*. Their rows stay for as long as the
-  join exists, and the module `joins` deletes that once the waiting task cannot run any more. This is not transitive, so
-  an endless chain of tasks only keeps its last links.
-- The task, or a retry of it, has receipts, the rows by which `@once` remembers that a function has committed. The
-  module `receipts` deletes those first.
+- Another task was submitted with `after=`, and waits for this one. It reads this task's result from these rows. They
+  stay for as long as its join exists. This is not transitive, so an endless chain of tasks only keeps its last links.
+- The task, or a retry of it, has receipts. The module `receipts` deletes those first.
 
-The sender of a waiting task only writes an outbox row in the state *blocked*, which lists the keys of its `after=`. A
-receiver moves those keys into a join later. So a key can be needed by a join, or by a new row that has no join yet.
+The sender of a waiting task only writes a blocked outbox row, which lists the keys of its `after=`. A receiver moves
+those keys into a join later.
 """
 
 from __future__ import annotations
@@ -43,8 +38,7 @@ if TYPE_CHECKING:
 class Dependencies:
     """Looks up the dependencies in one queue. If their tables are missing, there are none.
 
-    `lane` is a MySQL connection, or a pool of them. The methods raise NotCommitted if a SELECT fails, and are safe to
-    cancel.
+    The methods raise NotCommitted if a SELECT fails, and are safe to cancel.
     """
 
     def __init__(self, lane: Lane | LanePool, queue_id: str) -> None:
@@ -66,8 +60,6 @@ class Dependencies:
 
     async def needed_events(self, events: Sequence[EventInfo]) -> list[EventInfo]:
         """Return those of these events that must stay, with their views."""
-        # `event.keys` has the key of the event's task and, if an operator has resubmitted an earlier task as this one,
-        # that task's key too.
         needed = await self.needed_keys(key for event in events for key in event.keys)
         return [event for event in events if event.keys & needed]
 
@@ -80,8 +72,7 @@ class Dependencies:
         """Return the wanted keys that occur in the `after=` of a blocked outbox row that has no join yet."""
         named_keys: set[str] = set()
         fetch = partial(self._rows.fetch_if_migrated, blocked.AFTER_KEYS_PAGE, queue_id=queue_id)
-        # `at` and `after` are the cursor: the time and the key of the previous page's last row. This `after` is
-        # unrelated to the option `after=`.
+        # This `after` is part of the cursor, and unrelated to the option `after=`.
         async for rows in keyset_pages(fetch, at=None, after=""):
             for _due_at, _key, after_json in rows:
                 with suppress(msgspec.MsgspecError):  # a malformed row will be refused, so it waits for nothing
@@ -96,8 +87,7 @@ class Dependencies:
         """
         keys: dict[str, None] = {}  # an ordered set
         fetch = partial(self._rows.fetch_if_migrated, lookups.HELD_BY_FAILURE, most=most)
-        # A join is *held* while a failed member keeps its task from starting. If a join's id is used again, its counter
-        # `run` goes up, and only the members of that run count.
+        # If a join's id is used again, its counter `run` goes up, and only the members of that run count.
         async for held_joins in keyset_pages(fetch, at=None, after=""):
             for _changed_at, join_id, run in held_joins:
                 failed = await self._rows.fetch(lookups.FAILED_MEMBERS, id=join_id, run=run, most=most)

@@ -1,12 +1,7 @@
 """Delete the expired rows of Celery's result backend. This follows Celery's own expiry, not the receiver's retention.
 
-The rows are in `receiver_results`, whose primary key is a result id and a `part`. The part says what the row holds:
-
-- a task's state. One that is not final, such as one from `update_state`, is a *progress report*.
-- a saved group.
-- a chord's own *copy* of a member's final state, because another task can reuse the member's id before the chord ends.
-  The chord needs its members' values until it is *closed*: it has sent its callback, or was given up.
-- a *piece* of a value that is too large for one row. The value's own row then only refers to its pieces.
+`receiver.records.results.rows` explains the rows' formats. A state that is not final is a *progress report*. A chord
+needs its members' values until it is *closed*: it has sent its callback, or was given up.
 
 Readers do not see a row after its `expires_at`, but it may still be needed. So each row also has a `due_at`, at which
 it is checked here:
@@ -51,11 +46,7 @@ pieces to the binary log again."""
 
 
 async def remove_expired(lane: Lane | LanePool, commit: Commit) -> None:
-    """Process all rows that are due, if the table exists. Raises DatabaseError. Safe to cancel and to repeat.
-
-    `lane` is the MySQL connection for reading. `commit` runs a function in a transaction of an account that may delete,
-    and `run_paced` pauses after each, so that a busy database gets less work.
-    """
+    """Process all rows that are due, if the table exists. Raises DatabaseError. Safe to cancel and to repeat."""
     rows = RowReader(lane, {}, CALL_TIMEOUT_S)
     fetch = partial(rows.fetch_if_migrated, statements.DUE_PAGE, now=await rows.now(), most=PAGE_SIZE)
     async for page in keyset_pages(fetch, at=LONG_AGO, id="", part=""):

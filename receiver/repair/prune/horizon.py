@@ -1,17 +1,12 @@
 """Ask Orbit which events it can still deliver.
 
-An event is a task's result. Orbit, the task server, tracks its sending to each subscriber in a *delivery*, which is
-PENDING (waiting to be sent), LEASED (being processed), EXPIRED (given up until an operator has it sent again),
-acknowledged or discarded. The inbox is the receiver's table of events. The *horizon* limits two ways of pruning it:
+This *horizon* limits two ways of pruning the inbox:
 
 - `receiver prune` only cuts the return values out of old events. Their ids and digests stay, so the inbox still
   recognises a duplicate. It only spares the events whose deliveries are unfinished: PENDING, LEASED or EXPIRED.
 - `receiver prune --tasks` deletes whole events, after which the inbox cannot recognise a duplicate. So it spares every
   event for which Orbit still has a delivery, in any state. Orbit does not resend an acknowledged event by itself, but
   `receiver replay` can fetch it, and a restore of Orbit from a backup can undo the acknowledgement.
-
-*Retention* is the periodic pruning that also deletes the tasks in Orbit. A *handler* is the application's function that
-is called for each new event.
 """
 
 from __future__ import annotations
@@ -49,9 +44,9 @@ class Horizon(NamedTuple):
 async def read_horizon(client: OrbitClient) -> Horizon:
     """Read the horizon of all subscriptions that the client can see. Raises OrbitError. Safe to cancel.
 
-    Credentials belong to one *application*, an account in Orbit, and only see its subscriptions on their queue. If they
-    see none, they are not those that the inbox was filled with. An empty horizon would then let pruning delete events
-    that Orbit can still deliver, so this raises RepairRefused.
+    Credentials only see their application's subscriptions on their queue. If they see none, they are not those that the
+    inbox was filled with. An empty horizon would then let pruning delete events that Orbit can still deliver, so this
+    raises RepairRefused.
     """
     subscriptions = (await client.list_subscriptions()).subscriptions
     if not subscriptions:

@@ -1,15 +1,10 @@
 """Delete old joins with their members, and the blocked outbox rows of chords that can never run.
 
-A *join* records that a task waits for other tasks, its *members*: either through `after=`, or as the callback of a
-Celery chord. Until it is released, the waiting task has a blocked row in the outbox, the table from which tasks are
-submitted to the task server Orbit. A *key* is a task's idempotency key, which names that row.
-
 - The join of an incomplete chord is deleted when it is older than the retention of failed tasks, and no task can report
-  to it any more. Such a chord is *abandoned*. The module `chords` decides which ones are.
+  to it any more. Such a chord is *abandoned*.
 - Any other join is deleted when its waiting task is older than its retention, and can neither run nor be retried.
 
-`receiver prune` and the automatic retention call this. Rows are locked without waiting, and each is deleted by its
-whole primary key.
+Rows are locked without waiting, and each is deleted by its whole primary key.
 """
 
 from __future__ import annotations
@@ -48,27 +43,18 @@ class JoinCleanup(Cleanup):
         return bool(await if_migrated(self._rows.fetch(pruning.SELECT_ANY)))
 
     async def remove_finished(self, cutoffs: Cutoffs) -> None:
-        """Delete the joins whose waiting tasks no longer need the members' results.
-
-        `cutoffs` has the times before which retention deletes tasks: `failed` for those that have failed or need a
-        review, and `finished` for all others.
-        """
+        """Delete the joins whose waiting tasks no longer need the members' results."""
         async for page in self._old_joins(JoinState, cutoffs.finished):
             await self._remove([join for join in page if not join.is_open_chord and await self._is_due(join, cutoffs)])
 
     async def _is_due(self, join: pruning.OldJoin, cutoffs: Cutoffs) -> bool:
-        """Whether the join can be deleted.
-
-        `row_state` and `row_at` describe the outbox row of the waiting task, and `view_state` and `view_at` that task's
-        last stored result. Each is None if there is no such row. `key` is None if the join does not know its task.
-        """
+        """Whether the join can be deleted."""
         # The task named no queue, and was sent to another one, whose receiver must decide.
         if join.chosen_queue_id not in {None, self._queue_id}:
             return False
         if join.row_state == RowState.DISCARDED:
             return join.row_at is not None and join.row_at < cutoffs.failed
         if join.row_state is not None:
-            # Keep the join while the task has not been sent, has no result yet, or is still within its retention.
             if join.row_state != RowState.SUBMITTED or join.view_state is None or join.view_at is None:
                 return False
             if not cutoffs.is_due(join.view_state, join.view_at):
@@ -86,9 +72,7 @@ class JoinCleanup(Cleanup):
                 for join in page
                 if join.is_open_chord
             }
-            # The search looks up tasks' results under the names of the receivers that have stored any for this queue.
-            # If there is no such name, it gets `[""]`. With an empty list, it would read no rows, and so take every
-            # chord for abandoned.
+            # With an empty list of names, the search would read no rows, and so take every chord for abandoned.
             abandoned = await find_abandoned_chords(self._rows, await self._outbox.receiver_names() or [""], chords)
             await self._remove([chords[chord] for chord in abandoned])
 
@@ -98,8 +82,7 @@ class JoinCleanup(Cleanup):
         Nothing can release such a row: its chord was deleted, or was sent again and now has another row.
         """
         # A blocked row's `due_at` is the time of its next periodic check. A chord's row needs none, so its `due_at` is
-        # decades ahead, and starting there skips the rows that are blocked by `after`. NO_QUEUE selects the rows whose
-        # sender has named no queue.
+        # decades ahead, and starting there skips the rows that are blocked by `after`.
         since = await self._outbox.now() + timedelta(seconds=CHORDS_AHEAD_S)
         async for page in self._outbox.pages(RowState.BLOCKED, since=since, queues=(self._queue_id, NO_QUEUE)):
             old = [entry for entry in page if entry.created_at < before]
@@ -107,7 +90,6 @@ class JoinCleanup(Cleanup):
             if rows is None:  # the table of joins is missing
                 return
             waiting = {key for (key,) in rows}
-            # Each batch is deleted in its own transaction. `run_paced` pauses after it, to spare a busy database.
             for entries in await split_outbox_entries(self._rows, [entry for entry in old if entry.key not in waiting]):
                 if await run_paced(self._commit(partial(remove_entries, entries))):
                     _log.warning("chords given up", keys=", ".join(entry.key for entry in entries))

@@ -1,15 +1,9 @@
 """Delete the rows of Celery's auxiliary tables that no task can need any more.
 
-The *outbox* is the table into which the application writes each task, under its idempotency key. From there, the task
-is sent to Orbit, the task queue. The rows that are deleted here are:
-
-- *bodies*: Celery messages that are too large for the outbox, and are stored in numbered parts. A body's `key` is that
-  of its task.
-- *revocations*: records that the application has cancelled a task.
-- *control messages*: the commands and replies of Celery's remote control.
+These are revocations, the commands and replies of remote control, and *bodies*, which here means the messages that are
+too large for the outbox.
 
 An installation works without these tables. So if one is missing or hidden from the account, there is nothing to delete.
-`if_migrated` and `fetch_if_migrated` then give no result instead of an error.
 
 The application writes these tables, and must never get a deadlock from us. So rows are first locked without waiting,
 together with their entries in the index by time, and then each is deleted by its whole primary key.
@@ -41,12 +35,7 @@ REVOCATION_REACH: Final = timedelta(days=30)
 
 
 class LeftoverCleanup(Cleanup):
-    """Deletes the bodies, revocations and control messages that belong to no task any more.
-
-    From the base class, `_client` asks Orbit, `_rows` and `_outbox` read the database, and `_queue_id` is the queue of
-    Orbit whose rows are deleted. `_commit` runs a function in a transaction, and `_repeat` does so until the function
-    deletes nothing. `run_paced` pauses after a transaction, so that a busy database gets less work.
-    """
+    """Deletes the bodies, revocations and control messages that belong to no task any more."""
 
     async def remove_bodies(self, before: datetime) -> None:
         """Remove the messages from before this time whose tasks have left the outbox, and cannot run again."""
@@ -131,6 +120,6 @@ async def _delete_revocations(before: datetime, queues: list[str], tx: Transacti
 
 async def _delete_control_messages(tx: Transaction) -> int:
     rows = await tx.fetch(control.LOCK_TO_DELETE, {"most": BATCH_SIZE})
-    # A `slot` is the primary key of a command or reply. Delete only as many as fit into one batch; the caller repeats.
+    # Delete only as many as fit into one batch; the caller repeats.
     slots = next(split_into_batches((slot, size) for slot, size in rows), [])
     return await execute_each(tx, control.DELETE, [(slot,) for slot in slots])

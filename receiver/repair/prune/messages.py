@@ -2,8 +2,8 @@
 
 Their age is measured by the database's clock. This works without Orbit.
 
-The rows are deleted in batches. A batch skips locked rows (SKIP LOCKED), so it cannot be part of a deadlock. An open
-transaction can have locked a row, for example after a late duplicate of its message. That row stays until a later pass.
+A batch skips locked rows (SKIP LOCKED), so it cannot be part of a deadlock. An open transaction can have locked a row,
+for example after a late duplicate of its message. That row stays until a later pass.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def describe_ambiguous_period(settings: ConsumeSettings) -> str | None:
 
 
 class OldMessages:
-    """The messages that are older than `period`. `lane` is a managed MySQL connection, or a pool of them.
+    """The messages that are older than `period`.
 
     The methods raise DatabaseError, and are safe to cancel and repeat.
     """
@@ -69,10 +69,7 @@ class OldMessages:
         return count
 
     async def remove(self, commit: Commit) -> int:
-        """Delete the old messages that are not locked, and return their number.
-
-        `commit` runs each batch as a transaction, with an account that may delete. `run_paced` pauses after each batch.
-        """
+        """Delete the old messages that are not locked, and return their number."""
         count, since, before = 0, LONG_AGO, await self._cutoff()
         while times := await run_paced(commit(partial(_delete_batch, since, before))):
             count, since = count + len(times), times[-1]

@@ -1,7 +1,5 @@
 """The work of `receiver prune`: strip the results from old events, or delete all rows of old tasks.
 
-An *event* is a stored result of a task, in the inbox table. A task's *view* is the row with its latest state.
-
 Receivers can write to the same tables meanwhile. So the work is split into small transactions, which lock rows in the
 order of their keys, as receivers do. Each is followed by a pause as long as it took, up to a second, which leaves
 receivers about half of the database's time. If the process dies, what was committed is done, and the next run does the
@@ -65,8 +63,8 @@ class Pruner:
     `progress` is called with the number of rows that were read. All methods raise RepairRefused, NotCommitted and
     CommitUnconfirmed. They are safe to cancel and to repeat.
 
-    It has two connections (`Lane`). The one to `dsn` prunes. The other records in the table `receiver_state` how far
-    tasks were deleted. It uses `state_dsn` if that is given, because the account of `dsn` need not have INSERT.
+    A second lane records in `receiver_state` how far tasks were deleted. It uses `state_dsn` if that is given, because
+    the account of `dsn` need not have INSERT.
     """
 
     def __init__(
@@ -96,8 +94,7 @@ class Pruner:
     async def cutoff(self, older_than: timedelta, horizon: datetime | None) -> datetime:
         """Return the cutoff: the database's time minus `older_than`, or `horizon` if that is earlier. Both are UTC.
 
-        Events from `horizon` on must stay, because Orbit can still deliver them again, and the inbox recognises a
-        repeated delivery by the stored event; see the module `horizon`.
+        Events from `horizon` on must stay, because Orbit can still deliver them; see the module `horizon`.
         """
         cutoff = await self._rows.now() - older_than
         return cutoff if horizon is None else min(cutoff, horizon.replace(tzinfo=None))
@@ -119,8 +116,8 @@ class Pruner:
         counts = PruneCounts()
         writes: list[BoundStatement] = []
         for event_id, text, sha256, *_ in await tx.fetch(event_sql.READ, {**self._scope, "event_ids": event_ids}):
-            # WHOLE means that the event's text is as it arrived. Any other is either pruned already, or was changed by
-            # somebody. A changed one stays as it is, so that `receiver verify` still finds it.
+            # An event that is not WHOLE is either pruned already, or was changed by somebody. A changed one stays as it
+            # is, so that `receiver verify` still finds it.
             shorter = without_result(text) if classify_body(text, sha256) is BodyState.WHOLE else None
             if shorter is not None:
                 key = {**self._scope, "event_id": event_id, "event_sha256": sha256}
@@ -138,7 +135,7 @@ class Pruner:
         first pass is counted.
         """
         pruned = PruneCounts()
-        # Pruning also works without these two tables. The query SIZES only has a row for a table that exists.
+        # Pruning also works without these two tables.
         self._has_quarantine = any(row[0] == "receiver_quarantine" for row in await self._rows.fetch(SIZES))
         self._has_state = await retry_transient(partial(state.why_unusable, self._state_lane), _TRIES) is None
         while True:
@@ -153,11 +150,7 @@ class Pruner:
     async def _remove_tasks(
         self, tx: Transaction, event_ids: list[str], before: datetime, *, dry_run: bool
     ) -> PruneCounts:
-        """Delete those of these events, and of their views, that may go.
-
-        `lock_removable` chooses them. It leaves out a task that has changed since `before`, that has an open entry in
-        the quarantine (the table of refused events), or whose rows another transaction has locked.
-        """
+        """Delete those of these events, and of their views, that may go."""
         removal, newest, *_ = await lock_removable(
             tx, self._scope, event_ids, before, has_quarantine=self._has_quarantine
         )
@@ -176,8 +169,7 @@ class Pruner:
         """Yield the ids of old events, except those in `without`, in batches for one transaction each.
 
         Normally, these are the events that still have a result. For `whole_tasks`, they are all old events, except
-        those that are still needed, as by a task that waits for them with `after`. The batches are limited by the
-        events' sizes in bytes.
+        those that are still needed, as by a task that waits for them with `after`.
         """
         async for rows in self._rows.pages(event_sql.PRUNABLE_PAGE, PAGE_SIZE, before=before, all=whole_tasks):
             # The query returns every event, and gives a size only to those that can be pruned.

@@ -1,15 +1,13 @@
 """Delete the receipts of `once` when no task that could read them can run again.
 
-A *receipt* records that a step of a task has committed, so that a retry skips that step. Receipts belong to a
-*history*: a task together with all its retries, each of which is a *run*. A history is named by the key of its first
-task. An operator's retry has the same key. A retry by Celery, a *successor*, has a key that is derived from it. A
-*writer* is a run that has written receipts; its `task_key` is the key of its history, which need not be its own. A
-*key* is always a task's idempotency key, and the *retention* is how long the rows of ended tasks are kept.
+Receipts belong to a history, each of whose tasks is a *run*. A history is named by the key of its first task. An
+operator's retry has the same key. A retry by Celery, a *successor*, has a key that is derived from it. A *writer* is a
+run that has written receipts; its `task_key` is the key of its history, which need not be its own.
 
-Each run usually has a row in the outbox, from which it was submitted to Orbit, and a *view*, the row with its stored
-result. While a history has receipts, pruning keeps both for all its runs; see `keys_with_receipts`. That has two
-effects. The outbox lists the runs of the history, including those that Orbit has yet to get or has lost. And a key
-cannot be used for a new task, which would skip its steps, before its receipts are deleted.
+Each run usually has a row in the outbox, and a view. While a history has receipts, pruning keeps both for all its runs;
+see `keys_with_receipts`. That has two effects. The outbox lists the runs of the history, including those that Orbit has
+yet to get or has lost. And a key cannot be used for a new task, which would skip its steps, before its receipts are
+deleted.
 
 The receipts are deleted when all runs of the history are finished:
 
@@ -87,7 +85,7 @@ async def keys_with_receipts(rows: RowReader, keys: Collection[str]) -> dict[str
     """
     if not keys or not await rows.fetch_if_migrated(histories.ANY):  # the queue has no receipts at all
         return {}
-    # A key names its own history, unless it is derived. For a derived key, `find_lineages` looks up the first key.
+    # A key names its own history, unless it is derived.
     history_of = {key: key for key in keys} | await histories.find_lineages(
         rows, [key for key in keys if is_derived(key)]
     )
@@ -96,12 +94,7 @@ async def keys_with_receipts(rows: RowReader, keys: Collection[str]) -> dict[str
 
 
 class ReceiptCleanup(Cleanup):
-    """One pass over the receipts. It must run before any outbox rows or views are deleted.
-
-    `cutoffs.finished` and `cutoffs.failed` are the times before which finished and failed tasks are old enough to go.
-    `run_paced` pauses after each operation, to spare the database. `split_into_batches` takes pairs of an item and its
-    size in bytes, and a size of 0 limits a batch only by its count.
-    """
+    """One pass over the receipts. It must run before any outbox rows or views are deleted."""
 
     def __init__(self, client: OrbitClient, lane: Lane | LanePool, commit: Commit, cutoffs: Cutoffs) -> None:
         super().__init__(client, lane, commit)
@@ -120,11 +113,7 @@ class ReceiptCleanup(Cleanup):
         return False
 
     async def remove(self) -> None:
-        """Delete the receipts of the finished histories. A table that is missing or hidden has none.
-
-        WRITERS lists, page by page, the writers that were created before the cutoff. For those whose histories are
-        finished, SIZES reads a page of their receipts, and DELETE removes these, until SIZES finds no more.
-        """
+        """Delete the receipts of the finished histories. A table that is missing or hidden has none."""
         cutoff_ms = max(0, int(self._cutoffs.finished.replace(tzinfo=UTC).timestamp() * 1000))
         before_id = f"{cutoff_ms:012x}"  # a task's id begins with the time of its creation in this form
         fetch = partial(self._rows.fetch_if_migrated, histories.WRITERS, before_id=before_id)
@@ -250,15 +239,13 @@ class ReceiptCleanup(Cleanup):
         # case needs no further request.
         if has_succeeded and not is_in_orbit:
             return True
-        # Otherwise, ask Orbit whether it has any task with this key that has not succeeded.
         return not await can_still_run(self._client, run.key)
 
     async def _is_removed_without_result(self, run: _Run) -> bool:
         """Whether Orbit's retention has deleted the task, and its result does not wait in the quarantine.
 
-        The quarantine is the table of results that could not be stored. A result that is yet to be stored, from Orbit
-        or from there, can still send a successor. That is even true of a success, because a task that Celery retries
-        can count as succeeded in Orbit.
+        A result that is yet to be stored, from Orbit or from there, can still send a successor. That is even true of a
+        success, because a task that Celery retries can count as succeeded in Orbit.
         """
         if (await self._client.find_tasks(run.key)).tasks:
             return False

@@ -1,13 +1,10 @@
 """Decide which rows of old tasks can be deleted together, so that the remaining rows stay consistent. No I/O.
 
-The inbox is the table of stored *events*, the results that Orbit (the task queue) has reported. A task can have
-several, such as a request for a review and then its end. The task's *view* is a row with its latest state, the id of
-its last event, and the number of events that were *applied* to it. An event is *stale*, and is not applied, if the view
-already had a newer one.
+A task can have several events, such as a request for a review and then its end.
 
-`receiver verify` compares the two tables, so at every moment, a view must have its last event and the right count. An
-older event is therefore deleted first, and if it was applied, the count is reduced by one. The last event is deleted
-together with the view.
+`receiver verify` compares the inbox with the views, so at every moment, a view must have its last event and the right
+count of applied events. An older event is therefore deleted first, and if it was applied, the count is reduced by one.
+The last event is deleted together with the view.
 """
 
 from __future__ import annotations
@@ -26,7 +23,7 @@ T = TypeVar("T")
 
 
 class Cutoffs(NamedTuple):
-    """Retention, the periodic deletion of old tasks, deletes what has not changed since these times.
+    """Retention deletes what has not changed since these times.
 
     They are by the clock of the receiver's database. `failed` applies to tasks that have failed or need a review, and
     `finished` to all others.
@@ -44,7 +41,7 @@ class Cutoffs(NamedTuple):
 
 
 class OldEvent(NamedTuple):
-    """An event that is old enough to be deleted. `applied` is false if it was stale, and so did not change the view."""
+    """An event that is old enough to be deleted."""
 
     event_id: str
     task_id: str
@@ -84,8 +81,8 @@ def split_into_batches(sizes: Iterable[tuple[T, int]]) -> Iterator[list[T]]:
 def sort_originals_first(task_ids: Iterable[str], retry_of: Mapping[str, str]) -> list[str]:
     """Return the tasks in their given order, except that each retry comes after the tasks that it repeats.
 
-    A *retry* is an operator's new task for an earlier one, its *original*, and must not be deleted before that.
-    `retry_of` maps a retry to its original. An original is in the result even if it is not in `task_ids`.
+    A retry must not be deleted before its original. `retry_of` maps a retry to its original. An original is in the
+    result even if it is not in `task_ids`.
     """
     ordered: dict[str, None] = {}
     for task_id in task_ids:

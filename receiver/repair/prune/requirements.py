@@ -1,12 +1,4 @@
-"""Check that the database and Orbit allow retention, the periodic deletion of old tasks.
-
-It needs certain tables, indexes, privileges and permissions. `receiver work` checks them at its start, and `receiver
-doctor` reports them.
-
-Retention deletes a task both in Orbit, the task server, and in the receiver's tables. `client` talks to Orbit, whose
-servers are called *nodes*. A `Lane` is a managed connection to the receiver's MySQL database, and raises NotCommitted
-for a call that has failed without changing anything.
-"""
+"""Check that the database and Orbit have the tables, indexes, privileges and permissions that retention needs."""
 
 from __future__ import annotations
 
@@ -58,10 +50,8 @@ async def check_requirements(client: OrbitClient, lane: Lane) -> None:
 
 
 async def _unmet_in_orbit(client: OrbitClient) -> list[UnmetRequirement]:
-    # `none_if_unsupported` gives None if the node is too old to know the request.
     if (granted := await none_if_unsupported(client.get_permissions())) is None:
         return [_OLD_NODE]
-    # `with_option` names a permission together with the option of `orbit-admin` that grants it.
     if lacking := [with_option(permission) for permission in _PERMISSIONS if permission not in granted.permissions]:
         todo = "make a new one with `orbit-admin credentials create`, and add these options"
         return [UnmetRequirement(f"the credential lacks {', '.join(lacking)}", todo)]
@@ -77,7 +67,6 @@ async def _unmet_in_database(lane: Lane) -> list[UnmetRequirement]:
         unmet.append(UnmetRequirement(f"the database lacks {', '.join(missing)}", "run: receiver migrate"))
     if denied := [table for table, errno in errors.items() if errno == TABLE_DENIED]:
         unmet.append(UnmetRequirement(f"the account lacks DELETE on {', '.join(denied)}", await advice_to_grant(lane)))
-    # Retention also reads and writes `receiver_state`, the key-value table for the receiver's own bookkeeping.
     if obstacle := await state.why_unusable(lane):
         unmet.append(UnmetRequirement(obstacle, "run `receiver migrate`, and let the account use the table"))
     indexes = dict(await fetch(event_sql.INDEXES))

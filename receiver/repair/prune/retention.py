@@ -6,14 +6,6 @@ repeated. So any number of workers can run this job at once, and the next pass f
 
 The job also deletes two things that have periods of their own, even if no retention is set: the expired rows of
 Celery's result backend, and the messages that `first_time` has recorded.
-
-A pass for old tasks cleans these tables of the receiver, most of them through the other modules of this package:
-
-- the inbox (stored result events), the *views* (each task's latest state), and the quarantine (refused events);
-- the outbox, from which the application's tasks are submitted to Orbit under their idempotency *keys*;
-- the *receipts*, by which `once` remembers that a step of a task has committed;
-- the *joins*, each of which counts the tasks (its *members*) that a chord's callback or a dependent task waits for;
-- the *leftovers* of Celery: large messages (*bodies*), revocations, and remote control messages.
 """
 
 from __future__ import annotations
@@ -160,7 +152,7 @@ class RetentionJob:
         messages = OldMessages(self._lanes, period)
         try:
             # With the default period, the application perhaps never calls `first_time`. So a missing table or privilege
-            # is only an error if it has chosen a period itself. Otherwise, `if_migrated` turns that error into None.
+            # is only an error if it has chosen a period itself.
             is_chosen = self._settings.chosen_message_retention is not None
             if not await (messages.exist() if is_chosen else if_migrated(messages.exist())):
                 return
@@ -185,11 +177,10 @@ class RetentionJob:
         # After a restore, the inbox can lack results that only a replay from Orbit brings back, so Orbit must keep
         # them. Orbit's time is read before that check, so that the check covers every task which this pass can delete.
         orbit_now = parse_time((await self._client.get_removal(self._queue_id)).now, "now")
-        # `find_missing` returns results that the receiver has acknowledged to Orbit, but that the inbox lacks.
         if await self._loss_check.find_missing():
             raise RepairRefused("acknowledged results are not stored, and a replay needs them; run: receiver status")
-        # There are two periods: `failed` for tasks that have failed or need a review, and `finished` for all others.
-        # Each side measures them by its own clock, so `cutoffs` is for the receiver's tables, and `request` for Orbit.
+        # Each side measures the periods by its own clock, so `cutoffs` is for the receiver's tables, and `request` for
+        # Orbit.
         now = await self._rows.now()
         cutoffs = Cutoffs(finished=now - retention.finished, failed=now - retention.failed)
         request = RemoveTasks(
@@ -204,9 +195,8 @@ class RetentionJob:
         joins = JoinCleanup(self._client, self._lanes, self._commit)
         leftovers = LeftoverCleanup(self._client, self._lanes, self._commit)
         await joins.remove_finished(cutoffs)  # first, because a join keeps the rows of its members
-        # A large message can be stored before the task that refers to it. It then has a time far in the future, so that
-        # it is not deleted meanwhile. This call gives it a real time if its task is now in the outbox. So it must come
-        # before any row of the outbox is deleted, or that message would stay.
+        # This must come before any row of the outbox is deleted, or a large message that was stored before its task
+        # would stay.
         await leftovers.start_aging_bodies()
         for name in self._names:
             await sweep.remove_from_inbox(name, thorough=thorough)
@@ -272,7 +262,7 @@ class RetentionJob:
         return tuple(key.decode() for (key,) in rows if key.isascii())  # Orbit accepts no other key
 
     async def _remove_in_orbit(self, request: RemoveTasks) -> int:
-        """Have Orbit delete its old tasks page by page, and return how many. `run_paced` pauses after each page."""
+        """Have Orbit delete its old tasks page by page, and return how many."""
         count = 0
         while True:
             await self._lanes.read(self._check_fence, budget_s=state.CALL_TIMEOUT_S)

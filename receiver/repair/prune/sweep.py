@@ -1,13 +1,9 @@
 """One pass of retention over the receiver's tables, which deletes the rows of old tasks that Orbit no longer has.
 
-`RetentionJob` runs it after it has had Orbit delete its own old tasks. A task can have events in the inbox, a view with
-its latest state, a row in the outbox, and entries in the quarantine (the dead-letter table). A task is *due* when it is
-older than its retention, which can be longer for failed tasks. A due task must still wait while Orbit has its events,
-or while another task depends on it.
+A task is *due* when it is older than its retention, which can be longer for failed tasks. A due task must still wait
+while Orbit has its events, or while another task depends on it.
 
-The *cutoffs* are the times before which a task is due: `cutoffs.failed` for tasks that have failed or need a review,
-and `cutoffs.finished` for all others. A *retry* here is an operator's new task for an earlier one, its *original*. A
-*receipt* records a step that `once` has committed. While a task has receipts, its outbox row must stay too.
+While a task has receipts, its outbox row must stay too.
 """
 
 from __future__ import annotations
@@ -74,19 +70,7 @@ async def _event_ids_of_task(rows: RowReader, task_id: str) -> list[str]:
 
 
 class Sweep(Cleanup):
-    """One pass. `removed_views` counts the deleted views, of which each task has one.
-
-    Each public method deletes one kind of rows. The largest, `remove_from_inbox`, goes through these steps:
-
-        _remove_between        reads the old events (results) of a period, page by page
-        _remove_due_tasks      picks those of a page that are due, and that Orbit no longer has
-        _with_originals        adds the events of the tasks that these have retried
-        _remove_task_batches   leaves out what other tasks still need, and splits the rest into transactions
-        _remove_tasks          locks and deletes the rows of one batch
-
-    From `Cleanup` come `_commit`, which runs a transaction with an account that may delete, and the readers `_rows` and
-    `_outbox`. `run_paced` pauses after a piece of work for half as long as it took, to spare a busy database.
-    """
+    """One pass. `removed_views` counts the deleted views, of which each task has one."""
 
     def __init__(
         self, client: OrbitClient, lanes: LanePool, commit: Commit, settings: ConsumeSettings, cutoffs: Cutoffs
@@ -194,9 +178,7 @@ class Sweep(Cleanup):
         all_events = list(chain.from_iterable(events_by_task.values()))
         retry_of = {event.task_id: event.retry_of for event in all_events if event.retry_of}
         keys = {event.task_id: event.key for event in all_events if event.key}
-        # A task stays from the start if another task still depends on it.
         remaining = {event.task_id for event in await self._dependencies.needed_events(all_events)}
-        # A batch is limited in bytes too. A task's size includes the request in its outbox row, which has its key.
         request_sizes = await outbox.read_request_sizes(rows, keys.values())
         sizes = (
             (task_id, sum(event.size for event in events_by_task[task_id]) + request_sizes[keys.get(task_id, "")])
@@ -221,8 +203,6 @@ class Sweep(Cleanup):
         tx: Transaction,
     ) -> tuple[int, set[str]]:
         """Delete one batch in `tx`. Return the number of deleted views, and the ids of the tasks that stay."""
-        # `locked.removal` lists the events and views that may go; its `views` are task ids. A task is not among them if
-        # it has changed since the cutoff, has an open entry in the quarantine, or is locked by another transaction.
         locked = await tasks.lock_removable(tx, scope, event_ids, self._cutoffs.finished, has_quarantine=True)
         # The outbox rows are deleted in the same transaction as the views. `receiver outbox resubmit` would take a row
         # without a view for a task that has not run, and submit it again.

@@ -1,13 +1,4 @@
-"""Lock and delete the events and views of old tasks, in the caller's transaction.
-
-The inbox is the table with the events (the results) of each task. A task's *view* is a row with its latest state, and
-the number of events that were applied to it. `receiver prune --tasks` and retention, which prunes automatically, first
-call `describe_events` to form batches. For each batch, they call `lock_removable` and `delete_rows`.
-
-The *quarantine* is the table of refused events, and `has_quarantine` says whether the database has it. A *key* is a
-task's idempotency key. `scope` has the receiver's name and queue, which select its rows. An event is *applied*
-if it has updated the view, which it does unless a newer event of its task was stored before it.
-"""
+"""Lock and delete the events and views of old tasks, in the caller's transaction."""
 
 from __future__ import annotations
 
@@ -66,9 +57,8 @@ class EventInfo(NamedTuple):
 class LockedRemoval(NamedTuple):
     """The locked rows that can be deleted.
 
-    `removal` has the ids of those events and views, and in `counts` the new numbers of applied events for the views
-    that stay. `newest` is the `occurred_at` of the newest event among them. `keys` are the keys of the tasks whose
-    views are among them, and `task_of_event` maps event ids to task ids.
+    `newest` is the `occurred_at` of the newest event among them. `keys` are the keys of the tasks whose views are among
+    them, and `task_of_event` maps event ids to task ids.
     """
 
     removal: Removal
@@ -91,7 +81,7 @@ async def describe_events(rows: RowReader, event_ids: list[str], *, has_quaranti
         EventInfo(event_id, task_id.decode(errors="replace"), *rest)
         for event_id, task_id, *rest in await rows.fetch(event_sql.DESCRIBE, event_ids=event_ids)
     ]
-    # Both queries return pairs of an event id and a size. A view's size counts for its last event.
+    # A view's size counts for its last event.
     related_sizes = await rows.fetch(view_sql.SIZES, task_ids=[event.task_id for event in events])
     if has_quarantine:
         related_sizes += await rows.fetch(quarantine.SIZES_BY_EVENT, event_ids=event_ids)
@@ -131,7 +121,6 @@ async def lock_removable(
         rows = await tx.fetch(view_sql.LOCK_OLD, {**scope, "before": before, "task_ids": sorted(keys_of_task)})
         for task_id, last_event_id, applied_events, is_old in rows:
             views[task_id] = OldView(last_event_id, applied_events, bool(is_old))
-    # An applied event only goes if its view is old, and a view only goes together with its last event.
     removal = plan_removal(events, views)
     newest = max((occurred_at_of[event_id] for event_id in removal.events), default=None)
     keys_of_views = [key for task_id in removal.views for key in keys_of_task[task_id] if key]

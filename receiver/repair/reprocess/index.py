@@ -1,9 +1,8 @@
 """A temporary index of the inbox that tells `receiver reprocess` in which order to process the events.
 
-`receiver reprocess` passes the stored result events to a function of the user again. All events about one *subject* are
-processed together. An event's subject is its task's idempotency key, which a task shares with its manual retries. If
-the event has no key, its subject is the task itself. MySQL's table has no index for this, so one is built in a
-temporary SQLite file, which needs little memory.
+All events about one *subject* are processed together. An event's subject is its task's idempotency key, which a task
+shares with its manual retries. If the event has no key, its subject is the task itself. MySQL's table has no index for
+this, so one is built in a temporary SQLite file, which needs little memory.
 
 An event is *due* if it was stored before the run began. Subjects are processed in the order in which their last due
 events were stored. A subject's *turn* is the text by which it sorts in this order. An event that a receiver stores
@@ -100,7 +99,7 @@ class SubjectIndex:
         """Whether a newer result of the event's task, or of a manual retry of it, is filed under another subject.
 
         This happens if only one of the two events has a key, because older versions of Orbit's server put none into
-        their events. A manual retry is a new task, whose `retry_of` is the id of the original.
+        their events.
         """
         cursor = self._db.execute(
             "SELECT 1 FROM events WHERE subject <> :subject"
@@ -113,8 +112,7 @@ class SubjectIndex:
 def any_supersedes(new: Iterable[Event], called: Iterable[Event]) -> bool:
     """Whether a `new` event supersedes one of `called`, the events that the user's function has already got.
 
-    It does if it has the same subject or task, or belongs to a manual retry of that task. The run asks this before it
-    commits a batch, about the events that a receiver has stored meanwhile, and does not commit if one supersedes.
+    It does if it has the same subject or task, or belongs to a manual retry of that task.
     """
     names = {name for event in called for name in (_subject_of(event), event.task_id)}
     return any(not names.isdisjoint((_subject_of(event), event.task_id, event.retry_of)) for event in new)

@@ -1,20 +1,15 @@
 """The transactions of `receiver reprocess`, which calls a user's function for the events that are already stored.
 
-An *event* is a task's result, and the *inbox* is the table that keeps them. With this command, the user can write rows
-for results that were stored earlier, for example before there was a handler.
-
-Events are grouped by *subject*, which is a task together with its manual retries; see the module `index`. Each
-transaction locks the run's stored position, calls the function for the next subjects, and moves the position. So after
-an unconfirmed COMMIT, the next transaction simply continues at the right place, and several processes can share a run.
+The module `index` groups the events by subject. Each transaction locks the run's stored position, calls the function
+for the next subjects, and moves the position. So after an unconfirmed COMMIT, the next transaction simply continues at
+the right place, and several processes can share a run.
 
 All events of a subject are processed in one transaction, so no reader sees the effect of an outdated result. A live
 receiver can store a newer event of the same subject at any time. But after the calls, this transaction holds the locks
 on the user's rows. So the receiver either writes them after our COMMIT, or has committed already. In the second case,
 its event is in the inbox, and our transaction is rolled back and repeated with that event.
 
-The run's `SubjectIndex` is a temporary local list of the inbox's events by subject. In it, an event is *due* if it was
-stored before the run began. Only subjects with a due event are processed. A subject's *turn* is its sort key. A *scope*
-is a receiver name and a queue; a receiver that was renamed has events under its earlier names too.
+A receiver that was renamed has events under its earlier names too.
 """
 
 from __future__ import annotations
@@ -75,8 +70,7 @@ class _Superseded(Exception):
 class _InboxRow(NamedTuple):
     """A row of the inbox, which was stored at `accepted_at`.
 
-    `applied` is false for a stale event, which arrived after a newer one of its task. `pruned` is true if the row still
-    exists, but pruning has removed the task's result from it.
+    `pruned` is true if the row still exists, but pruning has removed the task's result from it.
     """
 
     event: Event
@@ -164,7 +158,6 @@ class ReprocessRun:
         for scope in self._scopes:
             async for rows in RowReader(self._lane, scope, BUDGET_S, _READ_TRIES).pages(event_sql.PAGE, _PAGE_SIZE):
                 for stored in (_parse_row(*row) for row in rows):
-                    # The index takes the time of storing for a due event, to sort by it, and None for any other.
                     self._index.add(
                         stored.event, due=stored.accepted_at if stored.accepted_at <= position.begun else None
                     )
@@ -198,7 +191,6 @@ class ReprocessRun:
         ((now,),) = await tx.fetch(NOW)
         await self._index_new_events(tx, event_sql.IDS_SINCE_LOCKING)
         self._since = max(self._started_at, now - _MAX_INSERT_TIME)
-        # `batch` has an item for each of the next subjects: {turn: {event id: whether that event is due}}.
         batch = self._index.batch(position.after, min(self._subjects_per_batch, self._limit.events), _BATCH_CHARACTERS)
         rows = await self._read_rows(tx, [event_id for event_ids in batch.values() for event_id in event_ids])
         called: list[Event] = []
@@ -208,8 +200,6 @@ class ReprocessRun:
             # Rows are gone if `prune --tasks` runs meanwhile. The newest may be among them, so skip the whole subject.
             deleted = len(is_due_by_id) - len(history)
             candidates = [] if deleted else _events_to_process(history)
-            # The index finds an event's subject by the task's idempotency key. Older versions of Orbit put no key into
-            # their events, so a newer result of the same task can be under another subject. Skip the older one then.
             events = [event for event in candidates if not self._index.has_newer_result_elsewhere(event)]
             if called and len(called) + len(events) > self._limit.events:
                 break

@@ -1,7 +1,5 @@
 """`receiver verify` and `receiver rebuild-view`: find inconsistent rows, and rebuild views from the inbox.
 
-The inbox has every stored result event. A task's *view* is a row with its latest state.
-
 rules               checks one row of the inbox against its digest and its task's view (no I/O)
 reading             reads both tables page by page
 examine             finds all inconsistencies between the two tables

@@ -1,12 +1,5 @@
 """Find the inconsistencies between the inbox and the views, even while receivers write to them.
 
-The inbox has every stored result event. A task's *view* is a row with its latest state, the id of its last event, and
-the number of events that were applied to it. `receiver verify` reports the faults that are found here.
-
-An event is *applied* if it has updated its task's view. One that arrives after a newer event of its task is stored, but
-not applied. A `Scope` selects the rows of one receiver name and queue. NotCommitted is the error of a failed database
-call, even of one that only reads.
-
 A running receiver causes no false faults. An event and its view are committed together, storing deletes no rows, and a
 view only moves forward. So what is read later can be newer, but not older:
 
@@ -85,8 +78,7 @@ async def find_faults(
             event_counts.add(view.task_id, -view.applied_events)
             last_events.add(view.task_id + view.last_event_id, -1)
     async for rows in reader.event_pages(scope):
-        # A row's `content` is its decoded event, or None if the row is damaged. `check_row` reports a damaged row, and
-        # a view that is missing or contradicts the row. The balances find what no single row can show.
+        # The balances find what no single row can show.
         views = await reader.views_of(scope, {row.content.task_id for row in rows if row.content})
         faults = [fault for row in rows if (fault := check_row(row, views)) is not None]
         yield await _without_pruned(reader, scope, faults)
@@ -102,10 +94,7 @@ async def find_faults(
 
 
 async def are_tables_consistent(dsn: DSN, scope: Scope, allowance: Allowance | None = None) -> bool:
-    """Whether the inbox and the views agree. Raises NotCommitted. Safe to cancel.
-
-    `allowance` is a limit on open connections, which the reader shares with the rest of the process.
-    """
+    """Whether the inbox and the views agree. Raises NotCommitted. Safe to cancel."""
     async with TableReader(dsn, allowance=allowance) as reader, aclosing(find_faults(reader, scope)) as fault_lists:
         async for faults in fault_lists:
             # TWO_ENDS means that a finished task got another result, because Orbit was restored. Both tables have
@@ -130,7 +119,6 @@ async def _recheck_suspect_views(
     while True:
         to_recount: dict[str, View] = {}
         while len(to_recount) < tasks_per_recount and (page := await anext(pages, None)):
-            # `is_same_task` is None if the inbox lacks the view's last event, and False if that is of another task.
             views = await reader.views_with_event(scope, [view.task_id for view in page if is_suspect(view)])
             yield [
                 _missing_event_fault(view, is_same_task=is_same_task)

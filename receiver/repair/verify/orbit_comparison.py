@@ -1,14 +1,7 @@
 """`receiver verify --platform`: compare the receiver's tables with Orbit, to find what either side has lost.
 
-Orbit is the task server. It sends each task's result as an *event*, and tracks that in a *delivery*. The *inbox* is the
-table of stored events, and the *outbox* that of sent tasks. *Retention* deletes old events from Orbit, and
-`removed_until` is the time up to which it has done so.
-
-Each event that Orbit no longer delivers should be in the inbox. Each view, which is the row with a task's latest state,
-should match Orbit's copy of its event. And Orbit should have each task that the outbox has submitted.
-
-Each finding is a `Fault`, which the command reports. `reader` reads the receiver's tables, and raises NotCommitted if
-a SELECT fails. `scope` is the receiver's name and the queue's id, which select this receiver's rows in those tables.
+Each event that Orbit no longer delivers should be in the inbox. Each view should match Orbit's copy of its event. And
+Orbit should have each task that the outbox has submitted.
 """
 
 from __future__ import annotations
@@ -53,10 +46,9 @@ async def compare_inbox(
     """Find events that are not stored, then views that disagree with Orbit. Yield the faults page by page.
 
     Events that an operator has discarded or pruned need not be stored. A page of deliveries is read before the inbox,
-    so an event that is stored meanwhile causes no fault. `check` knows which absent events are not lost, and which are
-    lost for good. Raises OrbitError and NotCommitted.
+    so an event that is stored meanwhile causes no fault. Raises OrbitError and NotCommitted.
     """
-    # This request only tests whether Orbit can list its old events. If it is too old for that, the answer is None.
+    # This request only tests whether Orbit can list its old events.
     old_events_page = await none_if_unsupported(client.list_replay(subscription_id))
     if old_events_page is None:
         yield [Fault(Problem.NOT_COMPARED, "Orbit's node is too old to compare the views; upgrade it")]
@@ -66,8 +58,6 @@ async def compare_inbox(
     async for deliveries in delivery_pages(client, subscription_id):
         settled = [delivery for delivery in deliveries if delivery.state in _DETAILS]
         stored = await reader.stored_event_ids(scope, [delivery.event_id for delivery in settled])
-        # An event is exempt from having to be in the inbox if it was pruned, discarded, or stored under an earlier name
-        # of the receiver.
         exempt = await check.find_exempt([delivery.event_id for delivery in settled if delivery.event_id not in stored])
         faults = {
             delivery.event_id: Fault(

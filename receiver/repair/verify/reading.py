@@ -1,13 +1,7 @@
 """Read the inbox and the views page by page, in the order of their keys and in a bounded amount of memory.
 
-The inbox has every stored result event, and a task's *view* is a row with its latest state. `receiver verify` and
-`receiver rebuild-view` read them through this module. A *scope* selects the rows of one receiver name and queue.
-
 Each page is a short SELECT without locks, so it delays no receiver. Large events are read one by one. For a view, MySQL
 returns only the digest of its result, which is enough to compare it with an event.
-
-A `Lane` is a MySQL connection. `if_migrated` gives None if a table does not exist yet, as the quarantine before
-`receiver migrate`. With `or_denied=False`, a missing privilege is still an error.
 """
 
 from __future__ import annotations
@@ -43,9 +37,8 @@ _TRIES: Final = 5
 class TableReader:
     """Reads the inbox and the views. With `task_id`, only the rows of this task are returned.
 
-    `events_read` and `views_read` count the rows that were read, and `progress` is called with each increase.
-    `allowance` limits the MySQL connections of the process. All methods raise NotCommitted for a failure of the
-    database, after a few tries if it is temporary. Safe to cancel.
+    `events_read` and `views_read` count the rows that were read, and `progress` is called with each increase. All
+    methods raise NotCommitted for a failure of the database, after a few tries if it is temporary. Safe to cancel.
     """
 
     def __init__(self, dsn: DSN, *, task_id: str | None = None, allowance: Allowance | None = None) -> None:
@@ -73,7 +66,7 @@ class TableReader:
         return list(dict.fromkeys(Scope(*row) for row in rows))
 
     async def open_refusals(self, scope: Scope) -> list[QuarantinedIds]:
-        """Return the ids of the refused events that wait for an operator in the quarantine (the dead-letter table)."""
+        """Return the ids of the refused events that wait for an operator in the quarantine."""
         rows = await if_migrated(self._rows(scope).fetch(quarantine.OPEN_IDS), or_denied=False)
         return [QuarantinedIds(*row) for row in rows or ()]
 
@@ -84,8 +77,7 @@ class TableReader:
         `events_read` and `progress`.
         """
         inbox = self._rows(scope)
-        # Not every inbox has the index `by_task`. Without it, all events are read, and `_filter_by_task` picks the
-        # task's.
+        # Not every inbox has the index `by_task`.
         if self._task_id is not None and "by_task" in dict(await inbox.fetch(event_sql.INDEXES)):
             pages = inbox.pages(event_sql.TASK_PAGE, PAGE_SIZE, large=LARGE_EVENT_BYTES, task_id=self._task_id)
         else:

@@ -1,11 +1,6 @@
 """`receiver rebuild-view`: correct wrong views from the events in the inbox, even while receivers write to both.
 
-The inbox has every stored result event. A *view* is the row with a task's latest state, and with a count of the events
-that were applied to it. `find_faults` compares the two tables page by page, and yields a `Fault` for each problem. Its
-`stored` is the event in the inbox, if it concerns one.
-
-A fault `is_repairable` if the inbox has what is needed to correct it: a view is missing, is older than an event,
-differs from its event or has a wrong count, or an event is wrongly marked as not applied. Others are only counted.
+Faults that the inbox cannot repair are only counted.
 
 One page takes up to two transactions: one writes its views, and one corrects its counts. Like a receiver's transaction,
 they lock rows of the inbox before rows of the views, each in the order of their keys, so they do not deadlock with it.
@@ -15,9 +10,8 @@ the tables then reads them again. Passes repeat until one finds nothing to repai
 The inbox is not trusted blindly, and no row is deleted:
 
 - A view whose last event is not in the inbox is never set back, because it may be the inbox that is incomplete.
-- A task is skipped while it is *contested*: a conflicting or invalid event of it waits for an operator in the
-  quarantine, the table of refused events. Then the stored event may be the wrong one. An event that is only there
-  because its handler has failed contradicts nothing, and does not count.
+- A task is skipped while it is *contested*: a conflicting or invalid event of it waits in the quarantine. Then the
+  stored event may be the wrong one.
 """
 
 from __future__ import annotations
@@ -146,7 +140,7 @@ async def _write_views(transaction: Transaction, scope: Scope, events_to_write: 
     views = await _lock_views(transaction, scope, sorted(events_to_write))
     writes: list[BoundStatement] = []
     for task_id, stored in events_to_write.items():
-        # Compare the event with its view again, now that the view is locked. None means that the view is right by now.
+        # Compare the event with its view again, now that the view is locked.
         fault = check_row(stored, views)
         if fault is None or not is_repairable(fault) or stored.content is None:
             raise _RowChanged

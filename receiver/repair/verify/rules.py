@@ -1,18 +1,10 @@
 """The rules by which `receiver verify` checks one row of the inbox, and the problems that it can report. No I/O.
 
-A row has the text of a result event and the digest of that text. It is *applied* if it has updated its task's *view*,
-the row with the task's latest state, and not applied if it arrived after a newer event. An event that the receiver has
-*refused* to store is in the *quarantine*, the dead-letter table.
-
-Each event has the *version* of its task, a number that grows with the task's changes. A correct view has the version,
-state and result of the task's newest event, names that event in `last_event_id`, and counts the applied events in
-`applied_events`.
+A correct view has the version, state and result of the task's newest event, names that event in `last_event_id`, and
+counts the applied events in `applied_events`.
 
 Two SHA-256 digests occur. That of the whole text shows whether a row was changed. That of the result alone
 (`result_sha256`) serves to compare an event with a view, even after `receiver prune` has removed the event's result.
-
-`parse_inbox_row` reads a row, and `check_row` compares it with its view. The problems that one row cannot show are
-found by the modules `examine` and `orbit_comparison`, and by the command itself.
 """
 
 from __future__ import annotations
@@ -156,9 +148,8 @@ class InboxRow(NamedTuple):
 class Fault(NamedTuple):
     """One problem and where it is. `detail` never contains the content of an event.
 
-    `key` is the task's idempotency key, if it is known. Three fields are for `receiver rebuild-view`: `stored` is the
-    row of the inbox, `view` is the view as it was read, and `counted` is the number to which the command sets the
-    view's `applied_events` for COUNT_WRONG.
+    Three fields are for `receiver rebuild-view`: `stored` is the row of the inbox, `view` is the view as it was read,
+    and `counted` is the number to which the command sets the view's `applied_events` for COUNT_WRONG.
     """
 
     problem: Problem
@@ -191,7 +182,6 @@ def parse_inbox_row(scope: Scope, event_id: str, text: str, sha256: str, applied
         id_in_text, content = content.event_id, None
     if content is not None and (content.queue_id != scope.queue_id or content.event_type not in RESULT_EVENT_TYPES):
         content = None
-    # The text is either whole, or pruned but otherwise unchanged, or CHANGED.
     body = classify_body(text, sha256)
     return InboxRow(
         event_id, bool(applied), body is not BodyState.CHANGED, content, body is BodyState.PRUNED, id_in_text
