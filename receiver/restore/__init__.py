@@ -1,5 +1,8 @@
 """Detect that a database was restored to an earlier state, and recover the results that it has lost.
 
+An event is *lost* if the receiver has acknowledged it to Orbit, but the inbox does not have it. The *loss check* looks
+for such events, and a *replay* fetches them from Orbit and stores them again.
+
 fence             detects a backup that is being loaded under a running receiver
 fence_state       decides from the fence's readings whether a restore has begun or is over (no I/O)
 loss              finds events that were acknowledged to Orbit, but are not stored

@@ -1,13 +1,4 @@
-"""Helpers that read a subscription's deliveries and events from Orbit, page by page.
-
-An *event* is a task's result, and a *subscription* is a receiver's registration for the events of a queue in Orbit.
-
-A *delivery* is Orbit's record of sending one event to one subscription. It is PENDING while it waits to be sent, LEASED
-while a consumer has it, and EXPIRED when its attempts are used up. It ends as ACKED (acknowledged) or DISCARDED.
-Its `epoch` counts how often it was sent.
-
-The commands that check, repair or prune the receiver's tables use these helpers to compare them with Orbit.
-"""
+"""Helpers that read a subscription's deliveries and events from Orbit, page by page."""
 
 from __future__ import annotations
 
@@ -25,7 +16,6 @@ if TYPE_CHECKING:
     from orbit.sdk import DeliveryRecord, OrbitClient
 
 PAGE_SIZE: Final = 200
-"""At most this many deliveries are read at a time."""
 MAX_IDS_PER_REQUEST: Final = 100
 """Orbit takes at most this many ids in one request."""
 

@@ -1,9 +1,8 @@
 """After a replay, make sure that the tasks which the handler has submitted again do not run twice.
 
-The handler is the application's function for the results of tasks. A *replay* fetches from Orbit, the task queue, the
-results that a restore from a backup has lost, and calls the handler again for them. The handler then also submits its
-follow-up tasks, the *derived* tasks, a second time. Their rows in the outbox are written in the state `refused`, so
-that nothing sends them, and their `reason` marks them as *unchecked*; see `receiver.records.outbox.replayed`.
+A replay calls the handler again, which then also submits its follow-up tasks, the *derived* tasks, a second time. Their
+rows in the outbox are written in the state `refused`, so that nothing sends them, and their `reason` marks them as
+*unchecked*; see `receiver.records.outbox.replayed`.
 
 This module compares these rows with Orbit. If Orbit has a task with the row's idempotency key, the row becomes
 `submitted`, and nothing is sent. If that task has other arguments, an operator is warned, because its result is for the
@@ -73,7 +72,6 @@ class ComparisonCounts(NamedTuple):
 async def compare_derived_tasks(client: OrbitClient, lanes: LanePool) -> ComparisonCounts:
     """Compare all rows that replays have written for the client's queue, including those of an interrupted replay.
 
-    `lanes` is a pool of MySQL connections, whose `run_again` runs a transaction and repeats it after a temporary error.
     Raises OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
     """
     own_queue_id = client.credentials.queue_id
@@ -106,7 +104,7 @@ async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, ke
         groups |= groups_only_in(request, bytes(known[key].payload))
     if groups:
         # Discard the doubled chords before `record`. After a crash between the two, the rows are then compared again.
-        # `if_migrated` ignores the error of a database that lacks the tables for chords.
+        # The database may lack the tables for chords.
         await if_migrated(lanes.run_again(partial(discard_chords, groups), budget_s=CALL_TIMEOUT_S))
 
     async def record(transaction: Transaction) -> None:
@@ -164,7 +162,6 @@ def groups_only_in(replayed: bytes, original: bytes) -> set[str]:
 
 async def discard_chords(groups: Collection[str], tx: Transaction) -> None:
     """Discard the chords of these groups, if a replay has written them. Safe to cancel and to repeat."""
-    # A chord's join is the row that counts its members. It names the outbox row that waits to run the callback.
     for join in await changes.lock(tx, [chord_join_id(group_id) for group_id in groups]):
         row = {"key": join.key, "queue_id": join.queue_id, "reason": SUPERSEDED, "unchecked": UNCHECKED}
         if join.state in OPEN_JOIN_STATES and (await tx.execute(DISCARD_SUPERSEDED, row)).rowcount:

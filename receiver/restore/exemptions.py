@@ -1,12 +1,6 @@
 """Find the events that need not be stored again: those that are already stored, discarded or pruned.
 
-An *event* is a task's result, and the *inbox* is the table of stored events. After the database is restored from a
-backup, the inbox lacks events that Orbit, the task queue, has already delivered. Checks report those as lost, and a
-*replay* fetches them again. An event is *exempt* from both if it is:
-
-- *stored* in the inbox;
-- *discarded*: it was refused and put into the quarantine (the dead-letter table), and an operator has given it up;
-- *pruned*: it is so old that it was deleted from the inbox on purpose.
+Such an event is *exempt*: no check reports it as lost, and no replay fetches it.
 """
 
 from __future__ import annotations
@@ -31,9 +25,8 @@ class Exemptions(NamedTuple):
     """What the receiver's database knows about some events, under the receiver's current name and its earlier ones.
 
     `stored` and `discarded` have event ids. `pruned_until` is the time up to which events were deleted from the inbox
-    on purpose. `removed_until` comes from retention, the periodic job that deletes old tasks first in Orbit and then
-    here: Orbit had deleted its tasks up to that time. It only explains an event that neither side has. If Orbit still
-    has an older event, that one is not exempt.
+    on purpose. `removed_until` is the time up to which retention had deleted tasks in Orbit. It only explains an event
+    that neither side has. If Orbit still has an older event, that one is not exempt.
     """
 
     stored: set[str]
@@ -61,8 +54,7 @@ async def read_exemptions(
 ) -> Exemptions:
     """Find out which of these events are stored or discarded, and up to when tasks were pruned.
 
-    `lanes` is a MySQL connection or a pool of them. `scope` selects this receiver's rows, by its name (`consumer_name`)
-    and its `queue_id`. `earlier_names` are the names that it had before a rename, whose rows count too.
+    `earlier_names` are the names that the receiver had before a rename, whose rows count too.
 
     Raises NotCommitted if the database fails. Safe to cancel.
     """
@@ -77,8 +69,8 @@ async def read_exemptions(
     if unstored := [event_id for event_id in event_ids if event_id not in stored]:
         for name_scope in scopes:
             discarded |= await Quarantine(lanes, **name_scope).discarded_among(unstored)
-            # Read these after the inbox, because a prune records its time before it deletes rows. In the other
-            # order, an event that is pruned in between would look lost. `if_migrated` gives None without the table.
+            # Read these after the inbox, because a prune records its time before it deletes rows. In the other order,
+            # an event that is pruned in between would look lost.
             prune_times.append(
                 await if_migrated(lanes.read(partial(pruned_until, scope=name_scope), budget_s=CALL_TIMEOUT_S))
             )

@@ -22,10 +22,7 @@ An example, for a receiver with a handler:
 If Orbit is embedded in the same database, the process ends instead of pausing, and the Orbit node of the next process
 waits for the restore.
 
-An *event* is a task's result, and the *handler* is the user's function that writes its own rows for each. A *replay*
-fetches old events from Orbit, the task server, again. To *pause* means to raise `Refusal`, which makes the receiver
-store nothing until the fence can be raised again. The *loss check* regularly asks whether the database still has every
-event that the receiver has acknowledged to Orbit. A *reading* is the fence's row as one query has seen it.
+To *pause* means to raise `Refusal`, which makes the receiver store nothing until the fence can be raised again.
 """
 
 from __future__ import annotations
@@ -97,9 +94,8 @@ class Fence:
         self._scope = settings.scope
         self._halt = halt
         self._can_pause = settings.handler is not None and halt is None
-        # What this process knows of the fence: `seen` is its last good reading, and `restoring` says that a restore was
-        # noticed. It is None before `resume`, and if the table is missing. The end of a restore replaces the whole
-        # object, so the late answer to an earlier query only changes the old one, and cannot begin the pause again.
+        # This is None before `resume`, and if the table is missing. The end of a restore replaces the whole object, so
+        # the late answer to an earlier query only changes the old one, and cannot begin the pause again.
         self._state: FenceState | None = None
         self._events_stored = asyncio.Event()
         self._warned = False
@@ -121,7 +117,6 @@ class Fence:
                 await state.write(transaction, self._scope, _RESUMED_NAME, msgspec.json.encode(reading).decode())
             return reading
 
-        # `if_migrated` gives None if the fence's table is missing, or the account may not use it.
         reading = await if_migrated(lanes.run(work, budget_s=CALL_TIMEOUT_S))
         self._state = None if reading is None else FenceState(reading)
         if reading is None and not self._warned:
@@ -131,9 +126,8 @@ class Fence:
     def guard(self, transaction: Transaction) -> None:
         """With `halt`, make the transaction begin by reading the fence, and halt if it is missing, paused or lower.
 
-        The reason does not matter here, so a failover that has lowered the fence halts too. The relay, which submits
-        the outbox's rows to Orbit, needs this guard as well. It would otherwise mark a row as sent, although the
-        restore removes the row's task.
+        The reason does not matter here, so a failover that has lowered the fence halts too. The relay needs this guard
+        as well. It would otherwise mark a row as sent, although the restore removes the row's task.
         """
         if (halt := self._halt) is None or (fence_state := self._state) is None:
             return
@@ -236,12 +230,8 @@ class Fence:
     async def _advance(self, fence_state: FenceState, transaction: Transaction) -> tuple[FenceReading | None, bool]:
         """Raise the fence or mark it as paused. Return it as it is then, and whether this has ended a restore.
 
-        There are three cases:
-
-        - No restore was noticed: RAISE the row, if it is still as high as this process has seen it.
-        - A restore was noticed, and a start or a replay has followed it (`is_over`): RAISE the row from the time that
-          was just read, which may be lower than this process has seen before.
-        - A restore is still running: PAUSE the row if this process can pause, and otherwise leave it alone.
+        When a restore is over, the row is raised from the time that was just read, which may be lower than this process
+        has seen before.
         """
         lowest_allowed = fence_state.seen.raised_at
         # A missing row is not inserted, because the dump would then fail to insert its own.
@@ -283,11 +273,7 @@ class Fence:
                 self._halt()
 
     async def _read_and_note(self, transaction: Transaction, fence_state: FenceState) -> FenceReading | None:
-        """Read the fence, and let `fence_state.note` judge the reading.
-
-        That sets `restoring` if the row is missing or marked as paused, or is lower without a failover to explain it.
-        Otherwise, the reading usually becomes the new `seen`.
-        """
+        """Read the fence, and let `fence_state.note` judge the reading."""
         # The reading is compared with what was known before the query. Another transaction can raise the fence during
         # the query, and the answer would look too low against that newer time.
         before = fence_state.seen

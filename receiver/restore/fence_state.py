@@ -1,26 +1,13 @@
 """Decide from the readings of the fence whether a restore of the database has begun, and whether it is over. No I/O.
 
-The *fence* is a row with a time, `raised_at`, that receivers keep raising. So it only gets lower if the database
-returns to an earlier state; see `receiver.restore.fence`, which does the reading. A receiver that notices a restore
-pauses, and marks the row as `paused`. A restore is over when an operator declares that, by starting a receiver or
-running a *replay*, the command that stores lost events again. Either clears that mark, and stores its own reading of
-the fence, which is called `resumed` here.
-
-The pause is needed because a restore loads a backup, the *dump*, one table after the other. A result that is stored
-meanwhile could end up twice or not at all. The usual course of a restore is:
-
-    the fence's row                what this process does
-    10:00                          `note` keeps the reading as `seen`
-    09:00, loaded from the dump    `note` finds it lower than `seen`, and sets `restoring`
-    10:00, marked as paused        the receiver has written this, and `note` sets `paused_at`
-    10:30, no longer paused        an operator has run a replay, and `is_over` returns true
+`receiver.restore.fence` explains the mechanism. A start or a replay clears the mark `paused`, and stores its own
+reading of the fence, which is called `resumed` here.
 
 Nothing here clears `restoring`. When a restore is over, the caller replaces the whole `FenceState`.
 
-The *loss check* is a second witness. It regularly looks whether the database has every event that was acknowledged to
-Orbit, and calls `note_complete` or `note_loss`.
+The loss check is a second witness, through `note_complete` and `note_loss`.
 
-A reading also has `server_run`, which changes with each restart or failover of MySQL, and `number`, which orders the
+A reading has `server_run`, which changes with each restart or failover of MySQL, and `number`, which orders the
 readings within one such run. `raised_at` is only compared with other values of its own row, never with a clock.
 """
 

@@ -1,18 +1,13 @@
 """Find events that the receiver has acknowledged to Orbit, but that are not in its inbox, as after a restore.
 
-The inbox is the table of stored events. Orbit lists the ids of acknowledged events in pages, each with a new position.
-The stored position, the *checkpoint*, says that everything acknowledged before it was found in the inbox. So each check
-only compares the events that were acknowledged since. The checkpoint commits in the same transaction that has seen
-those rows. If the database is restored to an earlier state, the checkpoint moves back with it, and the events are
-compared again.
+Orbit lists the ids of acknowledged events in pages, each with a new position. The stored position, the *checkpoint*,
+says that everything acknowledged before it was found in the inbox. So each check only compares the events that were
+acknowledged since. The checkpoint commits in the same transaction that has seen those rows. If the database is restored
+to an earlier state, the checkpoint moves back with it, and the events are compared again.
 
 Each page from Orbit has two positions. `next` asks for the following page. `checkpoint` is the one that may be stored.
 It lags behind `next` if the page is `recent`: its deliveries are so new that others may still be committed between
 them, so a later check must list them again.
-
-An absent event is *exempt*, and no loss, if it was removed on purpose or is stored under an earlier name of the
-receiver. Pruning leaves two times for that: `pruned_until`, up to which events were deleted from the inbox on purpose,
-and `removed_until`, up to which the periodic retention job has deleted tasks in Orbit, before it deleted them here.
 """
 
 from __future__ import annotations
@@ -66,10 +61,7 @@ class _CheckpointMoved(Exception):
 
 
 class LossCheck:
-    """Compares the inbox with one subscription. Any number of processes can do so at once.
-
-    `lanes` are MySQL connections. `scope` has the receiver's name and the queue's id, which select its rows.
-    """
+    """Compares the inbox with one subscription. Any number of processes can do so at once."""
 
     def __init__(
         self, client: OrbitClient, lanes: Lane | LanePool, scope: Mapping[str, str], subscription_id: str
@@ -81,7 +73,6 @@ class LossCheck:
         self._name = f"checked:{subscription_id}"
         """The name of the progress's row in `receiver_state`."""
         self.permanent_losses = PermanentLosses(client, lanes, scope, subscription_id)
-        """Finds the lost events that cannot be replayed, because Orbit has deleted them too."""
         self.went_back = False
         """Whether the last call of `find_missing` found the stored checkpoint moved back, as after a restore."""
         self.found_all = False
@@ -98,7 +89,7 @@ class LossCheck:
         Raises NodeTooOld, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
         """
         while True:
-            # `if_migrated` returns None if `receiver_state` is missing or forbidden. Everything is compared then.
+            # If `receiver_state` is missing or forbidden, everything is compared.
             progress = await if_migrated(self._lanes.read(self._load_progress, budget_s=CALL_S)) or _Progress()
             self.went_back = progress.checkpoint.after < self._last_position
             self._last_position = progress.checkpoint.after

@@ -1,9 +1,7 @@
 """Find the tasks that Orbit has accepted from the outbox and then lost, because its own database was restored.
 
-The *outbox* is the table in the application's database from which tasks are submitted to Orbit, the task queue.
-
-A lost task never runs, so `receiver status` and `receiver verify --platform` report it. A task whose result is stored
-has run, so Orbit is only asked about the *unanswered* outbox rows: those that are submitted, but have no result.
+A task whose result is stored has run, so Orbit is only asked about the *unanswered* outbox rows: those that are
+submitted, but have no result.
 
 The argument `removed_until` returns the time up to which Orbit's retention has deleted tasks. A task that may have been
 deleted on purpose does not count as lost.
@@ -113,7 +111,6 @@ async def find_removed_tasks(
 ) -> list[OutboxEntry]:
     """Return those of the submitted rows whose tasks Orbit's retention has deleted.
 
-    No result will come for them any more, so the pruning of the outbox uses this to find rows that it can delete.
     Raises CannotReadTasks and OrbitError. Safe to cancel.
     """
     if not entries or not (until := await removed_until()):

@@ -1,23 +1,15 @@
 """Find events that are lost for good: a restore has removed them from the inbox, and Orbit has deleted them too.
 
-An *event* is a task's result. Orbit, the task queue, delivers it to the receiver's *subscription*, and the receiver
-acknowledges it once it is stored in the inbox table. If the receiver's database is then restored from an older backup,
-a *replay* reads the lost events from Orbit again. It cannot recover those that Orbit has deleted, so they are reported
-to the operator instead.
+No replay can recover them, so they are reported to the operator instead.
 
 Orbit deletes old events, but keeps the ids of the newest acknowledged ones that it has deleted. A restore loses all
 events after the time of its backup. So if it has lost any deleted event, it has also lost these newest ones, and it is
 enough to look for them in the inbox.
 
-An event that is not in the inbox is still no loss if it is absent on purpose:
+An event is no loss if it is absent on purpose; see the module `exemptions`.
 
-- An operator has discarded it.
-- It is older than the time up to which events were *pruned* from the inbox, as by `receiver prune --tasks`.
-- It is older than the time up to which *retention* has deleted tasks in Orbit. Retention is a worker's periodic job
-  that deletes old tasks, first in Orbit and then in the inbox.
-
-Orbit replaces these ids as it deletes more. So an event that was once found missing is recorded in `receiver_state`,
-until it is stored or an operator dismisses it.
+Orbit replaces the ids that it keeps as it deletes more. So an event that was once found missing is recorded in
+`receiver_state`, until it is stored or an operator dismisses it.
 """
 
 from __future__ import annotations
@@ -59,9 +51,7 @@ class _LossRecord(msgspec.Struct, frozen=True):
 class PermanentLosses:
     """Finds the acknowledged events of one subscription that neither the inbox nor Orbit has.
 
-    `lanes` is a managed MySQL connection, or a pool of them. `scope` has the receiver's name and its queue's id, which
-    select its rows. The methods raise OrbitError, NotCommitted and CommitUnconfirmed, and are safe to cancel and to
-    repeat.
+    The methods raise OrbitError, NotCommitted and CommitUnconfirmed, and are safe to cancel and to repeat.
     """
 
     def __init__(
@@ -112,7 +102,6 @@ class PermanentLosses:
 
     async def _compare(self) -> tuple[_LossRecord, list[str], list[str]]:
         """Return the stored record, the lost events that Orbit has deleted, and the lost events that it still has."""
-        # `if_migrated` gives None if the table is missing, and `none_if_unsupported` if Orbit is too old for the call.
         record = await if_migrated(self._lanes.read(self._load, budget_s=state.CALL_TIMEOUT_S)) or _LossRecord()
         removed = await none_if_unsupported(self._client.list_removed(self._subscription_id))
         occurred_at_of: dict[str, datetime | None] = {
@@ -125,8 +114,6 @@ class PermanentLosses:
         if not occurred_at_of:
             return record, [], []
         names = await read_names(self._lanes, self._scope, await self._client.get_subscription(self._subscription_id))
-        # `exemptions` knows which events are no loss. `reason_for` covers those that are stored, discarded or pruned.
-        # If the receiver was renamed, its rows under the earlier names, `names.others`, count too.
         exemptions = await read_exemptions(self._lanes, self._scope, names.others, occurred_at_of)
         absent = [
             event_id

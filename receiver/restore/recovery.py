@@ -1,13 +1,6 @@
 """What a running receiver does around each periodic check for lost events; see `receiver.restore.watch`.
 
-An event is lost if the receiver has acknowledged it to Orbit, but the database does not have it, as after a restore
-from a backup. The receiver can then *replay* it: fetch it from Orbit again, and store it. That must wait until the
-restore is over, because a dump replaces one table after the other.
-
-The *fence* reveals a restore. It is a row with a time that receivers keep raising, in the table that a dump replaces
-first. If the time has gone back, and no failover or restart of MySQL explains that, a backup is being loaded. A
-receiver with a handler (the application's function for results) then pauses until an operator says that the restore is
-over, because the handler's rows could be doubled or lost. One without a handler goes on.
+A replay must wait until the restore is over, because a dump replaces one table after the other.
 """
 
 from __future__ import annotations
@@ -38,9 +31,7 @@ _log: Final = get_logger(__name__)
 class Recovery:
     """The callbacks that `LossWatch` runs before a check and after a loss. The methods are safe to cancel.
 
-    `admission` checks whether this receiver may store events, and raises Refusal if not. Reporting that to `health`
-    pauses the receiver. `lanes` is the pool of database connections. `consistent` returns whether the stored events
-    (the inbox) agree with the stored state of each task (the views).
+    `consistent` returns whether the inbox agrees with the views.
     """
 
     client: OrbitClient
@@ -59,7 +50,7 @@ class Recovery:
         with self._pausing_on_refusal():
             await self.fence.advance(self.lanes)
             # This refuses if the subscription now belongs to a receiver with another name, or if another instance has a
-            # handler and this one has none. Receivers record both facts as "notes" in `receiver_state`.
+            # handler and this one has none.
             await self.lanes.read(self.admission.check_notes, budget_s=CALL_TIMEOUT_S)
 
     async def check_loss(self) -> None:
@@ -87,7 +78,6 @@ class Recovery:
                 return
             await self.fence.resume(self.lanes)  # declares the restore over, also for the other instances
         async with open_replay(self.client, self.settings, self.admission) as replay:
-            # The default selection is all acknowledged events. `run` gets their first page, and fetches the others.
             await replay.run(ReplaySelection(), await replay.page(ReplaySelection()), dry_run=False)
 
     @contextmanager

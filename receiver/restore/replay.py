@@ -1,7 +1,5 @@
 """Replay: read past events from Orbit, and store those that the inbox lacks as if they had just arrived.
 
-`receiver replay` does this after a restore of the database, and so does a running receiver that finds events missing.
-
 Orbit first lists ids, so stored results never cross the network. Skipping stored events only saves work: the store
 still recognises a duplicate, also if a receiver stores the event at the same moment. No position is kept; the next run
 finds the rest.
@@ -9,16 +7,10 @@ finds the rest.
 Orbit lists events in the order in which it made their deliveries. A handler can depend on that order, as when one
 result creates the row that the next one changes. So with a handler, there is one transaction at a time.
 
-An *event* is a task's result, and the *handler* is the user's function for it. Orbit makes a *delivery* for each event
-of a subscription, which the receiver *acknowledges* once it has stored the event. So the handler has already seen an
-acknowledged event, even if a restore has undone its writes. A replay can also ask for *earlier* events
-(`ReplaySource.EARLIER`), from before the subscription was created, which have no delivery.
+The handler has already seen an acknowledged event, even if a restore has undone its writes. A replay can also ask for
+*earlier* events (`ReplaySource.EARLIER`), from before the subscription was created, which have no delivery.
 
-`Replay.run` is a pipeline of two coroutines, so that the next events are downloaded while the last ones are stored:
-
-1. `fetch` lists a page of ids, leaves out those that the database already accounts for, and downloads the others.
-2. `store` parses and orders them, and passes them to an `InboxQueue`, the class through which a running receiver stores
-   events and calls the handler. An invalid or refused event goes into the *quarantine*, a dead-letter table.
+`Replay.run` is a pipeline of two coroutines, so that the next events are downloaded while the last ones are stored.
 """
 
 from __future__ import annotations
@@ -142,8 +134,8 @@ class ReplayHandler(Handler):
     def split(self, events: Sequence[Event]) -> list[list[Event]]:
         """Divide a transaction's events into calls, in the expected order. The store has sorted them by their keys.
 
-        A batch function takes a list of events. Here it only gets events together that follow each other: if function A
-        is for events 1 and 3, and B for event 2, then one call of A would let event 3 overtake event 2.
+        A batch function only gets events together that follow each other: if function A is for events 1 and 3, and B
+        for event 2, then one call of A would let event 3 overtake event 2.
 
         Acknowledged events never share a call with others, because `invoke` treats a whole call as one or the other.
         """
@@ -184,8 +176,7 @@ async def open_replay(client: OrbitClient, settings: ConsumeSettings, admission:
     handler = None
     if settings.handler is not None:
         handler = ReplayHandler(settings.handler, settings.mistakes, settings.subscription_id)
-    # `admission` checks that a connection leads to the right database and that events may be stored now. A replay uses
-    # the same checks as a running receiver, but its own handler (`on_result`).
+    # A replay uses the same checks as a running receiver, but its own handler (`on_result`).
     for_store = admission.for_store | {"on_result": handler}
     async with (
         pool(settings.transactions, name="receiver-replay") as lanes,
@@ -323,7 +314,6 @@ class Replay:
 
     async def _find_missing(self, entries: list[ReplayEntry]) -> list[ReplayEntry]:
         """Return the entries whose events must be stored, and count the others by the reason why they need not be."""
-        # An event is *exempt* from the replay if it is already stored, or was discarded or pruned.
         exemptions = await self._read_exemptions([entry.event_id for entry in entries])
         missing = []
         for entry in entries:
@@ -393,8 +383,6 @@ class Replay:
         entries = [
             Entry(event=event, position=position, deadline=deadline) for position, (_, event) in enumerate(events)
         ]
-        # The queue yields a decision for some entries at a time. `Acknowledge` means that they are stored. Any other
-        # decision has an `error`.
         async with aclosing(self._queue.put(entries)) as decisions:
             async for decision, decided in decisions:
                 decided_events = [events[entry.position] for entry in decided]
@@ -457,7 +445,7 @@ def _group_by_original_task(events: list[_ListedEvent]) -> Iterator[list[_Listed
     first_task_of: dict[str, str] = {}
     groups: dict[str, list[_ListedEvent]] = {}
     for listed in ordered:
-        # `retry_of` names the task that an operator has retried. A retry of a retry joins the group of the first task.
+        # A retry of a retry joins the group of the first task.
         original = listed.event.retry_of or listed.event.task_id
         first_task = first_task_of.setdefault(listed.event.task_id, first_task_of.get(original, original))
         groups.setdefault(first_task, []).append(listed)

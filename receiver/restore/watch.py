@@ -1,9 +1,4 @@
-"""A background task of a running receiver that checks periodically for lost events, and has them replayed.
-
-An event is lost if the receiver has acknowledged it to Orbit, but the inbox does not have it, as after a restore.
-The inbox is the table of stored events in the application's database, and Orbit is the task server that sends them. A
-*replay*, here also called a repair, fetches the lost events from Orbit and stores them again.
-"""
+"""A background task of a running receiver that checks periodically for lost events, and has them replayed."""
 
 from __future__ import annotations
 
@@ -107,7 +102,6 @@ class LossWatch:
             try:
                 await self._run_round()
                 logged_error_type = None
-            # Orbit's server (its node) is too old to list the acknowledged events.
             except NodeTooOld:
                 pass  # the receiver has logged this at its start, and the node may be upgraded later
             except Exception as error:  # noqa: BLE001 - deliveries must go on, and the next round repeats everything
@@ -139,7 +133,6 @@ class LossWatch:
 
     async def _compare(self) -> None:
         """Check for missing events, call the callbacks, record the losses, and log what has changed."""
-        # With `advance`, the check stores how far it has come, so that the next one only compares newer events.
         missing = await self._check.find_missing(advance=True)
         if self._check.found_all:
             self._on_complete()
@@ -148,12 +141,10 @@ class LossWatch:
             # ids to a row of `receiver_state`. A backup that is still loading would fail if that row were already
             # there.
             await self._on_loss()
-        # An event is lost for good if Orbit has deleted it too. Finding those costs a request, and they only exist if
-        # the database has gone back, by a restore or a failover. So ask only in the first round (`self.missing` is
-        # None), while or just after events are missing or lost, and if the check's stored progress has moved back.
+        # Finding the events that are lost for good costs a request, and they only exist if the database has gone back,
+        # by a restore or a failover. So ask only in the first round (`self.missing` is None), while or just after
+        # events are missing or lost, and if the check's stored progress has moved back.
         if missing or self.missing != 0 or self.lost_for_good or self._check.went_back:
-            # `record` returns the events that are lost for good, and stores their ids. It also stores those in
-            # `missing`, in case Orbit deletes them before a replay.
             lost_for_good = len(await self._check.permanent_losses.record(missing))
             if lost_for_good and not self.lost_for_good:
                 _log.error("events lost for good", at_least=lost_for_good, command="receiver status")
