@@ -1,11 +1,8 @@
 """The task option `after=[key, ...]`, which holds a task back until other tasks have finished. No I/O.
 
-The *outbox* is the table into which an application commits its tasks, and from which they are submitted to Orbit. A row
-has the task's *key* (its idempotency key), and its *request*, the JSON to submit.
-
 A task with `after` is written in the state `blocked`. The keys that it waits for are appended to its request, in the
 same column, because the application executes only one statement for a task, which can only write one table. Later,
-`receiver.flows.checks` moves them into a *join*, a row that counts how many of these tasks have finished.
+`receiver.flows.checks` moves them into a join.
 
 Rows of earlier releases have this format, so fields may only be added to it.
 """
@@ -49,7 +46,7 @@ def parse_after(key: str, option: object, any_end: object) -> After | None:
         raise InvalidRequest("after_any_end: must be True or False")
     if option is None:
         return None
-    # A single key is iterable too. `plain` unwraps an object that stands for a text, such as a lazy string of Django.
+    # A single key is iterable too.
     if isinstance(plain(option), str | bytes) or not isinstance(option, Iterable):
         raise InvalidRequest(f"after: must be a list of keys, as in after=[key], not a {type(option).__name__}")
     try:
@@ -77,9 +74,8 @@ def as_blocked_row(row: dict[str, Any], after: After) -> dict[str, Any]:
 def required_keys(row: Mapping[str, Any]) -> Sequence[str]:
     """Return the keys that this row waits for, which must be in the outbox before it is written.
 
-    None are required while `REPLAYED_TASK` is set. That is during a *replay*, which calls the application's result
-    handler again for old results, and so sends its tasks again. A restore from a backup may have removed the rows of
-    the keys, and that must not keep a result from being stored.
+    None are required during a replay, while `REPLAYED_TASK` is set. A restore from a backup may have removed the rows
+    of the keys, and that must not keep a result from being stored.
     """
     # The JSON of `After` follows the request, which has two hexadecimal digits for each of its bytes.
     after_hex = row["request_hex"][2 * row["request_bytes"] :]

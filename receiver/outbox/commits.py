@@ -1,7 +1,6 @@
 """Get notified of each COMMIT on the MySQL server, so that an idle relay need not poll the outbox.
 
-The relay is the loop that submits the outbox's rows to Orbit. Of the relays of one queue, only the elected leader runs
-this watch; see `leadership`. A *lane* is a MySQL connection.
+Only the leader runs this watch; see `leadership`.
 
 A server numbers its own transactions consecutively, with GTIDs (global transaction ids). WAIT_FOR_EXECUTED_GTID_SET
 returns when the transaction with a given number has committed, so waiting for the next number waits for any COMMIT.
@@ -68,10 +67,7 @@ class GtidPosition(NamedTuple):
 
 
 async def find_obstacle(lane: Lane | LanePool, allowance: Allowance) -> str | None:
-    """Return why a relay cannot watch this server's commits, or None if it can. Raises NotCommitted. Safe to cancel.
-
-    `receiver doctor` reports this. `allowance` is the process's budget of MySQL connections, and `most` is its limit.
-    """
+    """Return why a relay cannot watch this server's commits, or None if it can. Raises NotCommitted. Safe to cancel."""
     return find_connection_shortage(allowance) or await _find_unsuitable_setting(lane)
 
 
@@ -92,12 +88,7 @@ async def _find_unsuitable_setting(lane: Lane | LanePool) -> str | None:
 
 
 class CommitWatch:
-    """Watches the server's commits for one relay. Its async methods raise NotCommitted, and are safe to cancel.
-
-    The leader calls `start`, which reads the server's position, and then calls `wait` again and again. Whenever that
-    returns true, the leader wakes the relay, which polls the outbox. After `stop` or `give_up`, there is no position,
-    and `poll_timer`, which decides when the relay polls, is told that it cannot rely on the watch.
-    """
+    """Watches the server's commits for one relay. Its async methods raise NotCommitted, and are safe to cancel."""
 
     def __init__(self, poll_timer: PollTimer) -> None:
         self._poll_timer = poll_timer
@@ -129,11 +120,7 @@ class CommitWatch:
     async def wait(self, lane: Lane) -> bool:
         """Wait up to WAIT_TIMEOUT_S for the next COMMIT, and return whether it has come.
 
-        The server's position after the wait decides:
-
-        - It has passed the predicted number: return true.
-        - It is unchanged, so the server was idle: return false, and go on watching.
-        - It has changed in any other way, so the prediction was wrong: give up, and return false.
+        If the server's position has changed in any other way than predicted, give up.
         """
         before = self._position
         assert before is not None, "`start` has found it"

@@ -1,8 +1,5 @@
 """A pool of blocking MySQL connections, for a caller that cannot await and must not use the application's transaction.
 
-Senders of tasks use it to insert a row into the outbox, and to read results. The pool is abstract: `dsn_connections`
-opens its connections with ORBIT_RECEIVER_DSN, and `receiver.django.sending` with Django's settings.
-
 In the methods, `row` has the values of a task's INSERT, and `before` has statements that run first in the same
 transaction. `row` is None for a write that sends no task, such as one of Celery's result backend.
 
@@ -107,7 +104,6 @@ class OwnConnections(ABC):
         try:
             return self._run(lambda: self._borrow(read))
         except (self.error, NoPrimary) as error:
-            # For a known error, such as a missing table, `outbox_advice` has a text that says what to do.
             raise failure(outbox_advice(error) or str(error)) from error
 
     @abstractmethod

@@ -1,19 +1,10 @@
 """Decide what a relay does with the outbox rows that its poll has found. No I/O.
 
-The outbox is the table of tasks that the application has committed, and the *relay* is the loop that submits them to
-Orbit. Each worker process has a relay, and one relay of each Orbit queue is the leader. A task starts soonest if the
-process that submits it can also run it, so a leader resigns if another worker is better placed.
+A task starts soonest if the process that submits it can also run it, so a leader resigns if another worker is better
+placed.
 
-To *claim* rows is to commit an UPDATE that keeps other relays away from them for a while. The leader can save that
-commit, and send a few rows without a claim. The other relays normally leave the rows to the leader, and poll only every
-STANDBY_PAUSE_S.
-
-Each row has an idempotency key, and `polled.keys` are those of the due rows that a poll has found. Two relays may send
-the same row, and Orbit then recognises its key as a duplicate. So the choice of action only saves work and time. The
-exceptions, in which a claim is necessary, are in `queues_with_one_sender`.
-
-An *Orbit queue*, in the column `queue_id`, is where an application's tasks go. It can have several *named queues*, as
-in Celery's `-Q`, and a worker may serve only some of them.
+Two relays may send the same row, and Orbit then recognises its key as a duplicate. So the choice of action only saves
+work and time. The exceptions, in which a claim is necessary, are in `queues_with_one_sender`.
 """
 
 from __future__ import annotations
@@ -125,7 +116,6 @@ class DispatchPolicy:
             return Action.RESIGN_AND_SKIP
         if not status.can_start_task:
             return self._choose_while_busy(now)
-        # `is_complete` says that the poll has read all due rows with their whole requests, so they can go as they are.
         return (
             Action.SEND_UNCLAIMED if polled.is_complete and len(polled.keys) <= status.max_unclaimed else Action.CLAIM
         )

@@ -1,10 +1,6 @@
 """Open blocking MySQL connections of our own, with the DSN in ORBIT_RECEIVER_DSN.
 
 Synchronous code uses these when it has no connection of the application, for example to send a Celery task.
-`DSNConnections` is the pool for writing tasks and reading results. `single_connection` is for everything else.
-
-A task is sent by inserting its row into the *outbox*, a table from which a background loop, the *relay*, submits it to
-Orbit, the task server.
 """
 
 from __future__ import annotations
@@ -28,12 +24,7 @@ from receiver.records.outbox.inserts import CompanionWrite, insert_for, outbox_a
 
 
 class DSNConnections(OwnConnections):
-    """The pool for ORBIT_RECEIVER_DSN. Raises SettingsError, and its methods also raise InvalidDSN.
-
-    The base class does the pooling, and its `commit` calls `_connect` and `_insert`. Instances with the same
-    `database`, here the text of the DSN, share their idle connections. `error` is the base class of the driver's
-    errors. After one in `retry_on`, a call is tried once more, on a new connection.
-    """
+    """The pool for ORBIT_RECEIVER_DSN. Raises SettingsError, and its methods also raise InvalidDSN."""
 
     database: str
     error = pymysql.MySQLError
@@ -43,11 +34,7 @@ class DSNConnections(OwnConnections):
         self.database = Environment(variables).secret(DSN_VARIABLE)
 
     def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[CompanionWrite] = ()) -> None:
-        """Commit the statements in `before`, and then the outbox row unless it is None. Raise `failure` if MySQL fails.
-
-        Each item of `before` is a pair of SQL text and parameters, and all commit in one transaction with the row.
-        `note_write` then wakes this process's relays.
-        """
+        """Commit the statements in `before` with the outbox row, if there is one. Raise `failure` if MySQL fails."""
         try:
             self.commit(row, before)
         except pymysql.MySQLError as error:

@@ -1,15 +1,12 @@
 """Generate the idempotency key of a task that is submitted without one, and compare such tasks after a replay. No I/O.
 
-Orbit, the task queue, creates only one task for each key. A task without a key normally gets a random one, and so
-always runs. Tasks that a *result function* submits are different. That is the application's function for the result
-event of another task, and a *replay*, as after a restore from a backup, calls it again. What it submits then must be
-the tasks that Orbit already has. So there, the key is *derived* from the event. It is not derived from the payload,
-because an `AUTO_INCREMENT` number or a time in the payload would differ in the replay.
+A task without a key normally gets a random one, and so always runs. Tasks that a result function submits are different,
+because a replay calls that function again. What it submits then must be the tasks that Orbit already has. So there, the
+key is *derived* from the event. It is not derived from the payload, because an `AUTO_INCREMENT` number or a time in the
+payload would differ in the replay.
 
 So the task of a replay can have the first task's key, but other arguments. It is not run, and the result remains that
 of the first arguments. `has_same_arguments` detects this, so that the replay can warn an operator.
-
-A task's `handler` is Orbit's word for the task's name.
 """
 
 from __future__ import annotations
@@ -28,7 +25,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.tasks import SubmitTask, Task
 
 DERIVED_PREFIX: Final = "de71bed0"
-"""Marks a key as derived, even after it was stored in the outbox, the table of tasks that are to be sent to Orbit.
+"""Marks a key as derived, even after it was stored in the outbox.
 
 If Orbit already has such a key with another payload, the row counts as submitted, and not as a conflict. The prefix has
 only hexadecimal digits, so that the key still has the format of an id. `django.tasks` hands it out as the id of the
@@ -53,7 +50,7 @@ class DerivedKey(str):
 
 def generate_key(name: str) -> str:
     """Return a key for the task `name`: a derived one in a result function, else a random one. Raises NotDerivable."""
-    # ORIGIN describes the running call of a result function. It `has_ended` for code that has outlived that call.
+    # The origin `has_ended` for code that has outlived the call of its result function.
     if (origin := ORIGIN.get()) is None or origin.has_ended:
         return new_id()
     if origin.event_id is None:

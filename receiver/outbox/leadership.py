@@ -1,33 +1,17 @@
 """Leader election among the relays of one queue, so that additional workers cost the database little.
 
-Every receiver runs a relay, the loop that submits the outbox's rows to Orbit. Only the leader polls eagerly for new
-rows. It holds a named lock in MySQL (GET_LOCK), and the other relays wait for that lock.
+Only the leader polls eagerly for new rows. It holds a named lock in MySQL (GET_LOCK), and the other relays wait for
+that lock.
 
 The lock only saves work, and correctness does not depend on it: whoever sends a row, and however often, Orbit
 recognises its idempotency key. So no transaction checks the lock, and any relay may send a row that the leader has
 left.
 
-On the connection that holds the lock, the leader also runs the *commit watch* (`commits`), a statement that returns at
-the server's next COMMIT. This module and the relay's loop are two asyncio tasks, which take turns through `PollTimer`:
+On the connection that holds the lock, the leader also runs the commit watch (`commits`). The watch takes turns with the
+relay's loop; see `poll_timer`.
 
-1. `watch.wait` returns, because somebody has committed.
-2. `PollTimer.notify_commit` wakes the relay, and blocks while that polls. The watch is then *held* (`holds_watch`): it
-   is still switched on (`is_watching`), but no statement is running.
-3. Usually once a poll has found no rows, `release_watch` lets `notify_commit` return, and the next wait begins.
-
-A *lane* is a MySQL connection, and the *allowance* limits how many of them this process keeps open. `allowance.crowded`
-means that the server has run out of them.
-
-A relay is in one of these states, and `Leadership._step` moves it between them:
-
-    state                      what it does in each round
-    candidate                  asks for the lock, and becomes the leader if it gets it (`session_id` is then set)
-    leader with the watch      goes through the three steps above
-    leader without the watch   confirms its lock and tries to start the watch, while the relay polls on a timer
-
-A leader has no watch if the server does not suit it, as without gtid_mode=ON, or if the watch has failed a short time
-ago. It becomes a candidate again when the relay calls `resign`, so that a relay better placed to send the rows can
-lead, or `note_lost`. After a failed statement, or without a connection to spare, `run` leaves the election for a while.
+A leader has no watch if the server does not suit it, or if the watch has failed a short time ago. After a failed
+statement, or without a connection to spare, a relay leaves the election for a while.
 """
 
 from __future__ import annotations
@@ -127,7 +111,6 @@ class Leadership:
                 reason = "the wait for a COMMIT has failed" + (f" with error {error.errno}" if error.errno else "")
             self.session_id = None
             if draining.is_set() or reason is None:
-                # The receiver is shutting down, and this method never returns. Wait until the caller cancels it.
                 await asyncio.Event().wait()
             else:
                 self.watch.give_up(reason)  # logs the reason; the relay polls on a timer meanwhile
@@ -163,8 +146,7 @@ class Leadership:
                 async with _keep_in_use(lane, allowance):
                     await asyncio.sleep(LOCK_RETRY_S)
         was_candidate = self.session_id is None
-        # A candidate asks for the lock. A leader without a watch repeats the same statement in each round, which keeps
-        # its session from timing out.
+        # A leader without a watch asks for the lock again in each round, which keeps its session from timing out.
         if was_candidate or not self.watch.is_watching:
             can_start_task = self._can_start_task()
             wait_s = WAIT_TIMEOUT_S if can_start_task else 0
@@ -204,7 +186,7 @@ class Leadership:
 
 @asynccontextmanager
 async def _keep_in_use(lane: Lane, allowance: Allowance) -> AsyncIterator[None]:
-    """Count the lane (our connection) as busy while it runs no statement.
+    """Count the lane as busy while it runs no statement.
 
     As an idle one, it would be closed, or would take the place of an idle connection that the next task needs.
     """

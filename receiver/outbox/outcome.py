@@ -1,8 +1,5 @@
 """Turn Orbit's answer to a submission into the next state of the task's row in the outbox. No I/O.
 
-The *relay* is the loop that submits the outbox's rows to Orbit. It calls `classify_answer` for each row that it has
-sent. The row becomes SUBMITTED, stays WAITING for another try, or is REFUSED, which sets it aside for an operator.
-
 DAMAGED, AMBIGUOUS_QUEUE and OLDER_THAN_RETENTION are for rows that the relay refuses without asking Orbit. An operator
 sees their reasons in `receiver outbox list`.
 """
@@ -56,15 +53,13 @@ def classify_answer(
 
     - The payload is the same. Then only the options differ, which a release of the application may have changed.
       Payloads whose texts always differ, such as encrypted ones, are compared by `digest`, a digest of the arguments.
-    - The row `has_derived_key`: the user's handler for a result event has submitted it, and its key was computed from
-      that event. When the handler is called again after a restore of the database, the payload may differ, but the
-      first task is the one that counts.
+    - The row `has_derived_key`. When the handler is called again after a restore of the database, the payload may
+      differ, but the first task is the one that counts.
     """
     if not isinstance(result, OrbitError):
         return SendResult(RowState.SUBMITTED, task_id=result.task.task_id)
     if not isinstance(result, HTTPError):
         return SendResult(RowState.REFUSED if isinstance(result, InvalidRequest) else RowState.WAITING, str(result))
-    # After a conflict, `earlier` describes the task that Orbit already has under this key.
     if (earlier := result.earlier) is not None:
         is_same_payload = earlier.same_payload or share_digest(digest, earlier.labels.get(DIGEST_LABEL))
         if is_same_payload or has_derived_key:

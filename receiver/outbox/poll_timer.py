@@ -1,4 +1,4 @@
-"""Decide when the relay, the loop that submits the outbox's rows to Orbit, polls the table next.
+"""Decide when the relay polls the outbox next.
 
 There are two triggers:
 
@@ -19,13 +19,10 @@ watch is *held*, and reports no further COMMIT. For one new task, that goes like
    own, so a released watch would only notify again at once. The poll that comes now is called a *follow-up*.
 4. The follow-up finds nothing. The next `pause` releases the watch, and sleeps until step 1 or the timer.
 
-If the poll in step 2 finds nothing, `pause` sleeps for the debounce time, and then releases the watch as in step 4.
-
 Two situations make the pauses longer:
 
-- *Standby*. Each worker process has a relay, and they elect a *leader*, which sends most rows. To spare the database,
-  the others are on standby, and poll only every STANDBY_PAUSE_S. If a row is still due after that time, the leader
-  seems stuck, and they send it (`receiver.outbox.dispatch`). For an exception, see `has_just_written`.
+- *Standby*. To spare the database, relays other than the leader poll only every STANDBY_PAUSE_S; but see
+  `has_just_written`.
 - *Backlog*. While tasks wait for the worker of this process, a new task would only wait in Orbit too, so it is cheaper
   to send more rows at a time. Each pause then has a minimum length, which grows with the time that the backlog has
   lasted (`Load` computes it). No COMMIT shortens it, because an Orbit in the same database commits all the time.
@@ -60,7 +57,7 @@ then they can still look due. After twice that time, a working leader has marked
 """
 WATCHING_PAUSE_S: Final = 5.0
 """The pause while the commit watch works. The timer is still needed, because a row can become due without a COMMIT:
-when the lease (the *claim*) of a relay that has failed to send it expires.
+when the claim of a relay that has failed to send it expires.
 """
 
 _BACKLOG_CHECK_S: Final = 0.02
@@ -77,7 +74,7 @@ def note_write() -> None:
 
 
 class PollTimer:
-    """Times the pauses between the polls of one relay. The relay calls `pause`, and the other methods inform it."""
+    """Times the pauses between the polls of one relay."""
 
     def __init__(self) -> None:
         self.has_backlog: Callable[[], bool] = lambda: False
@@ -92,9 +89,9 @@ class PollTimer:
         self._watch_hold: asyncio.Future[None] | None = None
         """While the watch is held, the future on which `notify_commit` waits. None while it is not held."""
         self._has_new_commit = False
-        """Whether a notification still needs its poll. `notify_commit` sets this, and `pause` clears it at its end."""
+        """Whether a notification still needs its poll."""
         self._has_found_rows = False
-        """Whether rows were found since the last pause. `note_rows_found` sets this, and `pause` clears it."""
+        """Whether rows were found since the last pause."""
         self._is_follow_up = False
         """Whether the last pause has ended with the watch still held, so that the poll after it is a follow-up."""
         self._is_watching = False
@@ -135,7 +132,7 @@ class PollTimer:
         return self._watch_hold is not None
 
     def release_watch(self) -> None:
-        """Let a pending `notify_commit` return now. Besides `pause`, a leader calls this when it resigns."""
+        """Let a pending `notify_commit` return now."""
         if self._watch_hold is not None:
             self._watch_hold.set_result(None)
             self._watch_hold = None

@@ -1,9 +1,4 @@
-"""`TaskResult`, which an application gets from `task.result(key)`. No I/O.
-
-`key` is the task's idempotency key. The result is built from the rows of the query in
-`receiver.records.outbox.progress`. Each is the task's row in the outbox (the table of tasks that the application has
-sent), joined with its last stored *event*, in which Orbit has reported the task's outcome.
-"""
+"""`TaskResult`, which an application gets from `task.result(key)`. No I/O."""
 
 from __future__ import annotations
 
@@ -48,7 +43,6 @@ def build_task_result(key: str, rows: Iterable[Sequence[Any]], decode: Callable[
     # one that still can be.
     if (progress := furthest_progress(rows)) is None:
         return None
-    # `is_set_aside` means that the outbox row is refused or discarded.
     state: Any = progress.state.upper() if progress.is_set_aside else "PENDING"
     result = error_code = None
     # With RESUBMITTED, an operator has sent the work again as a new task. The stored result is then the old task's, and

@@ -1,8 +1,7 @@
 """The relay: a loop that finds the committed rows of the outbox, submits them to Orbit, and records the answers.
 
-Every receiver process runs one. Each round (`_step`) polls the table, starts an asyncio task that sends the due rows,
-and pauses. That task then records each row's *outcome*: submitted, refused, or waiting for another try. Orbit
-recognises a row's idempotency key, so a row that is sent again does not run twice. Rows are sent in one of three ways:
+A row's *outcome* is submitted, refused, or waiting for another try. Orbit recognises a row's idempotency key, so a row
+that is sent again does not run twice. Rows are sent in one of three ways:
 
 1. *Claimed*: the relay first commits a short lease, by moving the rows' `due_at` into the future. That keeps other
    relays away from them.
@@ -10,16 +9,15 @@ recognises a row's idempotency key, so a row that is sent again does not run twi
    COMMIT. It records their outcomes together, every GROUP_S (half a second).
 3. *In place*: a fallback without a lease, while a lock of the application blocks both claims and outcomes.
 
-Several receivers can share a database, each under its own RECEIVER_NAME. To Orbit they may be different applications,
-whose idempotency keys are separate. So even the leader claims a row that a receiver of another name could send too.
-A new receiver of another application sends nothing; see `receiver.setup.senders`.
+Even the leader claims a row that a receiver of another name could send too; see `queues_with_one_sender`. A new
+receiver of another application sends nothing; see `receiver.setup.senders`.
 
 A row names its queue in Orbit, or has NO_QUEUE. Such a row belongs to the only queue whose receivers use this database.
 If there are several, it is *ambiguous*, and is refused. Otherwise, `record_queue` stores in the row to which queue it
 was sent, so that no relay sends it to another one later.
 
-A *blocked* row waits for other tasks, and is normally released by the transaction that stores their last result. The
-relay also starts periodic *checks* of these rows; see `receiver.flows.checks`. A *lane* is a MySQL connection.
+A blocked row is normally released by the transaction that stores the last result for which it waits. The relay also
+starts periodic *checks* of these rows; see `receiver.flows.checks`.
 """
 
 from __future__ import annotations
@@ -195,25 +193,12 @@ class Relay:
             await asyncio.sleep(min(MAX_ERROR_PAUSE_S, reconnect_delay(self._failed_batches, random.random())))  # noqa: S311
 
     async def _poll(self) -> int:
-        """Start sending the rows that are due, if they are this relay's to send. Return their number.
-
-        `DispatchPolicy` chooses one of these actions:
-
-        - SKIP: there are no rows, or they are left to the leader.
-        - SEND_UNCLAIMED: the leader sends the rows as it has read them. It still claims them if a receiver of another
-          name could send them too.
-        - CLAIM: claim a batch, and send that.
-        - RESIGN_AND_CLAIM: the same, but first give up the leadership, because a task sent from here could not start.
-        - RESIGN_AND_SKIP: leave the rows to the next leader, because this process's worker can run none of them.
-        """
-        # While this relay believes that it leads, this is the id of the MySQL session in which it took the lock.
+        """Start sending the rows that are due, if they are this relay's to send. Return their number."""
         session_id = self.leadership.session_id
         polled = await self._read_due(is_leader=session_id is not None)
         if polled is None:
             await asyncio.sleep(MAX_ERROR_PAUSE_S)
             return 0
-        # Between polls, the leader waits for any COMMIT on the MySQL server (`watch`), as that may have added a row.
-        # `executed` has the ids (GTIDs) of the transactions that this poll has already seen, which need not wake it.
         self.leadership.watch.note_seen(polled.executed)
         self.has_blocked = polled.has_blocked
         if polled.needs_check or (polled.has_blocked and time.monotonic() >= self._next_check_at):
@@ -262,14 +247,11 @@ class Relay:
     def _get_status(self, polled: PollResult) -> RelayStatus:
         """Gather the facts from which `DispatchPolicy` chooses what to do with the polled rows."""
         rows = [row for queue_rows in polled.queues.values() for row in queue_rows]
-        # A task starts soonest if the process that sends it can also run it. So a leader *hands over* the leadership if
-        # only other processes' workers can run the due rows. `is_complete` says that the poll has read all of these.
         are_all_for_others = polled.is_complete and self._sender.are_for_other_workers(rows, self._worker)
         return RelayStatus(
             can_hand_over=are_all_for_others and self.leadership.can_resign_now,
             can_start_task=self._can_start_task(),
             max_unclaimed=min(self._batch_size, self._unclaimed.free_capacity) if self._can_record else 0,
-            # A backlog, or a row that this process has just written, lets a relay send although another one leads.
             has_own_work=self._was_batch_full or self.poll_timer.has_just_written,
         )
 
@@ -299,8 +281,7 @@ class Relay:
     async def _claim(self, polled: PollResult) -> int:
         """Claim a batch and start sending it, unless other relays have taken the rows. Return the number of rows."""
         for queue_id in polled.queues:
-            # A row that names no queue is only this relay's if no other queue has a receiver in this database. An
-            # ambiguous row is claimed too, so that the sender can refuse it.
+            # An ambiguous row is claimed too, so that the sender can refuse it.
             is_ambiguous = queue_id == NO_QUEUE and bool(await self._outbox.other_queues())
             record_queue = queue_id == NO_QUEUE and not is_ambiguous
             claim = partial(

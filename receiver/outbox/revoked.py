@@ -1,8 +1,7 @@
 """Let a worker find out whether a task has been revoked (cancelled), before it starts the task.
 
 Revocations are rows in the application's database; see `receiver.records.revocations`. The worker has no connections of
-its own. It reads them through the managed MySQL connections (*lanes*) of the receiver, which is the part of the same
-process that stores results, and has another event loop.
+its own. It reads them through the lanes of its process's receiver, which has another event loop.
 
 A *termination* is a revocation that also stops a running task, as with Celery's `revoke(terminate=True)`.
 """
@@ -61,7 +60,6 @@ class RevocationReader:
         self._rows = RowReader(lanes, {"queue_id": queue_id}, CALL_TIMEOUT_S)
         self._loop = asyncio.get_running_loop()
         self._calls = GroupedCalls(self._read_in_own_loop, calls=_MAX_LOOKUPS_PER_QUERY)
-        """Collects concurrent lookups, and passes them to `_read_in_own_loop` as one list."""
         self._has_revocations = True
         """Whether the table had any row at the last query."""
         self._retrying: set[RevocationLookup] = set()

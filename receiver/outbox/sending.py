@@ -1,14 +1,10 @@
 """Submit rows of the outbox to Orbit, for the relay.
 
-The outbox is the table of tasks that the application has committed, and the relay is the loop that passes them on.
-
 If the worker of this process has a free slot for each task of a batch, the tasks are *offered* to it: it submits them
 through its own connection to Orbit, so that it can start them at once. All others are submitted in one HTTP request.
 
-Each row has an idempotency *key*. Orbit makes only one task for a key, so a row can safely be sent twice, as when an
-offer is answered too late. That holds until Orbit's retention removes the task, and with it the key.
-
-A *queue* is Orbit's, and the credential determines it. *Queue names* divide its tasks among workers, as Celery's do.
+Orbit makes only one task for a key, so a row can safely be sent twice, as when an offer is answered too late. That
+holds until Orbit's retention removes the task, and with it the key.
 """
 
 from __future__ import annotations
@@ -80,11 +76,7 @@ class Sender:
         self._queue_id = client.credentials.queue_id
 
     def are_for_other_workers(self, rows: list[DueTask], worker: OwnWorker | None) -> bool:
-        """Whether there are rows, and all of them are for workers with other queue names than `worker` has.
-
-        Each worker process has a relay, and an elected leader sends most rows. If this is true, the leader can resign,
-        so that the relay of such a worker's process sends them.
-        """
+        """Whether there are rows, and all of them are for workers with other queue names than `worker` has."""
         if worker is None or not rows:
             return False
         try:
@@ -98,9 +90,9 @@ class Sender:
         """Submit the rows, and return the outcome of each. Safe to cancel: Orbit recognises keys that are sent again.
 
         `is_ambiguous` says that the rows name no queue, although receivers of several queues use this database. Such
-        rows are refused (set aside for an operator) without being sent, unless a relay has chosen their queue before.
-        So are damaged rows, and those older than Orbit's retention: if a restore has brought such a row back, its task
-        may have run already, and Orbit would run it again.
+        rows are refused without being sent, unless a relay has chosen their queue before. So are damaged rows, and
+        those older than Orbit's retention: if a restore has brought such a row back, its task may have run already, and
+        Orbit would run it again.
         """
         outcomes = {row: AMBIGUOUS_QUEUE for row in rows if is_ambiguous and not row.has_chosen_queue}
         rows = [row for row in rows if row not in outcomes]
@@ -144,12 +136,7 @@ class Sender:
         return {row: SendResult(RowState.SUBMITTED, task_id=task_id) for row, task_id in task_ids.items() if task_id}
 
     async def _submit_by_http(self, tasks: _Tasks) -> dict[DueTask, SendResult]:
-        """Submit the tasks in one request. `classify_answer` makes each row SUBMITTED, WAITING or REFUSED.
-
-        If Orbit already has a task with a row's key, the row still counts as submitted if the payload, or the `digest`
-        of its arguments, is the same. So it does with a *derived* key, which was computed from the result for which the
-        user's result handler has submitted the task. If the payload differs then, the outcome has `other_payload`.
-        """
+        """Submit the tasks in one request."""
         outcomes = {}
         for row, result in zip(tasks, await self._client.submit_many(tasks.values()), strict=True):
             task = tasks[row].task

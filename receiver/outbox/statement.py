@@ -4,9 +4,6 @@ The rest of this module guards against the mistakes that would lose a task or su
 never executed, a connection with autocommit, and an `after` with an unknown key. For that, importing this module adds
 event listeners to all SQLAlchemy engines. They leave the application's own statements alone. The import also wraps
 `Session.get_bind`, so that a session with `binds` (an engine for each model or table) finds an engine for the outbox.
-
-A *handler* is the application's function that applies a result, and CURRENT_CALL is its running call, if any. Only the
-parameter `handler` of `task` means something else: the name of the task's type.
 """
 
 from __future__ import annotations
@@ -75,7 +72,7 @@ class _CompanionStatement(TextClause):
 
 
 PROGRESS: Final = _ProgressQuery(to_named_style(progress_query()))
-"""The query with which `task.result(key)` reads a task's state. `records.outbox.progress` builds its parameters."""
+"""The query with which `task.result(key)` reads a task's state."""
 
 
 def task(handler: str, payload: object, *, key: str, **options: Unpack[Options]) -> TaskInsert:
@@ -138,7 +135,6 @@ class _ExecutionGuard:
     def provide_request_hex(self) -> str:
         """Return the value of the column `request`. SQLAlchemy calls this when it executes the statement."""
         self._is_unexecuted = False
-        # Tell a relay in this process, which submits the outbox's rows to Orbit, to poll sooner.
         note_write()
         return self._request_hex
 

@@ -1,8 +1,6 @@
 """Track the outbox rows that the leading relay has sent to Orbit without claiming them first.
 
-A *relay* is the loop that submits the outbox's rows to Orbit. It normally *claims* rows, which is a committed UPDATE
-that keeps other relays away from them. The elected leader among the relays saves that commit. Its rows then stay in the
-state `waiting` until their outcomes are recorded, which happens in batches.
+These rows stay in the state `waiting` until their outcomes are recorded, which happens in batches.
 
 Until then, only this object keeps the relay from sending them again. If the process dies, they are sent again, and
 Orbit recognises their idempotency keys.
@@ -40,8 +38,6 @@ class UnclaimedRows:
         self._pending: dict[str, dict[DueTask, SendResult]] = {}
         """The outcomes that wait for the next batch, by the column `queue_id`."""
         self._throttle = Throttle(self._start_write)
-        """Forms the batches: the first request after a silence starts a write at once, and those that follow soon
-        after it share one later write."""
         self._write_tasks: set[asyncio.Task[None]] = set()
         self._write_lock = asyncio.Lock()
         """Allows one write at a time, so that writes that wait for a row lock do not take all connections."""
