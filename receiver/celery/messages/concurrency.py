@@ -1,18 +1,13 @@
-"""Turn the option `concurrency_key` of a Celery task or call into a concurrency key of Orbit, the task queue.
+"""Turn the option `concurrency_key` of a Celery task or call into a concurrency key of Orbit.
 
-Orbit runs the tasks that have the same key one at a time. A *key function* is a function that computes it from a task's
-arguments. The module `conversion` asks for the key of each message that is sent. The option can be given in two places:
+The option can be given in two places:
 
 - On a call, as in `apply_async(concurrency_key=...)`. It is then a property of the message.
-- On a task, as a string or as a function of the task's arguments. That is evaluated for each message, because a step of
-  a canvas only gets its arguments when it is sent, and a retry can change them.
+- On a task, as a string or as a *key function* of the task's arguments. That is evaluated for each message, because a
+  step of a canvas only gets its arguments when it is sent, and a retry can change them.
 
 Celery accepts any name for an option, and applications had their own of this name before we did. So an option that
 cannot be a key is ignored with a warning, and is no error.
-
-`conversion` first tries `key_from_call_option`, so a call's option wins, and then `key_from_task_option`. For example,
-with `concurrency_key=lambda user_id: f"user-{user_id}"` on the task `sync(user_id, full)`, both `sync.delay(7, True)`
-and `sync.delay(full=False, user_id=7)` get the key "user-7".
 """
 
 from __future__ import annotations
@@ -58,8 +53,7 @@ def with_inherited_option(celery: Any, message: Message) -> Message:
 
 def _option_of_retried_call(headers: Mapping[str, Any]) -> object:
     """Return the option of the running task's call if the message is its retry. Celery's `retry` drops it."""
-    # CURRENT_TRACKER is set while a worker runs a task here, to recognise the next steps that the task sends. This only
-    # needs its `request`, the headers and properties of that task's message. A retry has the same id and name.
+    # A retry has the same id and name.
     tracker = steps.CURRENT_TRACKER.get()
     if tracker is None or any(headers[name] != tracker.request[name] for name in ("id", "task")):
         return None
@@ -127,8 +121,8 @@ def _declared_option(task: Any) -> object:
 def _reason_to_ignore(task: Any, value: object) -> IgnoredSetting | None:
     """Return the warning for an option that can never apply to this task, or None."""
     # With the option `exactly_once`, a task's function runs later, in the transaction that stores the task's result. By
-    # then, the task has ended in Orbit, and freed its key. The warning advises the decorator `@once`, which also makes
-    # a task's writes commit only once, but runs the function during the task, while that still holds its key.
+    # then, the task has ended in Orbit, and freed its key. `@once` runs the function while the task still holds its
+    # key.
     if getattr(task, "exactly_once", False):
         return _exactly_once_warning(task.name)
     if callable(value) and not _can_be_called(value, task):

@@ -1,26 +1,16 @@
-"""Convert a Celery message into a task of Orbit, the task queue, and back. No I/O.
+"""Convert a Celery message into a task of Orbit, and back. No I/O.
 
-A sender calls `build_submission`. The whole message, as JSON, becomes the task's payload, and Celery's options, such as
-`eta` and `priority`, become Orbit's. A worker parses the payload, and gives Celery what `to_kombu_message` makes of it.
-
-A message's *body* has the call's arguments and its *steps*, the tasks that are to run after it: the rest of its chain,
-its own callbacks, and the callback of its chord. A step's *key* (its idempotency key) is *derived* from the task before
-it, so a step that is sent twice runs once; see `steps`. Concurrency keys, which keep tasks from running at the same
-time, and encryption keys are always called by their full names.
+The whole message, as JSON, becomes the task's payload, and Celery's options, such as `eta` and `priority`, become
+Orbit's.
 
 Orbit routes a task by two texts, *handler* and *version*, and each worker asks for the pairs that it can run. Normally,
 the handler is the name of the Celery task, and the version is "v1". The constants below are handlers that many tasks
 share. Their version names the Celery queue, as in "queue.mail", so that only the workers of that queue get them. For an
 encrypted message, the version also has the id of the encryption key, so that only a worker with that key gets it.
 
-A worker does not run a task with `exactly_once=True`. It *hands the message back* as the task's result, and the
-receiver runs the task's function in the transaction that stores this result.
-
-An *announcement* is an internal task that runs Celery's hooks, signals and next steps for an outcome that Celery has
-not seen, because it came about outside of a worker's call of the task: a cancellation, for example, or the commit of an
-`exactly_once` task. Its payload is the original message with one more field, `end`. That is a dict with the outcome's
-"state", and with the return value, an error "code" or an exception ("error"). The internal task that sends a chord's
-callback has the same format, and its `end` has the "chord" and the "callback".
+An announcement's payload is the original message with one more field, `end`. That is a dict with the outcome's "state",
+and with the return value, an error "code" or an exception ("error"). The internal task that sends a chord's callback
+has the same format, and its `end` has the "chord" and the "callback".
 
 Tasks that are already queued have these formats, so fields may be added, but not changed or removed.
 """
@@ -66,7 +56,6 @@ OTHER_QUEUE_HANDLER: Final = "celery.other-queue"
 """The handler of all calls that name another queue than their task's route. A worker can only ask for 1,000 kinds of
 task, which would not be enough for each task in each queue."""
 ANNOUNCE_HANDLER: Final = "celery.announce"
-"""The handler of announcements."""
 LARGE_HANDLER: Final = "celery.large"
 """The handler of all calls whose message is too large for a payload, and is kept in `receiver_bodies`."""
 LARGE_ANNOUNCE_HANDLER: Final = "celery.announce-large"
@@ -96,7 +85,7 @@ _ARGS, _KWARGS, _EMBED = range(3)
 
 
 class Submission(NamedTuple):
-    """A task as it is submitted to Orbit through the outbox. `key` is its idempotency key."""
+    """A task as it is submitted to Orbit through the outbox."""
 
     handler: str
     payload: Raw
@@ -172,14 +161,10 @@ def parse_and_decrypt_message(payload: bytes) -> Message:
 
 
 def build_submission(celery: Any, message: Message) -> Submission:
-    """Return Orbit's task for a message. Raises InvalidRequest, and InvalidConfiguration without an encryption key.
-
-    This decides, in order: whether the message is encrypted, Orbit's options, the idempotency key, the concurrency key,
-    and the handler. `_to_submission` then builds the payload.
-    """
+    """Return Orbit's task for a message. Raises InvalidRequest, and InvalidConfiguration without an encryption key."""
     headers, queue = message["headers"], message["queue"]
     _check_size(message)
-    # Encryption can also be demanded by a signature in the body, which is Celery's description of another call.
+    # Encryption can also be demanded by a signature in the body.
     read_body = partial(_body_if_it_may_have_signatures, celery, message)
     if encrypted.needs_encryption(celery, headers["task"], message["properties"].get(ENCRYPTED), read_body):
         message = message | {ENCRYPTED: True}
@@ -196,10 +181,7 @@ def build_submission(celery: Any, message: Message) -> Submission:
     if runs_exactly_once:
         # The worker only hands the message back, which has no side effect. So it is idempotent, with many attempts.
         options |= exactly_once.DEFAULT_OPTIONS
-    # `tracker` is None unless a running task sends this message. If the message is a step, a retry or a replacement
-    # (`Task.replace`) of that task, the tracker gives it a derived key, `step_key`. A retry or a replacement also
-    # inherits the fields of the message from which such keys are derived. Any other message gets its key from
-    # `generate_key`: a random one, unless a result function or an announcement sends it.
+    # `tracker` is None unless a running task sends this message.
     tracker = steps.CURRENT_TRACKER.get()
     if tracker:
         message = message | tracker.inherited_fields(headers)

@@ -3,25 +3,17 @@
 A new message is encrypted in any of these cases (`needs_encryption`):
 
 1. The option `encrypted` is true on the call, or else on the task. If neither has it, RECEIVER_ENCRYPT_ALL decides.
-2. It carries a *signature* for which case 1 holds. That is Celery's description of a later call with its arguments,
-   such as the next step of a chain.
+2. It carries a signature for which case 1 holds, such as the next step of a chain.
 3. The code that sends it may hold secrets: its own message is encrypted, or it has got decrypted data, such as another
    task's result (`note_decrypted`).
 
-For case 3, running code has a *scope*: an object in the context variable ENCRYPTION_SCOPE, whose flag `is_encrypted`
-says whether it may hold secrets. This module deals with three kinds of code that have one:
-
-- A worker's run of a message; see `track_run`.
-- An *eager* call, which Celery runs in the caller instead of sending it; see `track_eager_call`.
-- A *result function*: the application's handler for a task's result, which runs in the transaction that stores that
-  result. `receiver.handler.call` creates its scope, and sets CURRENT_CALL while it runs.
+For case 3, each run of a message, eager call and result function has a *scope*; see `EncryptionScope`.
 
 In memory, an encrypted message is complete, and is only marked with `"encrypted": true`. What is stored is its
 *outline*: the names, ids and times in plaintext, and the ciphertext of the whole message in the field `encrypted`.
 
-An *announcement* is an internal task that runs Celery's hooks for a task that has ended. It has that task's message,
-with the outcome in a further field `end`; see `conversion`. That field is encrypted separately, so that a failure can
-be announced without the encryption key of its message.
+An announcement's `end` is encrypted separately, so that a failure can be announced without the encryption key of its
+message.
 
 Tasks that are already queued have this format, so fields may be added, but not changed or removed.
 """
@@ -47,11 +39,8 @@ if TYPE_CHECKING:
     from receiver.celery.messages.envelope import Message
 
 KEY_ID_FIELD: Final = "key_id"
-"""A message that is too large for Orbit is stored separately, and its task only has a reference to it. This field of
-the reference has the id of the message's encryption key."""
+"""The field of a large message's reference that has the id of its encryption key."""
 
-# What an outline shows of a message: its queue, under which idempotency key and when it was first sent, and the
-# idempotency key from which those of its next steps are derived.
 _PLAINTEXT_FIELDS: Final = ("queue", first_sent.KEY_FIELD, first_sent.TIME_FIELD, steps.LINEAGE_FIELD)
 _PLAINTEXT_OUTCOME_FIELDS: Final = ("state", "code", "chord")
 _PLAINTEXT_HEADERS: Final = tuple(name for name in envelope.DESCRIBING_HEADERS if name != "shadow")
@@ -61,7 +50,7 @@ _ENTRY_NAME_HEADER: Final = "periodic_task_name"
 """django-celery-beat names a run's entry in this header, and its older releases in this property."""
 
 _CURRENT_RUN: Final[ContextVar[EncryptionScope | None]] = ContextVar("receiver_celery_encrypted", default=None)
-"""Set while a worker runs a message here. Only `is_state_encrypted` reads it, and only to see whether it is set."""
+"""Set while a worker runs a message here."""
 _RUNS_OF_PROCESS: Final[set[EncryptionScope]] = set()
 """The scopes of all messages that this process is running. A thread that a task has started inherits no context
 variables, so `is_encrypted_run` falls back on these there.
@@ -71,10 +60,8 @@ variables, so `is_encrypted_run` falls back on these there.
 @contextmanager
 def track_run(message: Message) -> Iterator[None]:
     """Surround the run of a message. If the message is encrypted, so is all that the task stores and sends."""
-    # CURRENT_CALL is set here for a task with the option `exactly_once` (docs/reference/exactly-once.md). Such a
-    # task's own function is called as a result function, so that its writes commit with its result, and so it already
-    # has a scope. Mark that one instead of a new one, because the `on_commit` callbacks that the task registers run in
-    # it after this block, and may send tasks too.
+    # An `exactly_once` task is called as a result function, so it already has a scope. Mark that one instead of a new
+    # one, because the `on_commit` callbacks that the task registers run in it after this block, and may send tasks too.
     scope_of_call = ENCRYPTION_SCOPE.get() if CURRENT_CALL.get() is not None else None
     run = scope_of_call or EncryptionScope()
     run.is_encrypted |= ENCRYPTED in message
@@ -185,7 +172,6 @@ def option_of(task: object) -> object:
 
 
 def _asks_for_encryption(celery: Any, task_name: str, call_option: object) -> bool:
-    """Apply the call's option, or else the task's. With None, `should_encrypt` applies the setting for all tasks."""
     for option in (call_option, option_of(celery.tasks.get(task_name))):
         if _is_our_option(option):
             return should_encrypt(task_name, option)

@@ -1,7 +1,6 @@
 """Make a stored Celery message smaller: leave out the fields that have their default values, or compress it. No I/O.
 
-A sender calls `without_defaults`, and the worker restores the message with `with_defaults`. The size matters, because
-MySQL's binary log has about ten copies of each payload.
+The size matters, because MySQL's binary log has about ten copies of each payload.
 
 During a deploy, a worker of release 0.5.0 can get the message, and it does not call `with_defaults`. So a field is only
 left out if Celery fills in the same value in `task.request` by itself. It does not for the headers `stamps`,
@@ -49,8 +48,8 @@ DESCRIBING_HEADERS: Final = (
 NO_STEPS_FIELD: Final = "no_steps"
 """The field by which an encrypted message says that no chain, link or chord follows it."""
 
-# A body is the JSON list `[args, kwargs, steps]`, where the *steps* are the tasks that follow this one. If there are
-# none, Celery ends the body with _NULL_STEPS, and we store the shorter _EMPTY_STEPS instead.
+# A body is the JSON list `[args, kwargs, steps]`. If there are no steps, Celery ends the body with _NULL_STEPS, and we
+# store the shorter _EMPTY_STEPS instead.
 _NULL_STEPS: Final = ', {"callbacks": null, "errbacks": null, "chain": null, "chord": null}]'
 _EMPTY_STEPS: Final = ", {}]"
 

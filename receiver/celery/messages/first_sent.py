@@ -1,12 +1,11 @@
 """Record when the application first sent the work that a message belongs to. No I/O.
 
-A revocation (Celery's `revoke`) only applies to work that was sent before it, so workers compare the two times. But a
-retry, a replacement (`Task.replace`) and a later *step*, such as the next task of a chain, are sent by Celery, not by
-the application. They count as sent with the first task, however late they follow, so each inherits two fields from that
-task's message:
+A revocation only applies to work that was sent before it, so workers compare the two times. But a retry, a replacement
+and a later step are sent by Celery, not by the application. They count as sent with the first task, however late they
+follow, so each inherits two fields from that task's message:
 
-- `first_key` is the first task's idempotency key. It finds that task's row in the outbox, the table of sent tasks,
-  which has the time by the database's clock.
+- `first_key` is the first task's idempotency key. It finds that task's row in the outbox, which has the time by the
+  database's clock.
 - `sent_at` is the Unix time of its sender, because retention can remove that row before the work has ended.
 
 Tasks that are already queued have these fields, so they may never change.
@@ -37,8 +36,6 @@ class FirstSent(NamedTuple):
 
 
 class _RunningTask(NamedTuple):
-    """The request of the running task, the ids of the steps that follow it, and the fields that it passes on."""
-
     request: Mapping[str, Any]
     step_ids: frozenset[str]
     inherited: Mapping[str, object]

@@ -1,18 +1,13 @@
-"""Store a Celery message that is too large for the payload of a task in Orbit, the task queue. No I/O.
+"""Store a Celery message that is too large for the payload of a task in Orbit. No I/O.
 
 The sender writes the message in parts into the table `receiver_bodies`, and Orbit only gets a *reference* to these rows
 (the claim check pattern). A reference looks like a message without a body, so the dashboard can show its name and id.
 
-Orbit gives a task only to workers that ask for its *handler* name and *version*, which are two texts for routing. The
-handler is normally the name of the Celery task. References share two handler names of their own, so that a worker of
-release 0.5.0, which cannot read them, never gets one.
+References share two handler names of their own, so that a worker of release 0.5.0, which cannot read them, never gets
+one.
 
-A `Submission` is a task as Orbit gets it: its handler, its payload (the message as JSON), its idempotency `key`, and
-its options. A `CompanionWrite` is an SQL statement that commits together with the task's row in the outbox.
-
-An *announcement* is an internal task that runs Celery's hooks for a task that has ended without them, as by a
-cancellation. Its message has a field `end` with that outcome, of which the reference keeps a summary. Tasks that are
-already queued have this format, so it may only get further fields.
+Of an announcement's `end`, the reference keeps a summary. Tasks that are already queued have this format, so it may
+only get further fields.
 """
 
 from __future__ import annotations

@@ -1,30 +1,20 @@
 """Give the steps of a Celery canvas deterministic idempotency keys, so that one which is published twice runs once.
 
-A *step* is a signature that a task's message names to run after it: the rest of its chain, a callback, an errback, or
-the body of its chord. Callbacks and errbacks are *links*. A task that runs twice, as after a crash with `acks_late`,
-publishes its steps twice.
+A task that runs twice, as after a crash with `acks_late`, publishes its steps twice.
 
-Orbit, the task queue, runs only one task for each key. Celery's task id alone cannot be a step's key, because an
-application may use an id again, and then expects another run. So the key is derived from the step's id and from the
-*lineage*, which is the key of the task whose message names the step. A worker runs each task inside `track_steps`, and
-the module `conversion` asks that tracker for the key of each new message.
+Celery's task id alone cannot be a step's key, because an application may use an id again, and then expects another run.
+So the key is derived from the step's id and from the *lineage*, which is the key of the task whose message names the
+step.
 
 A retry, or a replacement by a single task (`Task.replace`), takes over the id and the steps of its task. So it also
-inherits the lineage, in a field of its *stored message*, the JSON that is the task's payload in Orbit. For example, in
-the chain `a | b`:
-
-1. The application sends `a`, which gets a new key, K. That is also its lineage.
-2. `a` calls `retry()`. The retry is a new task in Orbit, with a key of its own, but its message has the lineage K.
-3. The retry succeeds, and publishes `b` under a digest of K and the Celery id of `b`.
-4. After a crash, `a` or its retry runs again, and publishes `b` under the same digest. So `b` still runs only once.
+inherits the lineage, in a field of its stored message.
 
 If a task is replaced by a whole chain or group, each task in that has a lineage of its own. Several of them can have
 a link with the same Celery id, and each must be able to send it. With a shared lineage, these messages would get the
 same key, and only the first would run. Nothing here does I/O.
 
-Three identifiers occur here. A *key* is Orbit's idempotency key, and is *derived* if `derive_key` has computed it from
-a text. A *Celery id* is in `request["id"]`, `headers["id"]` and a signature's option `task_id`, and stays the same in a
-retry. Orbit's own id of the task, `StepTracker.task_id`, is new for each retry.
+A task's *Celery id* stays the same in a retry. Orbit's own id of the task, `StepTracker.task_id`, is new for each
+retry.
 """
 
 from __future__ import annotations
@@ -62,9 +52,6 @@ class Lineage(NamedTuple):
     If the task is part of a chain or group that replaces another task, `replaced` maps the Celery id of that task to
     its lineage's key. Celery gives this id to the last step of the replacement. That step's key is derived from the
     replaced task's lineage, so it runs once even if the replacement was sent twice.
-
-    For example, `a` replaces itself with `x | y`, so `y` gets the Celery id of `a`. The message of `x` has
-    `replaced = {id of a: key of a}`, and when `x` publishes `y`, it derives the key from that of `a`, not from its own.
     """
 
     key: str

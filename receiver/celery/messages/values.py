@@ -2,15 +2,11 @@
 
 Normally, Celery's tracer has the returned object itself. It gives that to `on_success` and the signals, and lets the
 backend and each next step serialize it in their own ways. With `exactly_once`, hooks and signals run after the commit,
-in a separate internal task, the *announcement*. The value travels in the field `end` of that task's message.
+in an announcement. The value travels in the field `end` of that task's message.
 
 `end` has the value in a *primary* encoding that every release reads, normally that of `result_serializer`. If this may
 lose something, as JSON does with a tuple, the field `exact` has a second encoding. Tasks that are already queued have
 this format, so fields may be added, but not changed or removed.
-
-For example, with `result_serializer="json"`, the value `(1, 2)` has `[1, 2]` as its primary encoding. Its `exact` one
-is pickle if the app accepts that, and otherwise our *tagged JSON*, `["tuple", 1, 2]`. So `on_success` gets a tuple
-again.
 """
 
 from __future__ import annotations
@@ -46,7 +42,7 @@ def success_outcome(
     """Return the field `end` for a success. Raises EncodeError if the value is needed, but cannot be serialized.
 
     It is needed if it `is_stored` in the result backend, or `is_passed_on` to a next step. `step_serializers` names the
-    serializers of the task and of the steps that follow it. `conf` is Celery's configuration.
+    serializers of the task and of the steps that follow it.
     """
     step_serializers = accepted_serializers(step_serializers, conf.accept_content)
     is_needed = is_stored or is_passed_on
@@ -59,7 +55,7 @@ def success_outcome(
         # encoding is found below.
         primary = encode(None, "json")
     end = {"state": "SUCCEEDED", **primary}
-    # Pickle keeps all types, and a plain value has none to lose. Otherwise, add the first exact encoding that works.
+    # Pickle keeps all types, and a plain value has none to lose.
     if primary["type"] != _PICKLE and not _is_plain_json(value):
         for candidate in _exact_encodings(value, conf, step_serializers):
             if candidate != primary and _can_replace(candidate, primary, conf, is_stored=is_stored):
