@@ -1,18 +1,15 @@
 """The kombu transport through which Celery sends: `broker_transport = "receiver.celery:Transport"`.
 
-It writes each task into the outbox, a table in the application's database, and carries remote control commands and
-their replies. It is no general broker. Whatever else kombu offers, such as consuming or purging a queue, raises
-NotOffered at once, because the caller would otherwise wait for an answer that never comes.
+It writes each task into the outbox, and carries remote control commands and their replies. It is no general broker.
+Whatever else kombu offers, such as consuming or purging a queue, raises NotOffered at once, because the caller would
+otherwise wait for an answer that never comes.
 
-A *remote control command* is a call such as `app.control.ping()`. kombu makes these calls on the channel for it:
+For a remote control command, kombu makes these calls on the channel:
 
-1. `basic_publish` to a fanout exchange whose name ends in `.pidbox`. `control.client` sends the command.
-2. If the caller wants replies, `basic_consume` on a reply queue. It takes an iterator of them from `control.client`.
+1. `basic_publish` to a fanout exchange whose name ends in `.pidbox`.
+2. If the caller wants replies, `basic_consume` on a reply queue.
 3. `_get`, again and again, which returns the next reply or raises Empty.
-4. `after_reply_message_received`, which closes the iterator.
-
-`as_typed` rewrites the commands in an error message as this project must type them, such as `manage.py receiver`.
-`own_queues` adds advice for an application that tries to use a kombu queue of its own through this transport.
+4. `after_reply_message_received`, which ends the collection.
 """
 
 from __future__ import annotations
@@ -52,8 +49,6 @@ _NO_REDIS_CLIENT: Final = (
 )
 _CANNOT_PURGE: Final = "the outbox cannot purge a queue: use `orbit task cancel --all --state waiting`"
 
-# Patch kombu's pools, so that they grow for our transport. A sender that waits for a free producer while it holds a
-# lock in MySQL could deadlock.
 pools.grow_on_demand()
 
 
@@ -70,8 +65,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         if celery is None:
             raise NotOffered("the outbox only takes messages of a Celery app with this broker_transport")
         if exchange == celery.conf.event_exchange:
-            # This is one of Celery's monitoring events. It is dropped with a warning, because an error would reach the
-            # caller of `delay` after its task was written, or make the events pile up in Celery's buffer.
+            # A monitoring event is dropped with a warning, because an error would reach the caller of `delay` after its
+            # task was written, or make the events pile up in Celery's buffer.
             advice = "switch off task_send_sent_event, and use the dashboard and metrics"
             warnings.warn(f"the outbox drops Celery's events; {advice}", RuntimeWarning, stacklevel=1)
         elif is_broadcast and exchange.endswith(_MAILBOX_SUFFIX):
@@ -96,7 +91,6 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         queues = self._lookup(exchange, routing_key)
         if not queues:
             raise NotOffered(f"{name}: no queue in task_queues is bound to {exchange!r} with {routing_key!r}")
-        # These fields say when the work was first sent, because a revocation only applies to what was sent before it.
         first_sent_fields = first_sent.fields_for_new_message(message["headers"], step_id_of(message))
         for queue in sorted(queues):
             writing.publish(celery, message | {"queue": queue, **first_sent_fields})
@@ -164,7 +158,6 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
 
 
 def _unsupported_error(problem: str, queue: str) -> NotOffered:
-    """Return the error for `problem`, with its commands in the form that works here, such as `manage.py receiver`."""
     problem = as_typed(problem)
     return NotOffered(problem if queue.endswith(_MAILBOX_SUFFIX) else own_queues.with_advice(problem, queue))
 

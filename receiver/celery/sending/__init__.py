@@ -1,5 +1,8 @@
 """What `.delay()` and `.revoke()` do, in a web process or in a running task: they write rows into the outbox table.
 
+A task is written as its `row` for the outbox, and the statements to execute `before` that row's INSERT, such as those
+that store a large message. If `row` is None, there are only those statements. A *block* is a `with joining(session):`.
+
 writing         finds the transaction for a message, and writes it; start here
 joining         the public `joining(session)`, which makes tasks commit with a session of SQLAlchemy
 blocks          tracks which `with joining(...)` block the caller is in

@@ -1,9 +1,4 @@
-"""Track which `with joining(session):` block the caller is in. No I/O, and no import of SQLAlchemy.
-
-Celery tasks that are sent inside such a block are written through that session of SQLAlchemy, and commit with it. The
-module `joining` keeps a `Block` in a context variable. The module `writing` calls `current_block` for each task, to
-find the session that must write it.
-"""
+"""Track which `with joining(session):` block the caller is in. No I/O, and no import of SQLAlchemy."""
 
 from __future__ import annotations
 
@@ -40,7 +35,6 @@ class Block:
     is_inside_once: bool = field(default_factory=is_deferring_tasks)
     """Whether the block began inside a function with `@once(session=...)`, which holds tasks back until its commit."""
     has_sent: bool = False
-    """Whether a task was sent through this block."""
     has_committed: bool = False
     """Whether a session has committed inside this block."""
     has_warned_of_eager: bool = False
@@ -88,7 +82,7 @@ def current_block() -> Block | None:
     """Return the innermost block that has not ended for this thread, or None.
 
     Inside a function with `@once(session=...)`, tasks must commit with that function's own transaction. So a block that
-    began outside of it does not count. `is_deferring_tasks` tells whether the caller is inside such a function.
+    began outside of it does not count.
     """
     block = INNERMOST.get()
     while block is not None and (block.find_session is None or block.cancelled_in_thread == get_ident()):

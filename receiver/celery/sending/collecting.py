@@ -1,18 +1,15 @@
 """Collect what Celery writes when a task finishes, so that all of it can commit in one transaction. No I/O.
 
-The tracer is Celery's wrapper around a task's function. It stores the task's state and sends its next steps in separate
-writes, and a crash can fall between them.
+The tracer stores the task's state and sends its next steps in separate writes, and a crash can fall between them.
 
 With our result backend, the backend and the transport add both to an `OutcomeCollector` instead. The worker then puts
 this *outcome* into the task's result, and the transaction that stores the result writes it; see `receiver.flows`.
 
 A message belongs to the outcome
 
-- if it is a step that the task's own message names: the next task of its chain, a callback or an errback;
-- if it is the task's *successor*, which is its retry or its replacement;
+- if it is a step that the task's own message names;
+- if it is the task's successor;
 - or if a hook such as `on_success` sends it outside of a transaction. That task may expect to find this one's state.
-
-`steps.CURRENT_TRACKER` has the request of the running task and the ids of its steps, which decide the first two cases.
 """
 
 from __future__ import annotations
@@ -34,15 +31,15 @@ if TYPE_CHECKING:
     from receiver.records.outbox.inserts import CompanionWrite
 
 OutboxRows: TypeAlias = "tuple[dict[str, Any], list[CompanionWrite]]"
-"""A task's row for the outbox, the table of sent tasks, and the statements that store its message if that is large."""
+"""A task's row for the outbox, and the statements that store its message if that is large."""
 
 
 @dataclass(slots=True)
 class CollectedTask:
-    """A task to send with the outcome. `task` is its Celery message, converted into a request to Orbit.
+    """A task to send with the outcome.
 
-    If it is the internal task that sends a chord's callback, `chord` is the id of the chord's header, the group that it
-    waits for, and `size` is the number of tasks in that group.
+    If it is the internal task that sends a chord's callback, `chord` is the id of the chord's header, and `size` is the
+    number of its members.
 
     Its `rows` are made when Celery publishes it, so that the sender gets the error for a task that Orbit would refuse.
     """
@@ -78,7 +75,6 @@ class OutcomeCollector:
     has_failed: bool = False
     """Set by `note_end` at the first failure, which drops what was collected."""
     error: BaseException | None = None
-    """The exception with which the task has failed."""
     is_over: bool = False
     """Whether the block of `collect_into` has ended. A thread that the task has started can outlive that block, and
     what it sends then is not collected.

@@ -1,14 +1,12 @@
 """Decide when a task that is sent inside `with joining(session):` is written to the outbox table.
 
-Such a *block* makes Celery's `.delay()` part of the transaction of a SQLAlchemy session or connection.
-
 - A sync session or connection writes it at once, in its transaction.
 - An async session keeps it until the event `before_commit`, because `.delay()` cannot await. Listeners run in
   SQLAlchemy's greenlet, in which a statement does not block the event loop.
 - In listeners of `after_commit` and `after_rollback`, a session refuses statements. A task that they send commits by
   itself, or with the enclosing transaction if only a savepoint has ended.
 
-For this, `listen` subscribes to the events of all sessions. The commit of an async session goes like this:
+The commit of an async session goes like this:
 
 1. `.delay()` only appends the task to the session's list `waiting`.
 2. `before_commit` inserts the waiting tasks, and moves them to `written`. A task that a later listener of this commit
@@ -16,8 +14,8 @@ For this, `listen` subscribes to the events of all sessions. The commit of an as
 3. While the COMMIT is awaited, another coroutine can send a task through the same session. That *late* task waits.
 4. After the COMMIT, `after_transaction_end` commits the late tasks in a transaction of their own.
 
-SQLAlchemy runs each awaited call of a session in a new greenlet, a lightweight thread in which sync code can wait for
-the event loop. So the current greenlet tells a listener (step 2) from another coroutine (step 3).
+SQLAlchemy runs each awaited call of a session in a new greenlet. So the current greenlet tells a listener (step 2) from
+another coroutine (step 3).
 
 A *depth* is a number of open savepoints, and decides which tasks the rollback of a savepoint drops. Nothing here keeps
 a session or a connection alive, so that a session which the application drops still frees its connection.
@@ -70,7 +68,6 @@ class _TransactionState:
 
     def __init__(self) -> None:
         self.waiting: deque[_DeferredTask] = deque()
-        """The tasks that are not inserted yet."""
         self.written: list[_DeferredTask] = []
         """The inserted tasks. They are kept because the rollback of a savepoint can undo an INSERT."""
         self.connections: WeakValueDictionary[Engine | Connection, Connection] = WeakValueDictionary()
@@ -120,15 +117,13 @@ def send(
 ) -> None:
     """Write a task through the session, now or at its commit. Raises what the session raises.
 
-    `row` is the task's row for the outbox. `before` has statements that must commit with it, such as those that store
-    a large message. If `row` is None, only they are executed. `task` names the task in the warning that `uncommitted`
-    logs if the session is closed without a commit.
+    `task` names the task in the warning that `uncommitted` logs if the session is closed without a commit.
     """
     if isinstance(session, AsyncSession):
         _defer(session.sync_session, row, before, task)
     elif CURRENT_CALL.get() is not None:
-        # The caller is a result function, the application's code in the transaction that stores a task's result. The
-        # receiver commits that transaction without any event of SQLAlchemy, so there is no event to wait for.
+        # The receiver commits a result function's transaction without any event of SQLAlchemy, so there is no event to
+        # wait for.
         sessions.write(session, row, before)
     elif _is_ending(session):
         _defer(session, row, before, task)
@@ -257,8 +252,7 @@ def _after_commit(session: Session) -> None:
         return
     state.ended_by = getcurrent()
     if (block := blocks.current_block()) is not None:
-        # A task that this `joining` block sends from now on may belong to the rows that were just committed. So if it
-        # is lost, `uncommitted` warns even if an exception has ended the block.
+        # A task that this `joining` block sends from now on may belong to the rows that were just committed.
         block.has_committed = True
 
 

@@ -1,12 +1,4 @@
-"""The public `joining(session)`, which makes Celery tasks commit or roll back with a transaction of SQLAlchemy.
-
-Inside `with joining(session):`, `.delay()` writes its task into the outbox table through that session. This module only
-opens and ends the block. The module `blocks` keeps it in a context variable, and the module `deferred` writes the
-tasks.
-
-A *view* here is the function that handles a web request. A *result function* is the application's function that the
-receiver calls in the transaction that stores a task's result; `CURRENT_CALL` is set while one runs.
-"""
+"""The public `joining(session)`, which makes Celery tasks commit or roll back with a transaction of SQLAlchemy."""
 
 from __future__ import annotations
 
@@ -42,11 +34,8 @@ _USE_RUN_SYNC: Final = (
 
 _standard_log: Final = logging.getLogger("receiver.celery")  # a web process has the application's logging, not ours
 
-# Importing this module has two effects. First, it installs SQLAlchemy listeners that follow the commits and rollbacks
-# of all sessions, because a block can begin in the middle of a transaction.
 deferred.listen()
-# Second, it lets kombu's pools grow for our transport, because a sender that waits for them while it holds a database
-# connection could deadlock. The transport does that too, but kombu may only load it when senders are already waiting.
+# The transport does this too, but kombu may only load it when senders are already waiting.
 pools.grow_on_demand()
 
 
@@ -72,7 +61,6 @@ class _Joining:
         self._token = blocks.INNERMOST.set(self._block)
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
-        # After a cancellation, the block stays open for other threads, because a view in a thread keeps running.
         self._block.end(has_raised=error_type is not None, is_cancelled=error_type is CancelledError)
         try:
             blocks.INNERMOST.reset(self._token)

@@ -1,11 +1,6 @@
 """Warn of options that were meant for us but have no effect, such as `exactly_onse=True` on a Celery task.
 
-Celery accepts any name for an option or a setting, so such a mistake would go unnoticed. `find_ignored_options` runs
-with the checks at startup, and `warn_of_call_options` whenever a task is sent. Each warning is an `IgnoredSetting`,
-which has the problem and our advice.
-
-Our options are `encrypted`, `transactional` and `concurrency_key` (`concurrency.OPTION`), for a task or for one call,
-and `exactly_once`, only for a task.
+Celery accepts any name for an option or a setting, so such a mistake would go unnoticed.
 """
 
 from __future__ import annotations
@@ -68,7 +63,6 @@ def _check_task(name: str, task: Any) -> Iterator[IgnoredSetting]:
         yield IgnoredSetting(
             f"task {name}: exactly_once is a string, which turns it on", "did you mean exactly_once=False?"
         )
-    # This finds a `concurrency_key` that is declared but wrong, such as a string that is meant as a parameter's name.
     if warning := concurrency.check_option(task):
         yield warning
     # An ordinary method or a property with this name belongs to the application, and does not count as the option.

@@ -1,12 +1,9 @@
 """Read and write on a separate connection, independently of any transaction that the caller has open.
 
-Our result backend for Celery uses this, and so does the sending of a task that must commit at once. The connections
-come from a pool of our own, which connects with Django's settings, or else with the DSN in the environment or in
-Celery's settings.
+The connections come from a pool of our own, which connects with Django's settings, or else with the DSN in the
+environment or in Celery's settings.
 
-While MySQL is unavailable, `outages.call_with_retries` keeps trying if the caller is a running task or Celery's beat.
-Any other caller, such as a view, gets the error at once. The pool's methods take the exception class to raise for it,
-and are given kombu's OperationalError, which is what Celery raises when a broker cannot be reached.
+A lost connection raises kombu's OperationalError, which is what Celery raises when a broker cannot be reached.
 
 Each kind of pool is imported only when used: a sender with Django should not load SQLAlchemy, and others lack Django.
 """
@@ -49,14 +46,13 @@ def get_pool() -> OwnConnections:
 def commit(row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None:
     """Execute the statements in `before`, insert a task's `row` into the outbox if there is one, and commit.
 
-    The outbox is the table of tasks to be submitted to Orbit. Each item of `before` is an SQL text with its parameters.
     Raises kombu's OperationalError, and Django's errors.
     """
     # Without a `row`, the caller is the result backend, and only for that does the advice on a missing database fit.
     with _explain_missing_database() if row is None else nullcontext():
-        # The caller may be a result handler: the user's function that runs in the transaction that stores a task's
-        # result. A guard refuses or reports its writes through any other connection, and recognises a handler by a
-        # context variable. This write is intended, so it runs in an empty `Context`, where the guard sees no handler.
+        # The caller may be a result handler. A guard refuses or reports its writes through any other connection, and
+        # recognises a handler by a context variable. This write is intended, so it runs in an empty `Context`, where
+        # the guard sees no handler.
         outages.call_with_retries(Context().run, lambda: get_pool().send(row, OperationalError, before))
 
 

@@ -1,9 +1,5 @@
 """Word the advice for an application that uses a connection of its Celery app for a kombu queue of its own.
 
-kombu is Celery's messaging library, which an application can also use directly, for messages that are no tasks. But the
-app's connections use our transport, which writes to MySQL instead of a broker. It only takes tasks, and raises an error
-for such a queue. The advice in that error is to connect to the real broker explicitly.
-
 The transport cannot forward such a queue to the broker by itself. A call that declares a queue, or counts its messages,
 only gives the queue's name, and any name can be that of a queue of tasks. So the transport cannot tell which of these
 calls to forward. If it only forwarded the messages, the broker would drop those whose queue was never declared, and a

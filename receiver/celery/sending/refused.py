@@ -1,4 +1,4 @@
-"""The exception with which our Celery transport refuses a feature. The module `unsupported` lists such features.
+"""The exception with which our Celery transport refuses a feature.
 
 This module must keep its path. If a task fails with the exception, the result backend stores that path with it.
 """

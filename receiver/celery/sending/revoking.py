@@ -4,12 +4,7 @@ The rows commit with the caller's transaction, as a task does, and workers check
 *target*, which is a task id or a stamped header. With the rows goes a *notice*: an internal task that lets a worker
 store the state REVOKED in the result backend once the revocation is committed.
 
-For example, `app.control.revoke(["a", "b"])` writes a row for each of the targets "a" and "b", and one notice with the
-payload `{"revoked": ["a", "b"]}`. A *stamped header* is Celery's way to tag messages, so that all with one tag can be
-revoked together. Its target is `name=value`, with the value as JSON.
-
-The sender calls `publish`. A worker calls `targets_matching` to look a task up, and `store_revoked_states` to run a
-notice.
+The target of a stamped header is `name=value`, with the value as JSON.
 """
 
 from __future__ import annotations
@@ -36,9 +31,9 @@ from receiver.records.revocations.rows import INSERT, Target, TargetKind, insert
 COMMANDS: Final = frozenset({"revoke", "terminate", "revoke_by_stamped_headers"})
 
 NOTICE_VERSION: Final = "revocation"
-"""Orbit gives a task to a worker that has asked for its name (its *handler*) and its version. A notice has the name
-ANNOUNCE_HANDLER, like other internal tasks that tell Celery how a task has ended. This version sets notices apart, and
-the workers of all queues ask for it."""
+"""A notice shares ANNOUNCE_HANDLER with announcements. This version sets notices apart, and the workers of all queues
+ask for it.
+"""
 NOTICE_IDS_FIELD: Final = "revoked"
 """The field of a notice's payload that lists the revoked task ids."""
 
@@ -62,8 +57,7 @@ def publish(method: str, arguments: Mapping[str, Any]) -> None:
         targets = _targets_for_stamps(_as_mapping(arguments["headers"]))
     else:
         # When a chord fails, Celery revokes the tasks of its callback, which were never sent. These are left out, so
-        # that they can still run after an operator has repaired the chord. The *collector* knows their ids. It
-        # gathers what Celery writes when a task finishes, and is None for any other caller, such as a web request.
+        # that they can still run after an operator has repaired the chord.
         never_sent = collector.unsent_callback_ids if (collector := collecting.current_collector()) else ()
         targets = [
             make_target("id", str(task_id))
@@ -77,7 +71,6 @@ def publish(method: str, arguments: Mapping[str, Any]) -> None:
         payload = json.dumps({NOTICE_IDS_FIELD: [revoked.text for revoked in batch if revoked.kind == "id"]})
         notice = Submission(ANNOUNCE_HANDLER, Raw(payload.encode()), new_id(), _NOTICE_OPTIONS)
         rows = _with_terminations(batch) if terminates else batch
-        # This executes the INSERTs of the revocations, and then writes the notice into the outbox, like any other task.
         writing.write(notice, before=[(INSERT, insert_parameters(revoked, queue_id, signal_name)) for revoked in rows])
 
 

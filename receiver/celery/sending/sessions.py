@@ -1,11 +1,6 @@
 """Insert a Celery task into the outbox table through the application's session or connection of SQLAlchemy.
 
-This is the last step for a task that is sent inside `with joining(session):` or `@once(session=...)`. A worker later
-sends the outbox's rows to the queue, so the task only exists if the application's transaction commits.
-
-An application with a database for each tenant may have switched its connection with `USE`. RECEIVER_SHARED_OUTBOX then
-says whose outbox gets the task: with 1 that of the workers' database, and with 0 that of the current one. If it is not
-set, the task goes into the current database, with a warning if that is not the workers'.
+It serves `joining(session)` and `@once(session=...)`. `receiver.outbox.tenants` explains whose outbox gets the task.
 """
 
 from __future__ import annotations
@@ -38,9 +33,8 @@ if TYPE_CHECKING:
 def write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> Any:
     """Execute the statements in `before`, and then insert the task's `row` into the outbox.
 
-    `session` is anything with SQLAlchemy's `execute`: a session, a connection or a `_ConnectionExecutor`.
-    `before` has the writes that must commit with the task, such as the parts of a large message. If `row` is None,
-    there are only those. Return the result of the INSERT, or None. Raises what the session raises.
+    `session` is anything with SQLAlchemy's `execute`: a session, a connection or a `_ConnectionExecutor`. Return the
+    result of the INSERT, or None. Raises what the session raises.
     """
     try:
         # `build_insert` changes its row, so it gets a copy. The caller may need the original, to write the task again
@@ -49,7 +43,7 @@ def write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWr
     except BaseException:
         # An INSERT from `build_insert` warns if it is never executed, because its task would be lost silently. An error
         # can leave ours unexecuted, as a cancellation or a timeout in the pool does. That loss is not silent, because
-        # the caller gets the exception. So this call switches the warning off for the INSERT that was built last.
+        # the caller gets the exception.
         excuse_newest_statement()
         raise
 
@@ -60,9 +54,6 @@ def commit_after_transaction(
     writes: Sequence[tuple[dict[str, Any] | None, Sequence[CompanionWrite]]],
 ) -> None:
     """Commit tasks for a session whose transaction has ended. Raises SQLAlchemy's errors.
-
-    The module `deferred` calls this for tasks that were sent too late for that transaction, as by a listener of
-    `after_commit`. Each item of `writes` has the arguments `row` and `before` for `write`.
 
     `connections` has the connections that the session still holds, by their engines. They are used because the pool may
     have no second one. If the session is bound to a connection with a transaction of its own, the tasks join that.
@@ -110,8 +101,7 @@ def _bind_only_for_flushes(session: Session, statement: Any) -> Engine | Connect
 def _write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> Any:
     """Write into the workers' outbox if all tenants share it, and otherwise into that of the current database."""
     shared = tenants.is_shared()  # None if the application has not said
-    # CURRENT_CALL is set in a function that handles a task's result. That runs on the receiver's own connection, which
-    # is always in the workers' database.
+    # A result function runs on the receiver's own connection, which is always in the workers' database.
     uses_current_database = shared is False or CURRENT_CALL.get() is not None
     # `database` is the name of the workers' database, or None if it does not matter or is unknown.
     database = None if uses_current_database else _configured_database(needed=bool(shared))
@@ -124,7 +114,6 @@ def _write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionW
     if database is None:
         return _execute(session, insert)
     if shared:
-        # This option makes SQLAlchemy put the database's name before the table's.
         return _execute(session, insert, execution_options={"schema_translate_map": {None: database}})
     # The application has not said which outbox it wants, so it must be warned if this is not the workers' database. To
     # save a query in the usual case, the INSERT itself tests that: in any other database, it gives NULL to the column

@@ -1,7 +1,7 @@
 """Read the option `transactional`, which says whether a Celery task commits with its sender's transaction. No I/O.
 
 By default it does, so a rollback drops the task. With `transactional=False`, it commits at once, as with a broker. The
-tasks of plugins that take a lock when they are sent need that, and `find_lock_warnings` finds them.
+tasks of plugins that take a lock when they are sent need that.
 """
 
 from __future__ import annotations
@@ -39,9 +39,8 @@ def is_transactional(celery: Any, name: str, call_option: object = None) -> bool
 def is_transactional_send(callback: object) -> bool:
     """Whether a callback of Django's `on_commit` only sends a transactional task, as that of `delay_on_commit` does.
 
-    Such a callback is a partial of the task's `delay` or `apply_async`. The decorator `once`, which runs a function
-    in a transaction, calls it before the COMMIT instead of after it. So the task commits with the function's rows, and
-    no crash can fall between the two. This only applies to the `celery_apps`, which are those that use our transport.
+    `once` calls such a callback before the COMMIT instead of after it. So the task commits with the function's rows,
+    and no crash can fall between the two.
     """
     if not isinstance(callback, partial) or not isinstance(task := getattr(callback.func, "__self__", None), Task):
         return False

@@ -1,8 +1,6 @@
 """Warn when a Celery task is lost because its session or connection was closed without a commit or a rollback.
 
-A task that is sent inside `with joining(session):` is a row in that session's transaction, so `close()` drops it
-silently. The module `deferred`, which writes these rows, calls `watch` for each task. The SQLAlchemy listeners
-here follow the transaction to its end. An explicit rollback is intended, and gets no warning.
+An explicit rollback is intended, and gets no warning.
 
 A connection sends the event `rollback` both for `rollback()` and for `close()`. What follows tells the two apart:
 
@@ -63,9 +61,8 @@ def warn_of(tasks: Iterable[SentTask]) -> None:
 class _UncommittedTasks:
     """The tasks in the transaction of one connection.
 
-    `sent` is emptied by a commit or a new transaction, and the rollback of a savepoint removes the tasks sent in it.
     The event `rollback` leaves `sent` alone, and only sets `saw_rollback_event`, because it is not known yet whether
-    `rollback()` or `close()` has caused it. The listeners at the end of this module then call `forget` or `warn`.
+    `rollback()` or `close()` has caused it.
     """
 
     def __init__(self, connection: Connection) -> None:

@@ -1,10 +1,7 @@
 """The errors for features that need a real broker or Celery's own worker. Each says what to use instead.
 
-Our Celery transport writes tasks into a MySQL table, the outbox, and `receiver work` runs them. It raises NotOffered
-for such a feature in the process that sends. Most remote control commands ask for no reply, so a worker's refusal would
-go unnoticed. Tests that expect a broker in memory get advice from here too.
-
-`as_typed` rewrites the commands in a message as the user must type them, such as with `manage.py` in front.
+The transport raises NotOffered for such a feature in the process that sends. Most remote control commands ask for no
+reply, so a worker's refusal would go unnoticed.
 """
 
 from collections.abc import Iterator

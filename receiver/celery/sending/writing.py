@@ -1,22 +1,16 @@
 """Write a Celery task into the outbox table, in the transaction that its sender has open, or else commit it at once.
 
-The transport calls `publish` for each message. With our result backend, a message that follows from the running task,
-such as the next step of its chain, is part of that task's *outcome*. It is not written here, but goes to a *collector*,
-and commits later with the task's result; see `collecting`. For all others, `write_row` takes the first of these that
-the caller has:
+With our result backend, a message that follows from the running task, such as the next step of its chain, commits later
+with the task's result; see `collecting`. For all others, `write_row` takes the first of these that the caller has:
 
-1. the SQLAlchemy session that the application has named in a `with joining(session):` block;
+1. the SQLAlchemy session of a `with joining(session):` block;
 2. the transaction of a function with `@once(session=...)`;
 3. Django's connection;
-4. the transaction of a result function, which the receiver calls while it stores a task's result;
+4. the transaction of a result function;
 5. a separate connection of our own, which commits at once.
 
 A task with the option `transactional=False` goes straight to the last of these. Whatever that option says, two context
 managers here can hold a task back: `defer_successors` until its block ends, and `capture_writes` for its caller.
-
-A task is written as its `row` for the outbox, and the statements to execute `before` that row's INSERT, such as those
-that store a large message. `CURRENT_CALL` is set while a result function runs. If that function is async, it runs on
-the receiver's event loop (`on_loop`), and must not send a task there, because sending blocks.
 
 The modules that write are imported late: a sender with Django loads no SQLAlchemy, and one without it has no Django.
 """
@@ -63,7 +57,7 @@ _BLOCKS_LOOP_MESSAGE: Final = (
 
 @contextmanager
 def defer_successors(headers: Mapping[str, Any]) -> Iterator[Sequence[Submission]]:
-    """Keep back the *successors* of a running task, which are its retry or replacement, and write them after the block.
+    """Keep back the successors of a running task, and write them after the block.
 
     `self.retry()` and `self.replace()` send a message, and then raise an exception. If the task calls them inside its
     own transaction, that exception would roll the message back. If an exception leaves this block itself, the
@@ -95,30 +89,23 @@ def capture_writes() -> Iterator[Sequence[tuple[dict[str, Any] | None, Sequence[
 
 def publish(celery: Any, message: Message) -> None:
     """Write the task of a message as its option `transactional` says. Raises as `write` does."""
-    # A task of beat takes the options for encryption and concurrency from its entry in the schedule. A retry takes the
-    # concurrency option from the call that it retries.
     message = concurrency.with_inherited_option(celery, encrypted.mark_if_entry_is_encrypted(celery, message))
     headers = message["headers"]
     misspelt.warn_of_call_options(headers["task"], message["properties"])
     transactional = is_transactional(celery, headers["task"], message["properties"].get("transactional"))
     with unsupported.add_test_advice_to_errors(celery):
         if (collector := collector_for(headers, transactional=transactional)) is not None:
-            # It commits later, with the running task's result.
             task = build_submission(celery, message)
             collector.add(task, build_rows(task), headers)
         elif transactional or _successor_list_for(headers) is not None or _CAPTURED_WRITES.get() is not None:
-            # It joins the sender's transaction. `defer_successors` and `capture_writes` also get tasks that would not.
+            # `defer_successors` and `capture_writes` also get tasks that are not transactional.
             send(headers, build_submission(celery, message))
         else:
             _commit_at_once(celery, message)
 
 
 def collector_for(headers: Mapping[str, Any], *, transactional: bool) -> OutcomeCollector | None:
-    """Return the running task's collector if a message belongs to its outcome, or else None.
-
-    It does if it continues the task (a next step, a retry or a replacement), or if a hook such as `on_success` sends it
-    after the task has ended and outside of any transaction.
-    """
+    """Return the running task's collector if a message belongs to its outcome, or else None."""
     if (collector := collecting.current_collector()) is None:
         return None
     is_from_hook = collector.has_ended and transactional and not _has_transaction()
@@ -126,7 +113,6 @@ def collector_for(headers: Mapping[str, Any], *, transactional: bool) -> Outcome
 
 
 def _has_transaction() -> bool:
-    """Whether the caller is in a `joining` block, `@once(session=...)`, a result function or a Django transaction."""
     if blocks.current_block() is not None or is_deferring_tasks() or CURRENT_CALL.get() is not None:
         return True
     if not is_django_app_configured():
@@ -179,9 +165,6 @@ def build_rows(task: Submission, *, by_reference: bool = False) -> OutboxRows:
 
     The row of a large task only refers to its message. `by_reference` does the same for a message of any size, for rows
     that must fit into the limited size of a task's result.
-
-    `with_payload_comparison` makes the INSERT accept an existing row with the same key and payload as the same task,
-    even if its options differ.
     """
     make_row: Callable[..., dict[str, Any]] = build_row
     if blocks.current_block() is None and is_django_app_configured():
@@ -207,13 +190,11 @@ def write_row(
 ) -> None:
     """Like `write`, for a row of `build_rows`, or with `row=None` for the statements in `before` alone.
 
-    The branches follow the list in the module's docstring. `name` is the task's name, for the warning that is logged if
-    the session of a `joining` block never commits it.
+    `name` is the task's name, for the warning that is logged if the session of a `joining` block never commits it.
     """
     if (captured := _CAPTURED_WRITES.get()) is not None:
         captured.append((row, before))
         return
-    # `find_session` returns the session of the `joining` block, and is None once that block has ended.
     if transactional and (block := blocks.current_block()) and (find_session := block.find_session):
         from receiver.celery.sending import deferred
 
