@@ -1,5 +1,13 @@
 """The receiver's tables in the application's database: their definitions, SQL statements and row types.
 
+Several receivers can share the tables. A *scope* selects the rows of one: its name (`consumer_name`) and its Orbit
+queue (`queue_id`). In the tables that senders write, an empty `queue_id` means that the sender has named no queue.
+
+In the SQL, `$scope` is the condition on these two columns, and any other `$name` is a parameter. `$names` usually lists
+receiver names. A *page* of a scan has at most `$most` rows, which follow the id `$after`, and in a scan by time, `$at`.
+
+*Pruning* deletes old rows, either for `receiver prune` or for *retention*, the workers' periodic job.
+
 schema          all tables as SQLAlchemy Core
 migrate         brings the tables to this version, with the files in `migrations/`
 dialect         how the tables differ on OceanBase

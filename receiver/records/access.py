@@ -1,8 +1,4 @@
-"""Shared helpers for the receiver's SQL: build statements, read rows, page through them, and retry after an error.
-
-A *lane* is one MySQL connection of `orbit.mysql`, and `budget_s` is the time limit of a call on it. Most tables are
-shared by several receivers, and a *scope* selects the rows of one: its `consumer_name` and its `queue_id`.
-"""
+"""Shared helpers for the receiver's SQL: build statements, read rows, page through them, and retry after an error."""
 
 from __future__ import annotations
 
@@ -67,7 +63,6 @@ class RowReader:
         return await if_migrated(self.fetch(statement, **parameters)) or []
 
     async def now(self) -> datetime:
-        """Return the time by the database's clock."""
         now_utc: datetime = (await self.fetch(NOW))[0][0]
         return now_utc
 
@@ -89,11 +84,7 @@ class RowReader:
 async def keyset_pages(
     fetch: Callable[..., Awaitable[list[tuple[Any, ...]]]], **position: Parameter
 ) -> AsyncIterator[list[tuple[Any, ...]]]:
-    """Page through a SELECT that is ordered by its first columns. `position` has a parameter for each, in order.
-
-    For example, with `at=LONG_AGO, after=""`, each later call of `fetch` gets the first column of the previous page's
-    last row as `at`, and its second column as `after`.
-    """
+    """Page through a SELECT that is ordered by its first columns. `position` has a parameter for each, in order."""
     while rows := await fetch(**position):
         position = dict(zip(position, rows[-1], strict=False))
         yield rows

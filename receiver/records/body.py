@@ -1,11 +1,9 @@
 """Remove the result from the JSON text of a stored event, and check a stored text against its digest. No I/O.
 
-An *event* reports how a task has ended, and its field `result` has the task's return value. The inbox table stores the
-event's JSON text, its *body*. `receiver prune` removes the results of old events to save space. A pruned event has two
-fields instead of `result`:
+`receiver prune` removes the results of old events to save space. A pruned event has two fields instead of `result`:
 
-- `result_sha256` is the digest of the result, so the event can still be compared with the copy of the result in
-  `receiver_task_views`, which has the latest state of each task.
+- `result_sha256` is the digest of the result, so the event can still be compared with the copy of the result in its
+  task's view.
 - `kept_sha256` is the digest of the rest, so a later change of the text is found.
 
 A third digest is in the column `event_sha256`. It covers the whole text as it arrived, and pruning leaves it as it is,

@@ -36,7 +36,6 @@ LOCK_EXPIRED: Final = sql(
     "SELECT slot FROM receiver_control FORCE INDEX (by_expiry) WHERE expires_at < UTC_TIMESTAMP(6)"
     " ORDER BY expires_at LIMIT 1 FOR UPDATE SKIP LOCKED"
 )
-"""Find and lock one expired row, for OVERWRITE. If there is none, the writer uses ADD."""
 _VALUES: Final = (
     "queue_id = $queue_id, mailbox = $mailbox, message_id = $message_id, message = $message,"
     f" created_at = UTC_TIMESTAMP(6), expires_at = UTC_TIMESTAMP(6) + INTERVAL {LIFETIME_S} SECOND"
@@ -49,16 +48,12 @@ READ: Final = sql(
     " AND created_at > UTC_TIMESTAMP(6) - INTERVAL $age_us MICROSECOND AND message_id NOT IN ($seen)"
     f" ORDER BY expires_at LIMIT {PAGE_SIZE}"
 )
-"""Read the next messages of a mailbox that are at most `$age_us` microseconds old, and whose ids are not in `$seen`.
-
-A message with an empty `queue_id` names no queue of Orbit, so the readers of any queue get it.
-"""
+"""A message with an empty `queue_id` names no queue of Orbit, so the readers of any queue get it."""
 
 LOCK_TO_DELETE: Final = sql(
     "SELECT slot, LENGTH(message) FROM receiver_control FORCE INDEX (by_expiry)"
     " WHERE expires_at < UTC_TIMESTAMP(6) ORDER BY expires_at LIMIT $most FOR UPDATE SKIP LOCKED"
 )
-"""Lock expired rows for pruning, which then removes them with DELETE."""
 DELETE: Final = sql("DELETE FROM receiver_control WHERE slot = $slot")
 
 
@@ -70,7 +65,6 @@ def new_row_parameters(queue_id: str, mailbox: str, text: str) -> dict[str, Para
 def read_parameters(
     queue_id: str, mailbox: str, seen: Collection[str], age_s: float = LIFETIME_S
 ) -> dict[str, Parameter]:
-    """Return the parameters of READ, for the messages that are younger than `age_s` and whose ids are not `seen`."""
     age_us = int(min(age_s, LIFETIME_S) * 1_000_000)
     # `NOT IN ()` is not valid SQL, so an empty `seen` gets an id that no message has.
     return {"queue_id": queue_id, "mailbox": mailbox, "age_us": age_us, "seen": list(seen) or [""]}

@@ -1,4 +1,4 @@
-"""Adapt the receiver's CREATE TABLE statements to OceanBase, a distributed MySQL-compatible database. No I/O.
+"""Adapt the receiver's CREATE TABLE statements to OceanBase. No I/O.
 
 The tables that grow with each result are partitioned by receiver, so a cluster can spread the receivers and queues of
 one database over its servers. Every frequent query names one receiver, and so reads one partition and its local

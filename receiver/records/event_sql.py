@@ -1,18 +1,10 @@
-"""The SQL for reading and pruning `receiver_inbox`, the table with a row for each stored result event.
+"""The SQL for reading and pruning `receiver_inbox`.
 
 The transaction that inserts events has its own SQL, in `receiver.inbox`. Afterwards, an event's text can change once:
 
     no row ──INSERT──▶ whole ──REMOVE_RESULT──▶ without its result, as `receiver.records.body` describes
 
-REMOVE deletes a row in either state. The column `applied` says whether the event has advanced its task's *view*, the
-row in `receiver_task_views` with the task's latest state. `$scope` selects the rows of one receiver name and queue.
-A table that an older release has created may have no index but the primary key.
-
-In the text that `sql` gets, any other `$name` is a parameter. TASK_OF_EVENT is an SQL expression that cuts the task's
-id out of the event's JSON. To *prune* is to delete old events, or only their results, so that the table stays small.
-
-`accepted_at` is when the row was stored. A *page* is one batch of a long scan: at most `$most` rows that follow the
-event id `$after`, and in a scan by time, the time `$at`.
+REMOVE deletes a row in either state. A table that an older release has created may have no index but the primary key.
 
 To avoid deadlocks, every transaction locks events before views, each in the order of their keys. Pruning skips rows
 that are locked.
@@ -35,11 +27,10 @@ _COLUMNS: Final = "event_id, event, event_sha256, applied, accepted_at"
 _COLUMNS_UNLESS_LARGE: Final = "event_id, IF(LENGTH(event) > $large, NULL, event), event_sha256, applied"
 
 SELECT_SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_inbox GROUP BY consumer_name, queue_id")
-"""List each pair of consumer name and queue in the inbox. MySQL reads only one index entry for each."""
+"""MySQL reads only one index entry for each scope."""
 ANY: Final = sql("SELECT 1 FROM receiver_inbox WHERE $scope LIMIT 1")
 READ: Final = sql(f"SELECT {_COLUMNS} FROM {_BY_ID} {_WHERE_EVENT_IDS}")
 STORED_IDS: Final = sql(f"SELECT event_id FROM {_BY_ID} {_WHERE_EVENT_IDS}")
-"""Find those of the given ids that the inbox has."""
 WITHOUT_RESULTS: Final = sql(
     "SELECT event_id, CASE WHEN JSON_VALID(event) THEN JSON_REMOVE(event, '$.result')"
     f" ELSE event COLLATE utf8mb4_bin END, event_sha256, applied, accepted_at FROM {_BY_ID}"
@@ -52,7 +43,6 @@ KEYS_AND_TIMES: Final = sql(
     f"SELECT event_id, JSON_VALUE(event, '$.key'), JSON_VALUE(event, '$.occurred_at') FROM {_BY_ID}"
     " WHERE $scope AND event_id IN ($event_ids) AND JSON_VALID(event)"
 )
-"""For `receiver verify`: read the idempotency key of each event's task, and when the event occurred."""
 _SELECT_IDS_AND_NEWEST: Final = "SELECT GROUP_CONCAT(event_id), MAX(CONCAT(accepted_at, ' ', event_id)) FROM"
 SEEN_AMONG: Final = sql(f"{_SELECT_IDS_AND_NEWEST} {_BY_ID} WHERE $scope AND event_id IN ($event_ids)")
 SEEN_BETWEEN: Final = sql(
@@ -68,12 +58,11 @@ costs the driver far less than a row for each id.
 PAGE: Final = sql(f"SELECT {_COLUMNS} FROM {_BY_ID} WHERE {_NEXT_PAGE} LOCK IN SHARE MODE")
 """Read a page of events. The lock waits for uncommitted rows, so no row that was inserted earlier is missed."""
 SMALL_PAGE: Final = sql(f"SELECT {_COLUMNS_UNLESS_LARGE} FROM {_BY_ID} WHERE {_NEXT_PAGE}")
-"""Read a page without a lock. An event of more than `$large` bytes comes as NULL."""
+"""An event of more than `$large` bytes comes as NULL."""
 TASK_PAGE: Final = sql(
     f"SELECT {_COLUMNS_UNLESS_LARGE} FROM receiver_inbox FORCE INDEX (by_task) WHERE {TASK_OF_EVENT} = $task_id"
     f" AND {_NEXT_PAGE}"
 )
-"""Like SMALL_PAGE, for the events of one task."""
 PRUNABLE_PAGE: Final = sql(
     """SELECT event_id, IF(accepted_at < $before AND ($all OR INSTR(event, '"result":') > 0), LENGTH(event), NULL)"""
     f" FROM {_BY_ID} WHERE {_NEXT_PAGE}"
@@ -84,20 +73,18 @@ can be pruned if it was stored before `before` and, unless `all` is set, still h
 LOCK_SHARED: Final = sql(f"SELECT event_id FROM {_BY_ID} {_WHERE_EVENT_IDS} LOCK IN SHARE MODE")
 """Keep events from being pruned while their task's view is rebuilt from them."""
 LOCK: Final = sql(f"SELECT event_id, event, applied FROM {_BY_ID} {_WHERE_EVENT_IDS} FOR UPDATE SKIP LOCKED")
-"""Lock events in order to prune them."""
 MARK_APPLIED: Final = sql(f"UPDATE receiver_inbox SET applied = 1 {_WHERE_EVENT_IDS}")
 REMOVE_RESULT: Final = sql(
     "UPDATE receiver_inbox SET event = $event WHERE $scope AND event_id = $event_id AND event_sha256 = $event_sha256"
 )
-"""Replace an event's text with its pruned form."""
 REMOVE: Final = sql(f"DELETE /*+ INDEX(receiver_inbox PRIMARY) */ FROM receiver_inbox {_WHERE_EVENT_IDS}")
 
 INDEXES: Final = sql(
     "SELECT INDEX_NAME, GROUP_CONCAT(COLUMN_NAME ORDER BY SEQ_IN_INDEX) FROM information_schema.STATISTICS"
     " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'receiver_inbox' AND IS_VISIBLE = 'YES' GROUP BY INDEX_NAME"
 )
-"""List the inbox's indexes with their columns. A table of an older release may lack some. Our messages then show the
-operator the statements below, which create them.
+"""A table of an older release may lack some indexes. Our messages then show the operator the statements below, which
+create them.
 """
 CREATE_TIME_INDEX: Final = "CREATE INDEX by_time ON receiver_inbox (consumer_name, queue_id, accepted_at)"
 CREATE_TASK_INDEX: Final = f"CREATE INDEX by_task ON receiver_inbox (({TASK_OF_EVENT}))"
@@ -111,7 +98,6 @@ OLDER: Final = sql(
     f"{_SELECT_WITH_TIMEOUT} event_id FROM receiver_inbox WHERE $scope AND accepted_at <= $at"
     " AND (accepted_at < $at OR event_id < $event_id) ORDER BY accepted_at DESC, event_id DESC LIMIT $count"
 )
-"""Read the ids before a position, newest first."""
 COUNT_IN_PERIOD: Final = sql(
     f"{_SELECT_WITH_TIMEOUT} COUNT(*) FROM (SELECT 1 FROM receiver_inbox"
     " WHERE $scope AND accepted_at >= $begin AND accepted_at < $end LIMIT 1000000) AS found"
@@ -142,11 +128,9 @@ OLD_EVENTS: Final = sql(
     " WHERE $scope AND accepted_at >= $at AND (accepted_at > $at OR event_id > $after) AND accepted_at < $before"
     " ORDER BY accepted_at, event_id LIMIT $most"
 )
-"""For pruning: read a page of the events that were stored before `$before`, oldest first."""
 EVENTS_OF_TASK: Final = sql(
     f"SELECT event_id FROM receiver_inbox FORCE INDEX (by_task) WHERE {TASK_OF_EVENT} = $task_id AND $scope LIMIT $most"
 )
-"""For pruning: find the events of one task."""
 _VALID_JSON: Final = "IF(JSON_VALID(event), event, NULL)"
 DESCRIBE: Final = sql(
     f"SELECT event_id, {TASK_OF_EVENT}, JSON_VALUE({_VALID_JSON}, '$.key'), JSON_VALUE({_VALID_JSON}, '$.retry_of'),"
@@ -161,7 +145,7 @@ quarantine resubmit`, which sends the work again under a new key, a label has th
 
 
 class OldEvent(NamedTuple):
-    """A row of OLD_EVENTS, which pages through the events that were stored before some time."""
+    """A row of OLD_EVENTS."""
 
     accepted_at: datetime
     event_id: str

@@ -6,9 +6,7 @@ receiver that notices a restore pauses until an operator says that the restore i
 
     no row ──RESUME──▶ running ──PAUSE──▶ paused ──RESUME──▶ running
 
-The operator says that by starting a receiver or running a replay, both of which run RESUME. RAISE moves the time of a
-running row forward. `receiver.restore.fence` runs all three statements. `$scope` selects the row of one receiver name
-and queue.
+The operator says that by starting a receiver or running a replay, both of which run RESUME.
 
 A transaction that stores events reads the row without a lock. The one that runs RESUME locks this row first, and then
 its row in the table `receiver_state`.
@@ -46,17 +44,16 @@ _CLUSTER: Final = "OceanBase"
 def _select_with_server(rest: str) -> Statement:
     """Return a SELECT of the server's id and an increasing number, followed by the SQL `rest`.
 
-    With MySQL, the number is UUID_SHORT(); see `server_run_id`. OceanBase, a cluster that is compatible with MySQL,
-    gets other SQL. Any of its servers may answer, each with its own UUID_SHORT(). But no restart or new leader undoes a
-    commit there. So the cluster counts as one run of one server, and its commit number, CURRENT_SCN(), orders the
-    readings.
+    With MySQL, the number is UUID_SHORT(); see `server_run_id`. OceanBase gets other SQL. Any of its servers may
+    answer, each with its own UUID_SHORT(). But no restart or new leader undoes a commit there. So the cluster counts as
+    one run of one server, and its commit number, CURRENT_SCN(), orders the readings.
     """
     for_oceanbase = sql(f"SELECT '{_CLUSTER}', CURRENT_SCN(){rest}")
     return replace(sql(f"SELECT {SERVER_ID}, UUID_SHORT(){rest}"), oceanbase_text=for_oceanbase.text)
 
 
 READ: Final = _select_with_server(", MAX(raised_at), MAX(paused) FROM 0_receiver_fence WHERE $scope")
-"""Read the fence. With MAX, the query returns the server's columns even if the fence has no row."""
+"""With MAX, the query returns the server's columns even if the fence has no row."""
 READ_SERVER: Final = _select_with_server("")
 CHECK_TABLES: Final = sql("SELECT 1 FROM 0_receiver_fence, receiver_inbox, receiver_task_views LIMIT 0")
 """Fails if one of the tables is missing, as during a restore."""
@@ -80,7 +77,6 @@ RESUME: Final = sql(
     " VALUES ($consumer_name, $queue_id, UTC_TIMESTAMP(6), 0)"
     f" ON DUPLICATE KEY UPDATE raised_at = {_NEXT_TIME}, paused = 0"
 )
-"""Create the row, or end its pause and move its time forward."""
 
 
 class FenceReading(msgspec.Struct, frozen=True):

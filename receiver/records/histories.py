@@ -1,12 +1,9 @@
 """Find, count and delete the receipts of a task's history, for retention and the dashboard.
 
-The decorator `once` makes a step of a task commit only once. It records the step in a row, its *receipt*, so that a
-retry skips it; see `receiver.records.receipts`. *Retention* deletes the receipts of old tasks.
-
-A *history* is a task together with its retries, which share their receipts. It is identified by the idempotency key of
-its first task, which a receipt has as `task_key`, while `task_id` is the task in Orbit that wrote it. An operator's
-retry has that key too. But a Celery task that is retried or sent again has a *successor* with a new key, which we
-compute (a *derived* key). Its message in the outbox, the table of tasks to send, names the first key as its `lineage`.
+A history is identified by the idempotency key of its first task, which a receipt has as `task_key`, while `task_id` is
+the task in Orbit that wrote it. An operator's retry has that key too. But a Celery task that is retried or sent again
+has a *successor* with a new key, which we compute (a *derived* key). Its message in the outbox names the first key as
+its `lineage`.
 
 A history can have any number of receipts, so no query may read them all. A query reads a page of at most PAGE_SIZE
 rows, and groups them by task or key. The next page begins `$after` the last task or key, and skips its remaining
@@ -48,8 +45,6 @@ _KEYS_WITH_RECEIPTS: Final = sql(
 COUNT: Final = sql(
     f"SELECT COUNT(*) FROM (SELECT 1 {_BY_KEY} AND task_key = $task_key AND {IS_RECEIPT} LIMIT $most) AS counted"
 )
-"""Count a history's receipts, up to `$most`. IS_RECEIPT leaves out the *notes*: extra rows by which a retry checks that
-it is making the same call as the one that wrote a receipt."""
 SIZES: Final = sql(
     f"SELECT task_key, queue_id, step, task_id, COALESCE(LENGTH(value), 0) {_BY_TASK} AND task_id IN ($task_ids)"
     f" ORDER BY task_id LIMIT {PAGE_SIZE}"
@@ -62,7 +57,6 @@ DELETE: Final = sql(
 """Delete one receipt. `task_id` is not in the primary key, but is compared too. Otherwise, a slow process could delete
 the receipt of a new task that has used the same key since SIZES was read."""
 
-# An outbox row has an empty `queue_id` if its sender has named no queue. Its `operation_key` is the idempotency key.
 _IN_OUTBOX: Final = "FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE queue_id IN ($queue_id, '')"
 # LOCATE saves parsing the requests that have no lineage, and JSON_VALID keeps a damaged one from failing the query.
 _LINEAGES: Final = sql(
@@ -73,7 +67,6 @@ KEYS_LIKE: Final = sql(
     f"SELECT operation_key {_IN_OUTBOX} AND operation_key LIKE $pattern AND operation_key > $after"
     " ORDER BY operation_key LIMIT $most"
 )
-"""Page through the keys in the outbox that match a pattern, such as the prefix of derived keys."""
 
 
 class ReceiptWriter(NamedTuple):
@@ -92,6 +85,5 @@ async def find_lineages(rows: RowReader, derived_keys: Collection[str]) -> dict[
 
 
 async def find_keys_with_receipts(rows: RowReader, task_keys: Collection[str]) -> set[str]:
-    """Return those of these history keys that have at least one receipt."""
     pages = keyset_pages(lambda after: rows.fetch(_KEYS_WITH_RECEIPTS, keys=list(task_keys), after=after), after="")
     return {task_key async for page in pages for (task_key,) in page}

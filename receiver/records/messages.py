@@ -1,8 +1,8 @@
 """The SQL of `receiver_messages`, the table by which `first_time` recognises a duplicate message, such as a webhook.
 
-`first_time` inserts a row for each message that it lets through, with the application's own driver and transaction. The
-row commits with the application's rows, and never changes. A concurrent duplicate waits at its INSERT for that
-transaction to end. Texts are sent as hexadecimal digits, so that the connection's character set cannot change them.
+A row is inserted with the application's own driver, commits with the application's rows, and never changes. A
+concurrent duplicate waits at its INSERT for that transaction to end. Texts are sent as hexadecimal digits, so that the
+connection's character set cannot change them.
 
 The statements for SQLite are for applications whose tests run on it.
 """

@@ -5,11 +5,10 @@ the comment of its table, so a step that adds a table needs only the privilege C
 completely or not at all (manual, "Atomic Data Definition Statement Support"). So after a crash at any moment, the
 highest version in a comment is correct, and the next run continues from there.
 
-A table's *shape* is its structure, such as its columns and keys. `SHAPES` has the expected shapes of the two tables of
-version 1, by their names. Before each step, the actual shapes are compared with those that the current version expects.
+Before each step, the tables' actual structures (*shapes*) are compared with those that the current version expects.
 
-A named lock keeps two migrations of one database apart. It belongs to the `Lane`, a managed MySQL connection, so a
-process that dies releases it. On OceanBase, a MySQL-compatible server that we support too, that takes up to a minute.
+A named lock keeps two migrations of one database apart. It belongs to the lane's session, so a process that dies
+releases it. On OceanBase, that takes up to a minute.
 """
 
 from __future__ import annotations
@@ -79,7 +78,6 @@ def _read_steps() -> Iterator[MigrationStep]:
 
 
 def table_created_by(text: str) -> str:
-    """Return the name of the table in a CREATE TABLE statement."""
     created = re.match(r"CREATE TABLE (\w+) \(", text)
     assert created is not None, "the statement must create a table"
     return created[1]

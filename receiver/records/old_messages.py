@@ -1,8 +1,6 @@
 """The SQL with which pruning counts and deletes the old rows of `receiver_messages`.
 
-That table has a row for each message that `first_time` has seen; see `receiver.records.messages`. All queries here read
-a bounded range of its index by time, so even counting goes page by page. Pruning is the deletion of old rows: those
-received before `$before`. `sql` makes each `$name` a parameter.
+All queries here read a bounded range of the index by time, so even counting goes page by page.
 """
 # ruff: noqa: S608 - only constants are formatted
 

@@ -25,7 +25,6 @@ def select_nothing(table: str) -> Statement:
 
 
 def select_any(table: str) -> Statement:
-    """Return a statement that finds a row unless the table is empty."""
     return Statement(f"SELECT 1 FROM {table} LIMIT 1")
 
 
@@ -51,7 +50,6 @@ async def write_nothing(table: Table, transaction: Transaction) -> None:
 
 async def breaking_differences(transaction: Transaction, table: Table) -> str | None:
     """Return why the table cannot be used with the structure that the account sees, or None."""
-    # A table's *shape* is its structure. Only the `breaking` differences from the expected one make it unusable.
     expected = shapes_of(table)
     differences = judge_shape(expected, await read_tables(transaction, expected))
     return "; ".join(map(str, differences.breaking)) or None

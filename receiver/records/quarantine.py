@@ -1,12 +1,10 @@
 """The SQL of `receiver_quarantine`, the dead-letter table: one row for each delivery whose event was refused.
 
-An *event* is a task's result, and a *delivery* is Orbit's record of sending it to this receiver. The receiver stores
-events in the *inbox*, the table `receiver_inbox`. It refuses one that is invalid, that the application's handler fails
-on, or that conflicts with a stored event. For a conflict, `recorded_event_id` and `recorded_sha256` name that one.
+For a conflict, `recorded_event_id` and `recorded_sha256` name the stored event. A row has these transitions:
 
     open ──▶ stored       the event has arrived again or was retried, and is now in the inbox
-    open ──▶ discarded    by an operator, or because an `exactly_once` task, whose function runs while its event is
-                          stored, has failed for the last time; a retry can still store it
+    open ──▶ discarded    by an operator, or because an `exactly_once` task has failed for the last time; a retry can
+                          still store it
 
 The state is computed. An event counts as stored when the inbox has it with the same digest, so nothing has to be marked
 after it has arrived again and was stored. The receiver's account cannot delete rows. When the table is full, a new
@@ -23,10 +21,7 @@ A row also holds an operator's *request* that a worker retries its event. No col
 - The next refusal ends the request, and so does a discard.
 
 Locks are taken in this order: a discard locks its row here before it inserts into the outbox the task that reports the
-failure to Celery. Pruning, the deletion of old tasks, locks a task's events and views (the rows with its latest state)
-before its rows here.
-
-`sql` makes each `$name` a parameter. `$scope` selects the rows of one receiver name (`consumer_name`) and queue.
+failure to Celery. Pruning locks a task's events and views before its rows here.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -47,42 +42,33 @@ HAS_RESULT_OF_TASK: Final = sql(
     " AND (discarded_at IS NULL OR discarded_at >= $since) LIMIT 1"
 )
 """Find whether a task has a refused result that an operator can still retry: one that is not discarded, or was
-discarded after `$since`. Pruning then keeps the task's receipts, the rows by which `once` skips work that has
-committed. No index has `task_id`, so this is for rare cases.
+discarded after `$since`. Pruning then keeps the task's receipts. No index has `task_id`, so this is for rare cases.
 """
 DISCARDED_SIZES: Final = sql(
     "SELECT delivery_id, LENGTH(event) FROM receiver_quarantine FORCE INDEX (PRIMARY)"
     " WHERE $scope AND delivery_id IN ($ids)"
 )
-"""Read the sizes of these deliveries' events. Pruning limits by them how much one transaction deletes."""
+"""Pruning limits by these sizes how much one transaction deletes."""
 REMOVE_DISCARDED: Final = sql(
     "DELETE /*+ INDEX(receiver_quarantine PRIMARY) */ FROM receiver_quarantine"
     " WHERE $scope AND delivery_id IN ($ids) AND discarded_at IS NOT NULL"
 )
-"""For pruning: delete the rows of these deliveries if they are discarded."""
 SIZES_BY_EVENT: Final = sql(
     "SELECT event_id, LENGTH(event) FROM receiver_quarantine FORCE INDEX (by_event)"
     " WHERE $scope AND event_id IN ($event_ids)"
 )
-"""Like DISCARDED_SIZES, for the rows that REMOVE_FOR_EVENTS deletes."""
 
 
 class QuarantineState(StrEnum):
-    """What has become of a refused event."""
+    """What has become of a refused event. The module's docstring has the transitions."""
 
     OPEN = "open"
-    """It waits for an operator."""
     STORED = "stored"
-    """It was accepted later. The inbox has it."""
     DISCARDED = "discarded"
-    """An operator has decided that it is not needed."""
 
 
 class QuarantinedIds(NamedTuple):
-    """The ids of a refused event that waits for an operator.
-
-    `recorded_event_id` is the stored event that it conflicts with, if any.
-    """
+    """The ids of a refused event that waits for an operator."""
 
     delivery_id: str
     reason: str
@@ -139,9 +125,7 @@ RECORD_REPEAT: Final = sql(
     " recorded_sha256 = $recorded_sha256, times_seen = times_seen + 1, last_seen_at = UTC_TIMESTAMP(6),"
     f" {_RESTORE_DISCARDED_AT} {_WHERE_DELIVERY} AND event_sha256 = $event_sha256"
 )
-"""Count another refusal of a delivery that already has a row."""
 COUNT: Final = sql(f"SELECT COUNT(*) {_FROM_SCOPE} AND discarded_at IS NULL")
-"""Count the rows that count towards `MAX_EVENTS`."""
 FIND_REUSABLE: Final = sql(
     f"SELECT delivery_id {_FROM_SCOPE} AND discarded_at IS NULL AND {_IS_STORED} ORDER BY last_seen_at LIMIT 1"
 )
@@ -164,11 +148,8 @@ ADD: Final = Statement(
     f" times_seen = receiver_quarantine.times_seen + 1, last_seen_at = new.last_seen_at, {_RESTORE_DISCARDED_AT}",
     (*_KEY_COLUMNS, *_VALUE_COLUMNS),
 )
-"""Insert the row of a refused delivery, or overwrite its event if the delivery already has a row."""
 LIST: Final = sql(f"SELECT {_COLUMNS} {_FROM_RECENT} {_OPEN_AND_NEWEST_FIRST}")
-"""List the rows in any state, the discarded ones last. In all statements, `$most` limits the number of rows."""
 WAITING: Final = sql(f"SELECT {_COLUMNS} {_FROM_OPEN} {_OPEN_AND_NEWEST_FIRST}")
-"""List the open rows, which wait for an operator."""
 SEARCH: Final = sql(
     f"SELECT {_COLUMNS} {_FROM_RECENT} AND NOT {_IS_STORED}"
     f" AND ($id IN (delivery_id, event_id, task_id) OR LOCATE($member, {_EVENT_HEAD})) {_OPEN_AND_NEWEST_FIRST}"
@@ -178,7 +159,6 @@ SEARCH: Final = sql(
 `$member` is a piece of JSON, such as `"key":"order-17"`.
 """
 READ: Final = sql(f"SELECT {_COLUMNS}, event FROM receiver_quarantine AS q {_WHERE_DELIVERY}")
-"""Read one row with its whole event."""
 DISCARD: Final = sql(
     f"UPDATE receiver_quarantine SET {_CLEAR_REQUEST},"
     f" discarded_at = IF(discarded_at < {_REQUESTED_AT}, discarded_at, UTC_TIMESTAMP(6))"
@@ -189,19 +169,16 @@ REQUEST_RETRY: Final = sql(
     "UPDATE receiver_quarantine SET times_seen = IF(discarded_at IS NULL, 0, times_seen),"
     f" discarded_at = IF(discarded_at IS NULL, NULL, {_REQUESTED_AT}) WHERE $scope AND delivery_id IN ($ids)"
 )
-"""Mark these rows as having a request, in the two ways that the module's docstring describes."""
 RETRY_REQUESTS: Final = sql(
     "SELECT /*+ INDEX(receiver_quarantine by_state) */ delivery_id FROM receiver_quarantine"
     f" WHERE $scope AND {_IS_REQUESTED} AND {_IS_NOT_LEASED} AND delivery_id > $after ORDER BY delivery_id LIMIT $most"
 )
-"""Read a page of the requests that no worker has taken."""
 TAKE_REQUEST: Final = sql(
     "UPDATE receiver_quarantine SET last_seen_at = UTC_TIMESTAMP(6) + INTERVAL $lease_s SECOND"
     f" {_WHERE_DELIVERY} AND {_IS_REQUESTED} AND {_IS_NOT_LEASED}"
 )
 """Lease a request for `$lease_s` seconds. This changes no row if another worker was faster."""
 END_REQUEST: Final = sql(f"UPDATE receiver_quarantine SET {_CLEAR_REQUEST}, {_RESTORE_DISCARDED_AT} {_WHERE_DELIVERY}")
-"""Record that a worker has carried out a request. The row may be open or discarded."""
 OPEN_WITH_MARKER: Final = sql(f"SELECT delivery_id {_FROM_OPEN} AND delivery_id IN ($ids) AND LOCATE($mark, event)")
 """Find those of these deliveries that are open, and whose event contains the text `$mark`.
 
@@ -211,16 +188,13 @@ event is stored, so a discard means that it has not run, and may have to be repo
 UNSTORED: Final = sql(
     f"SELECT /*+ INDEX(q PRIMARY) */ {_COLUMNS} {_FROM_SCOPE} AND delivery_id IN ($ids) AND NOT {_IS_STORED}"
 )
-"""Read the rows of these deliveries, unless their events are stored."""
 STATES: Final = sql(f"SELECT delivery_id, {_STATE} {_FROM_SCOPE} AND delivery_id IN ($ids)")
-"""Read the `QuarantineState` of each of these deliveries."""
 SET_DIGEST: Final = sql(f"UPDATE receiver_quarantine SET event_sha256 = $event_sha256 {_WHERE_DELIVERY}")
 """Give a row the digest of the event in the inbox, so that it counts as stored.
 
 The two only differ if the event was invalid when it arrived, and a newer receiver writes its text differently.
 """
 SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_quarantine GROUP BY consumer_name, queue_id")
-"""List the pairs of receiver name and queue that have rows."""
 OPEN_IDS: Final = sql(
     f"SELECT delivery_id, reason, event_id, task_id, recorded_event_id {_FROM_OPEN} ORDER BY delivery_id"
 )
@@ -230,13 +204,11 @@ DISCARDED_AMONG: Final = sql(
     f"SELECT /*+ INDEX(q by_event) */ event_id {_FROM_SCOPE} AND event_id IN ($ids) AND discarded_at IS NOT NULL"
     f" AND NOT {_IS_STORED}"
 )
-"""Find those of the events `$ids` that are discarded and not stored. DISCARDED lists all discarded ones."""
 DISCARDED_BEFORE: Final = sql(
     f"SELECT discarded_at, {_COLUMNS} {_FROM_SCOPE} AND discarded_at >= $at"
     " AND (discarded_at > $at OR delivery_id > $after)"
     " AND discarded_at < $before ORDER BY discarded_at, delivery_id LIMIT $most"
 )
-"""For pruning: page through the rows discarded before `$before`, oldest first. `$at` and `$after` are the cursor."""
 REMOVE_FOR_EVENTS: Final = sql(
     "DELETE FROM receiver_quarantine WHERE $scope AND event_id IN ($ids) AND discarded_at IS NULL"
 )
@@ -247,7 +219,7 @@ LAST_DISCARDED: Final = sql(
     " AND ($at IS NULL OR discarded_at < $at OR discarded_at = $at AND delivery_id < $after)"
     f" AND NOT {_IS_STORED} ORDER BY discarded_at DESC, delivery_id DESC LIMIT $most"
 )
-"""Page through the discarded events that are not stored, newest first. `$at` and `$after` are the cursor.
+"""Page through the discarded events that are not stored, newest first.
 
 `$only_requested` selects those with a request, by their `discarded_at` in the far future.
 """

@@ -1,14 +1,8 @@
 """Read-only queries for the commands and the status page: single events, the newest events, and table sizes.
 
-The *inbox* has a row for each stored result event, and a task's *view* is the row with its latest state.
-
 Tables that older releases have created have no index by time. There, the newest and oldest events can only be found by
 a full scan. So the server aborts these queries after two seconds, and `TooLarge` says what to do. The web page repeats
 its queries, so it only runs them if the index exists or there are few rows: see `TableStats.searchable`.
-
-A receiver's rows are selected by its name (`consumer_name`) and its queue. An event's `key` is the idempotency key of
-its task. A `Lane` is a managed MySQL connection. It raises NotCommitted for any failed call that has changed nothing,
-and so also for a failed SELECT. `budget_s` is the time limit of one call.
 """
 
 from __future__ import annotations
@@ -54,7 +48,7 @@ _TASK_TABLES: Final = (
 )
 _FLOW_TABLES: Final = ("receiver_results", "receiver_joins", "receiver_members")
 SIZES: Final = Statement(f"{_SELECT_SIZES} {_EVENT_TABLES}")
-"""The estimated rows and bytes of the tables with events. `receiver prune` and `receiver verify` read it."""
+"""The estimated rows and bytes of the tables with events."""
 _ALL_SIZES: Final = Statement(f"{_SELECT_SIZES} {_EVENT_TABLES + _TASK_TABLES + _FLOW_TABLES}")
 
 
@@ -66,10 +60,7 @@ class TooLarge(Exception):
 
 
 class StoredEvent(NamedTuple):
-    """A row of the inbox. `event` is the event's JSON, and `sha256` its digest.
-
-    `applied` is false for an event that was stale, because the task's view already had a later state.
-    """
+    """A row of the inbox. `event` is the event's JSON, and `sha256` its digest."""
 
     event_id: str
     event: str
@@ -119,25 +110,19 @@ class Queries:
     def __init__(
         self, lane: Lane | LanePool, *, consumer_name: str, queue_id: str, budget_s: float = CALL_TIMEOUT_S
     ) -> None:
-        # The reader adds these two parameters to each statement that uses them.
         self._rows = RowReader(lane, {"consumer_name": consumer_name, "queue_id": queue_id}, budget_s)
 
     async def event(self, event_id: str) -> StoredEvent | None:
-        """Return an event with its result, or None if the inbox does not have it."""
         rows = await self._rows.fetch(event_sql.READ, event_ids=[event_id])
         return _parse_event(rows[0]) if rows else None
 
     async def events(self, event_ids: Sequence[str]) -> list[StoredEvent]:
-        """Return the stored events among these ids, oldest first, without their results.
-
-        An event keeps its result if MySQL cannot parse its text as JSON.
-        """
+        """Return the stored events among these ids, oldest first, without their results."""
         return [
             _parse_event(row) for row in await self._rows.fetch(event_sql.WITHOUT_RESULTS, event_ids=list(event_ids))
         ]
 
     async def view(self, task_id: str) -> View | None:
-        """Return the view of a task, or None if there is none."""
         rows = await self._rows.fetch(view_sql.READ, task_ids=[task_id])
         return View(*rows[0]) if rows else None
 
@@ -178,8 +163,6 @@ class Queries:
         return oldest, newest
 
     async def tables(self) -> TableStats:
-        """Return what is known about the tables without reading their rows."""
-
         async def work(tx: Transaction) -> TableStats:
             await tx.execute(_USE_FRESH_STATISTICS)
             ((now,),) = await tx.fetch(NOW)
@@ -196,7 +179,6 @@ class Queries:
 
 @contextmanager
 def _raising_too_large() -> Iterator[None]:
-    """Raise TooLarge if the server has ended a query at its time limit."""
     try:
         yield
     except DatabaseError as error:

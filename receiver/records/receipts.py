@@ -1,8 +1,7 @@
 """The SQL of `receiver_receipts`, by which `once` commits a step of a task only once, despite retries of the task.
 
-A *step* is one call of `once`. Its *receipt* is a row that commits in the application's own transaction, and has the
-call's return value. A later attempt that finds the receipt returns that value, and does not run the step again. The
-application's driver executes these statements:
+A receipt commits in the application's own transaction, and has the step's return value. The application's driver
+executes these statements:
 
     INSERT, with no value  ->  the application's own statements  ->  STORE_VALUE  ->  COMMIT
 
@@ -29,16 +28,13 @@ PAGE_SIZE: Final = 1000
 _SHORT_VALUE_BYTES: Final = 1024
 
 _WHERE_HISTORY: Final = "task_key = %(task_key)s AND queue_id = %(queue_id)s"
-"""A *history* is a task and all its retries. They share the key of the first task, and so their receipts."""
 _WHERE_STEP: Final = f"{_WHERE_HISTORY} AND step = %(step)s"
 _ATTEMPT_VALUES: Final = (
     "%(task_key)s, %(queue_id)s, CONVERT(UNHEX(%(celery_id_hex)s) USING utf8mb4), %(task_id)s, %(attempt_id)s,"
     " CONNECTION_ID(), UTC_TIMESTAMP(6)"
 )
-"""The values that say which attempt of which task writes the row, on which connection, and when."""
 
 IS_RECEIPT: Final = "step >= '0'"
-"""A condition that excludes the notes."""
 INSERT: Final = (
     "INSERT INTO receiver_receipts (task_key, queue_id, celery_id, task_id, attempt_id, session_id, written_at, step,"
     f" value) VALUES ({_ATTEMPT_VALUES}, %(step)s, %(value)s)"
@@ -64,8 +60,9 @@ SHORT_VALUES: Final = (
     f"SELECT step, value FROM receiver_receipts WHERE {_WHERE_HISTORY} AND step > %(after)s"
     f" AND attempt_id <> %(attempt_id)s AND LENGTH(value) <= {_SHORT_VALUE_BYTES} ORDER BY step LIMIT {PAGE_SIZE}"
 )
-"""Read a page of the receipts that other attempts have written, if their values are short. `after` is the last `step`
-of the previous page. A later attempt caches these, so that it can skip their steps without a query for each."""
+"""Read a page of the receipts that other attempts have written, if their values are short. A later attempt caches
+these, so that it can skip their steps without a query for each.
+"""
 SAVEPOINT: Final = "SAVEPOINT receiver_once"
 ROLLBACK_TO_SAVEPOINT: Final = "ROLLBACK TO SAVEPOINT receiver_once"
 """These two stand in for a commit and a rollback by the step's function, which must not end the real transaction."""
@@ -93,7 +90,6 @@ def step_of(scope: str, key: str) -> str:
 
 
 def note_step_of(step: str) -> str:
-    """Return the column `step` of a receipt's note."""
     return f"-{step[1:]}"
 
 

@@ -4,12 +4,9 @@ Users create tables from `metadata`, so it is complete, down to the column comme
 database too. A test compares it with the SQL in a real database. A new table needs a `Table` here, a file in
 `migrations/`, and a migration in `receiver/django/migrations/`.
 
-A table's comment, "Result Inbox, version N", names the migration that has added it. `consumer_name` is the receiver's
-name, and `queue_id` is its queue in Orbit, so several receivers can share the tables. In some tables, such as the
-outbox, an empty `queue_id` means the only queue that has a receiver in this database.
+A table's comment, "Result Inbox, version N", names the migration that has added it.
 
-An *event* is a task's result as Orbit delivers it. `operation_key` is a task's idempotency key, which its sender gives
-it, and `task_id` is the id that Orbit gives it later. Times are in UTC.
+Times are in UTC.
 """
 
 from __future__ import annotations
@@ -64,8 +61,7 @@ def _time_column(name: str, *, comment: str, nullable: bool = False) -> Column[A
     return Column(name, DATETIME(fsp=6), nullable=nullable, comment=comment)
 
 
-# Each result event that was stored. Its primary key recognises a duplicate delivery. `applied` is 1 if the event has
-# updated its task's row in `receiver_task_views`, and 0 if it was already out of date when it arrived.
+# `applied` is 1 if the event has updated its task's row in `receiver_task_views`, and 0 if it was stale.
 receiver_inbox: Final = Table(
     "receiver_inbox",
     metadata,
@@ -80,7 +76,6 @@ receiver_inbox: Final = Table(
     Index("by_time", "consumer_name", "queue_id", "accepted_at"),
     **_OPTIONS,
 )
-# The latest state and result of each task. `task_version` is the highest that the task's events have had so far.
 receiver_task_views: Final = Table(
     "receiver_task_views",
     metadata,
@@ -97,8 +92,6 @@ receiver_task_views: Final = Table(
     **_OPTIONS,
 )
 
-# The dead-letter table: events that the receiver has refused. If an event conflicts with a stored one, the columns
-# `recorded_*` identify that.
 receiver_quarantine: Final = Table(
     "receiver_quarantine",
     metadata,
@@ -123,7 +116,6 @@ receiver_quarantine: Final = Table(
     **_OPTIONS,
 )
 
-# A key-value store for the receiver's own bookkeeping.
 receiver_state: Final = Table(
     "receiver_state",
     metadata,
@@ -136,8 +128,6 @@ receiver_state: Final = Table(
     **_OPTIONS,
 )
 
-# The tasks that the application has committed, on their way to Orbit. `handler` is the name by which Orbit routes the
-# task to a worker. If the sender has named no queue, `chosen_queue_id` records where the task was sent.
 receiver_outbox: Final = Table(
     "receiver_outbox",
     metadata,
@@ -159,8 +149,7 @@ receiver_outbox: Final = Table(
     **_OPTIONS,
 )
 
-# The fence, by which a running receiver notices that a backup is being restored: it keeps raising `raised_at`, so only
-# a restore can lower that. A dump restores tables in the order of their names, and the "0_" puts this one first.
+# A dump restores tables in the order of their names, and the "0_" puts the fence first.
 receiver_fence: Final = Table(
     "0_receiver_fence",
     metadata,
@@ -172,7 +161,6 @@ receiver_fence: Final = Table(
     **_OPTIONS,
 )
 
-# The tasks that the application has cancelled. `kind` says whether `target` is a task's key, or Celery's id or stamp.
 receiver_revocations: Final = Table(
     "receiver_revocations",
     metadata,
@@ -186,7 +174,6 @@ receiver_revocations: Final = Table(
     **_OPTIONS,
 )
 
-# The parts of Celery messages that are too large for the outbox.
 receiver_bodies: Final = Table(
     "receiver_bodies",
     metadata,
@@ -201,7 +188,6 @@ receiver_bodies: Final = Table(
     **_OPTIONS,
 )
 
-# The commands and replies of Celery's remote control.
 receiver_control: Final = Table(
     "receiver_control",
     metadata,
@@ -218,7 +204,6 @@ receiver_control: Final = Table(
     **_OPTIONS,
 )
 
-# Celery's result backend. `part` is empty for a task's state, "group" for a group, or names a piece of a large value.
 receiver_results: Final = Table(
     "receiver_results",
     metadata,
@@ -235,9 +220,6 @@ receiver_results: Final = Table(
     **_OPTIONS,
 )
 
-# A *join* counts how many of the tasks that another task waits for, its *members*, have finished. There is one for each
-# Celery chord, and for each task that was submitted with the option `after`. With `any_end`, the members need not
-# succeed. A join's id can be used again, so `run` numbers its uses, and only the members of the same run count.
 receiver_joins: Final = Table(
     "receiver_joins",
     metadata,
@@ -263,7 +245,6 @@ receiver_joins: Final = Table(
     **_OPTIONS,
 )
 
-# The tasks that a row of `receiver_joins` waits for. `added` marks those that come from Celery's `add_to_chord`.
 receiver_members: Final = Table(
     "receiver_members",
     metadata,
@@ -278,7 +259,6 @@ receiver_members: Final = Table(
     **_OPTIONS,
 )
 
-# The entries of Celery's scheduler, and when each has last run.
 receiver_beat: Final = Table(
     "receiver_beat",
     metadata,
@@ -296,8 +276,6 @@ receiver_beat: Final = Table(
     **_OPTIONS,
 )
 
-# The calls of `once` that have committed, with their return values. `task_key` is the key of a task's first run, which
-# its retries share here, and `step` tells the calls in one task apart.
 receiver_receipts: Final = Table(
     "receiver_receipts",
     metadata,
@@ -315,7 +293,6 @@ receiver_receipts: Final = Table(
     **_OPTIONS,
 )
 
-# The messages that `first_time` has let through, by which it recognises a duplicate.
 receiver_messages: Final = Table(
     "receiver_messages",
     metadata,
@@ -400,6 +377,5 @@ def ddl() -> tuple[str, ...]:
 
 
 def statements_in(script: str) -> tuple[str, ...]:
-    """Split the text of an SQL file into its statements."""
     lines = [line for line in script.splitlines() if not line.startswith("--")]
     return tuple(part.strip() for part in "\n".join(lines).split(";\n") if part.strip())

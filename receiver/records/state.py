@@ -1,24 +1,21 @@
 """Read and write `receiver_state`, a key-value store for the receiver's own bookkeeping.
 
-Each value has a name and a `scope`, which is a `consumer_name` (the receiver's name) and a `queue_id`. In the SQL,
-`$scope` stands for the condition on these two columns. A value is missing, set, or empty. An empty value counts as
-deleted, because a receiver's account need not have the privilege DELETE. The module that writes a value defines its
-name and its encoding.
+A value is missing, set, or empty. An empty value counts as deleted, because a receiver's account need not have the
+privilege DELETE. The module that writes a value defines its name and its encoding.
 
 The calls run in the caller's transaction, so a value commits together with the rows that it describes, and the caller
-decides what to lock, and in which order. A transaction that stores events reads its values without a lock. Two
-functions take a `lane` (a managed MySQL connection) instead of a transaction, and only read on it.
+decides what to lock, and in which order. A transaction that stores events reads its values without a lock.
 
-This module also defines a few values itself. Two are times that explain why an old *event*, a task's result from Orbit,
-is missing from the inbox table, so that it is not taken for lost:
+This module also defines a few values itself. Two are times that explain why an old event is missing from the inbox, so
+that it is not taken for lost:
 
 - `pruned_until`: events up to this time were deleted here on purpose. Even if Orbit still has one, it is not fetched
   again, because the inbox could not recognise it as a duplicate.
 - `removed_until`: Orbit has deleted tasks that ended up to this time. Such an event is only excused if Orbit lacks it
   too. If Orbit still has it, it must be stored.
 
-`receiver prune --tasks` only advances the first. *Retention*, the periodic job that deletes old tasks in Orbit and then
-here, advances both, but keeps `pruned_until` before the oldest event that Orbit has yet to deliver.
+`receiver prune --tasks` only advances the first. Retention advances both, but keeps `pruned_until` before the oldest
+event that Orbit has yet to deliver.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -82,7 +79,6 @@ OF_OWNERS: Final = sql(
     "SELECT consumer_name, name, value FROM receiver_state"
     " WHERE consumer_name IN ($owners) AND queue_id = $queue_id AND name IN ($names)"
 )
-"""The values with the names `$names` that belong to the receiver names in `$owners`."""
 OF_OTHER_RECEIVERS: Final = sql(
     "SELECT consumer_name, value FROM receiver_state WHERE queue_id = $queue_id AND name = $name"
     " AND consumer_name NOT IN ($names) ORDER BY updated_at DESC LIMIT 100"
@@ -118,7 +114,6 @@ async def read(transaction: Transaction, scope: Mapping[str, str], name: str, *,
 
 
 async def write(transaction: Transaction, scope: Mapping[str, str], name: str, value: str) -> None:
-    """Create or replace a value."""
     await transaction.execute(_WRITE, {**scope, "name": name, "value": value})
 
 
@@ -168,7 +163,6 @@ async def read_embedded_queue(transaction: Transaction) -> str | None:
 
 
 async def write_embedded_queue(transaction: Transaction, queue_id: str | None) -> None:
-    """Record the embedded Orbit's queue, or that there is none."""
     await write(transaction, _WHOLE_DATABASE, _EMBEDDED_QUEUE, queue_id or "")
 
 
@@ -184,5 +178,4 @@ async def find_obstacle(transaction: Transaction) -> str | None:
         return "the table receiver_state is missing, or the account has no privilege on it"
     if missing := {"SELECT", "INSERT", "UPDATE"} - set(row[0].upper().split(",")):
         return f"the account lacks {', '.join(sorted(missing))} on receiver_state"
-    # Finally, check that the table's structure does not differ from ours in a way that breaks the statements.
     return await breaking_differences(transaction, receiver_state)

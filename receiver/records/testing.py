@@ -1,8 +1,5 @@
 """The SQL that lists and clears the outbox in an application's own tests (`receiver.testing`, `django.under_test`).
 
-The outbox is the table of the tasks that the application has sent. In its rows, `operation_key` is the task's
-idempotency key, and `request` is the task as JSON, in the form in which it is submitted to Orbit.
-
 The statements are plain strings, so that Django's tests need not load SQLAlchemy for them.
 """
 # ruff: noqa: S608 - only constants are formatted
@@ -15,21 +12,17 @@ WRITTEN: Final = (
     f"SELECT operation_key, request, queue_id FROM receiver_outbox WHERE state <> '{RowState.DISCARDED}'"
     " ORDER BY created_at, operation_key LIMIT 100000"
 )
-"""All tasks in the outbox, except the discarded ones."""
 WAITING: Final = (
     f"SELECT operation_key, request, queue_id FROM receiver_outbox WHERE state = '{RowState.WAITING}'"
     " ORDER BY created_at, due_at, operation_key LIMIT 100000"
 )
-"""The tasks that are ready to run."""
 WITH_AFTER: Final = (
     f"SELECT operation_key, queue_id FROM receiver_outbox WHERE state = '{RowState.BLOCKED}'"
     f" AND due_at < UTC_TIMESTAMP() + INTERVAL {CHORDS_AHEAD_S} SECOND LIMIT 100000"
 )
-"""The tasks that wait for other tasks because of their option `after`. A test checks whether those have finished.
+"""The tasks that wait for other tasks because of their option `after`.
 
-The callback of a Celery chord is BLOCKED too, and the condition on `due_at` leaves it out. Its `due_at` is fifty years
-ahead, which stands for never, while a row with `after` is due for its next check within minutes. CHORDS_AHEAD_S lies
-between the two.
+The callback of a Celery chord is BLOCKED too, and the condition on `due_at` leaves it out; see CHORDS_AHEAD_S.
 """
 DELETE_ALL: Final = {
     table: f"DELETE FROM {table}"

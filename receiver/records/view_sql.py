@@ -1,14 +1,11 @@
-"""The SQL for reading, repairing and pruning `receiver_task_views`, which has one row, its *view*, for each task.
+"""The SQL for reading, repairing and pruning `receiver_task_views`.
 
-An *event* reports a task's state and result, and the *inbox* is the table of stored events. A task can have several,
-and its view follows the one with the highest version. The transaction that stores events (`receiver.inbox`) has its own
-SQL. It creates the row, and only moves it to a higher version. `receiver rebuild-view` repairs the row from the events
-in the inbox, and pruning, the deletion of old tasks, removes it together with them.
+A task can have several events, and its view follows the one with the highest version. The transaction that stores
+events (`receiver.inbox`) has its own SQL. It creates the row, and only moves it to a higher version.
+`receiver rebuild-view` repairs the row from the events in the inbox, and pruning removes it together with them.
 
 The column `applied_events` counts the events that have updated the view. To avoid deadlocks, every transaction locks
 the events first and then the views, each in the order of their keys.
-
-In the SQL, `$name` is a parameter, and `$scope` selects the rows of one receiver name and queue.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -36,9 +33,7 @@ PAGE: Final = sql(
     f"SELECT {_DIGEST_COLUMNS} FROM receiver_task_views AS v WHERE $scope AND task_id > $after"
     " ORDER BY task_id LIMIT $most"
 )
-"""Like DIGESTS, for the next `$most` views after the task id `$after`."""
 LAST_EVENTS: Final = sql(f"SELECT v.last_event_id, i.event_sha256 {_FROM_WITH_LAST_EVENT}")
-"""Read the id and the digest of the event from which each view was last updated."""
 # Events are stored as canonical JSON, which has no spaces, so a search in the text finds the task's id.
 WITH_EVENTS: Final = sql(
     f"""SELECT {_DIGEST_COLUMNS}, INSTR(i.event, CONCAT('"task_id":"', v.task_id, '"')) > 0 {_FROM_WITH_LAST_EVENT}"""
@@ -73,7 +68,6 @@ STATES: Final = sql(
     "SELECT task_id, state, updated_at, applied_events FROM receiver_task_views FORCE INDEX (PRIMARY)"
     " WHERE $scope AND task_id IN ($task_ids)"
 )
-"""Read the rows of `ViewState`, by which pruning decides whether a task is old enough."""
 OUTCOMES: Final = sql(
     "SELECT task_id, state, updated_at, last_event_id,"
     """ state <> 'SUCCEEDED' OR LOCATE('"continued":true', COALESCE(result, ''))"""

@@ -1,7 +1,5 @@
 """The tables and SQL of `receiver work --beat`, with which the workers elect a leader that runs Celery's scheduler.
 
-A `scope` is a mapping with `consumer_name` and `queue_id`, which select the rows of one receiver.
-
 The leader's lease is unused, held, or vacant because it has expired or was released. A worker can acquire it unless it
 is held, and `receiver dismiss` makes a vacant one unused. An entry of the schedule is current, or removed once the
 scheduler no longer has it. A removed entry is kept for a time, in case it comes back, and is then deleted.

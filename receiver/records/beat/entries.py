@@ -1,8 +1,6 @@
 """Read and write the table `receiver_beat`, which has one row for each entry of Celery's beat schedule.
 
-The scheduler of `receiver work --beat` writes the rows, and `receiver status` and the dashboard read them with
-`read_entries`. No row has an entry's arguments, because they may be secrets. A `scope` has the `consumer_name` and
-`queue_id` that select one receiver's rows. In the SQL, `_SCOPE` and `$scope` both stand for the condition on these two.
+No row has an entry's arguments, because they may be secrets.
 
 The row of an entry that has left the schedule is first only marked as removed, and is deleted later. During a rolling
 deploy, a worker that lacks the entry can run the scheduler for a while, and the entry must not lose its last run.
@@ -68,15 +66,11 @@ class BeatWriter(Protocol):
         """Execute a statement with parameters such as `%(name)s`, and return its rows."""
 
     def write_task(self, row: dict[str, Any] | None, companion_writes: Sequence[CompanionWrite]) -> None:
-        """Send a task: execute `companion_writes`, and then insert its `row` into the outbox if there is one.
-
-        The outbox is the table of tasks to be submitted to Orbit. A `CompanionWrite` is another SQL statement, with its
-        parameters, that must commit together with the task.
-        """
+        """Send a task: execute `companion_writes`, and then insert its `row` into the outbox if there is one."""
 
 
 class EntryRow(NamedTuple):
-    """A row of `receiver_beat`. `last_run_at` is in UTC, without a time zone."""
+    """`last_run_at` is in UTC, without a time zone."""
 
     entry_id: str
     name: str
@@ -111,7 +105,7 @@ def display_name(name: str) -> str:
 
 
 def make_row(name: str, task: str, schedule: object, last_run_at: datetime, runs: int) -> EntryRow:
-    """Return the row for an entry. Like Celery, this takes a time without a zone for UTC."""
+    """Like Celery, this takes a time without a zone for UTC."""
     schedule_text = " ".join(repr(schedule).split()).removeprefix("<").removesuffix(">")
     if last_run_at.tzinfo is not None:
         last_run_at = last_run_at.astimezone(UTC).replace(tzinfo=None)
@@ -121,7 +115,6 @@ def make_row(name: str, task: str, schedule: object, last_run_at: datetime, runs
 
 
 def invalid_schedule_error(error: Exception) -> str:
-    """Return the `error` of an entry whose next run cannot be calculated, such as one for 31 April."""
     return _fit_column(f"{_OBSTACLE_PREFIX}has no next run ({class_name(error)})")
 
 
@@ -132,8 +125,7 @@ def _fit_column(text: str) -> str:
 async def read_entries(transaction: Transaction, scope: Mapping[str, str], most: int = MAX_ENTRIES) -> list[BeatEntry]:
     """Return the first entries by name. One that has never run has no `last_run_at`, although its row has a time.
 
-    Only call this if some worker has taken the lease for running the scheduler, which only one can hold at a time.
-    Otherwise, the table may be missing.
+    Only call this if some worker has taken the lease for running the scheduler. Otherwise, the table may be missing.
     """
     rows = await transaction.fetch(_READ_CURRENT_ENTRIES, {**scope, "most": most})
     return [
@@ -158,12 +150,10 @@ def lock_run_count(writer: BeatWriter, scope: Mapping[str, str], entry_id: str) 
 
 
 def write_row(writer: BeatWriter, scope: Mapping[str, str], row: EntryRow) -> None:
-    """Create or replace a row."""
     writer.execute(_WRITE, {**scope, **row._asdict()})
 
 
 def set_error(writer: BeatWriter, scope: Mapping[str, str], name: str, error: str | None) -> None:
-    """Change only the error of an entry."""
     writer.execute(_SET_ERROR, {**scope, "entry_id": entry_id_of(name), "error": error})
 
 

@@ -1,8 +1,7 @@
 """The lease with which the workers of `receiver work --beat` elect the leader that runs Celery's scheduler.
 
-The lease is the row named `beat` in the key-value table `receiver_state`. One term as the leader is called a *turn*,
-and has a random token. A `scope` has the `consumer_name` and `queue_id` of one receiver, and `$scope` in the SQL
-compares those two columns. A row with an empty value names no holder, and counts as no lease.
+The lease is the row named `beat` in `receiver_state`. One term as the leader is called a *turn*, and has a random
+token. A row with an empty value names no holder, and counts as no lease.
 
 The lease lasts for `LEASE_S` from the row's `updated_at`, by the database's clock. Acquiring, renewing, checking and
 releasing it each lock its row, so they happen one after the other.
@@ -51,13 +50,12 @@ class Holder(msgspec.Struct, frozen=True):
     scheduler: str
     """The class, as the setting `beat_scheduler` names it."""
     since: datetime
-    """When the turn began."""
     failure: str | None = None
     """Why the last released turn has failed. It stays until a scheduler works again, and contains no secret."""
 
 
 class Lease(NamedTuple):
-    """The lease at the time `now`. All times are the database's."""
+    """All times are the database's."""
 
     holder: Holder
     renewed_at: datetime
@@ -70,19 +68,15 @@ class Lease(NamedTuple):
 
     @property
     def is_held(self) -> bool:
-        """Whether a worker is the leader now."""
         return self.now < self.until
 
 
 class Candidate(NamedTuple):
-    """A worker that wants to be the leader: its name, and that of its scheduler's class."""
-
     worker: str
     scheduler: str
 
 
 def parse_lease(value: str, renewed_at: datetime, now: datetime) -> Lease:
-    """Return the lease for a row of `receiver_state`."""
     return Lease(msgspec.json.decode(value, type=Holder), renewed_at.replace(tzinfo=UTC), now.replace(tzinfo=UTC))
 
 

@@ -1,6 +1,6 @@
 """The SQL that writes and reads a large Celery message, which is stored in numbered parts in `receiver_bodies`.
 
-A sender inserts the parts, and the worker reads them by the message's `sha256`. The statements work with any driver.
+The statements work with any driver.
 
 Pruning deletes a message whose task is not in the outbox. Some tasks, such as the next step of a chain, are only
 written there some time after their message. Their sender passes `ahead_s`, which moves `written_at` that many seconds

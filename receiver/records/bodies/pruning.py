@@ -1,8 +1,6 @@
 """The SQL with which `receiver prune` finds and deletes old rows of `receiver_bodies`.
 
-That table has the Celery messages that are too large for a task's payload, each in numbered parts. Such a message is
-called a *body*, and is identified by its digest, `sha256`. `written_at` of part 0 is the message's age. Nothing here
-waits for a lock, and the functions are safe to cancel.
+Nothing here waits for a lock, and the functions are safe to cancel.
 """
 
 from dataclasses import replace
@@ -19,12 +17,11 @@ SELECT_OLD: Final = sql(
     " AND written_at >= $at AND (written_at > $at OR sha256 > $after) AND written_at < $before"
     " ORDER BY written_at, sha256 LIMIT $most"
 )
-"""A page of `OldBody` rows: at most `$most` messages that were written before `$before`.
+"""A page of `OldBody` rows.
 
-`$at` and `$after` are the time and the digest of the previous page's last row. `in_outbox` says whether the outbox, the
-table of sent tasks, has a row with the message's idempotency key. A message whose `queue_id` is empty matches such a
-row in any queue. That is for the next step of a Celery canvas: its row gets the queue of the task before it, even if
-its message names none.
+`in_outbox` says whether the outbox has a row with the message's idempotency key. A message whose `queue_id` is empty
+matches such a row in any queue. That is for the next step of a Celery canvas: its row gets the queue of the task before
+it, even if its message names none.
 """
 SELECT_PART_SIZES: Final = sql(
     "SELECT part, LENGTH(content) FROM receiver_bodies WHERE sha256 = $sha256 ORDER BY part DESC"
@@ -41,15 +38,13 @@ LOCK_PARTS: Final = replace(
 """Lock some parts of a message, and leave out those that another transaction has locked.
 
 The table is joined with itself to also lock each row's entry in the index `by_time`. A DELETE needs that lock too, and
-would otherwise wait for it. OceanBase, a server that is compatible with MySQL, gets the statement without the join.
+would otherwise wait for it.
 """
 REMOVE_PART: Final = sql("DELETE FROM receiver_bodies WHERE sha256 = $sha256 AND part = $part")
 _RESET_AGE: Final = sql("UPDATE receiver_bodies SET written_at = UTC_TIMESTAMP(6) WHERE sha256 = $sha256 AND part = 0")
 
 
 class OldBody(NamedTuple):
-    """A stored message, with the key of its task, and whether the outbox still has that task."""
-
     written_at: datetime
     sha256: str
     key: str

@@ -1,8 +1,7 @@
 """The SQL for the tables `receiver_joins` and `receiver_members`, which say what a blocked row of the outbox waits for.
 
-The outbox is the table from which tasks are submitted to Orbit. A task with the option `after=[keys]`, or the callback
-of a Celery chord, is blocked there until other tasks have finished. Those are the *members* of its *join*, the row that
-counts them. A join has one of these states:
+A task with the option `after=[keys]`, or the callback of a Celery chord, is blocked until the members of its join have
+finished. A join has one of these states:
 
     unknown    members of a chord have ended before the chord was written
     waiting    the blocked task waits for its members

@@ -1,14 +1,6 @@
 """The SQL that locks and writes joins and their members, in the caller's transaction.
 
-A *join* is the row that counts the tasks, its *members*, for which another task waits. That is the callback of a
-Celery chord, or a task with the option `after=[keys]`. Until it is *released*, the waiting task is a blocked row of the
-outbox, the table from which tasks are submitted. The join's `operation_key` and `queue_id` name that row.
 `receiver.flows` decides what to write. The functions are safe to cancel.
-
-A join has `size` members. The columns `succeeded`, `failed` and `missing` count them by state, and a member is missing
-if the outbox has no task with its key. With `any_end`, a member that has failed counts like one that has succeeded.
-`run` grows each time that the join's id is used again, and only the members with the same `run` count. The state
-`unknown` means that members of a chord have ended before the chord was written.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -45,9 +37,7 @@ BEGIN_AFTER: Final = sql(
     " size = $size, succeeded = 0, failed = 0, missing = 0, state = 'waiting', changed_at = UTC_TIMESTAMP(6),"
     " blocked_at = NULL WHERE join_id = $id"
 )
-"""Starts a run of the join for a task with `after`, with no member counted yet."""
 BEGIN_CHORDS: Final = RepeatedRow(pyformat_sql(chords.BEGIN))
-"""Starts the joins of chords. A `RepeatedRow` is an INSERT whose VALUES are repeated for any number of rows."""
 NOTE_RELEASE: Final = sql(
     "UPDATE receiver_joins SET blocked_at = $since, changed_at = UTC_TIMESTAMP(6) WHERE join_id = $id"
 )
@@ -60,7 +50,6 @@ DISMISS: Final = sql(
 """Closes the chords that an operator has dismissed, unless their state has changed from `$state` meanwhile."""
 SAVE_MEMBERS: Final = RepeatedRow(
     sql(
-        # `added` marks a member from Celery's `add_to_chord`. `position` is its place in the chord, or NULL if unknown.
         "INSERT INTO receiver_members (join_id, member_id, run, added, position, state)"
         " VALUES ($join_id, $member_id, $run, $added, $position, $state) AS new ON DUPLICATE KEY UPDATE run = new.run,"
         " added = new.added, position = COALESCE(new.position, receiver_members.position), state = new.state"
@@ -69,7 +58,6 @@ SAVE_MEMBERS: Final = RepeatedRow(
 
 
 async def lock(tx: Transaction, ids: Collection[str]) -> list[Join]:
-    """Lock those of these joins that exist."""
     return [Join._make(row) for row in await tx.fetch(_LOCK, {"ids": sorted(ids)})] if ids else []
 
 
@@ -94,10 +82,8 @@ def create_statement(ids: Collection[str], queue_id: str) -> Written:
 
 
 async def save(tx: Transaction, join: Join) -> None:
-    """Write the counts and the state of a locked join."""
     await tx.execute(_SAVE, {name: getattr(join, name) for name in _SAVE.names})
 
 
 async def close(tx: Transaction, join: Join) -> None:
-    """Note that nobody needs the members of a locked join any more."""
     await save(tx, join._replace(state=JoinState.CLOSED))

@@ -1,11 +1,7 @@
 """The SQL with which a sender creates the join of a Celery chord, and with which a worker reads it. No I/O.
 
-A chord is a group of tasks (its *header*) with a callback (its *body*). The *join* is the row that counts the tasks of
-the header, its *members*. It belongs to the *chord's task*, an internal task that waits as a blocked row in the outbox,
-the table of tasks to submit. That task is released when the header has finished, and then sends the body.
-
-A `CompanionWrite` is a pair of SQL and parameters, which the caller executes. It accompanies the INSERT of a task's row
-into the outbox, in the same transaction, or runs alone if no task is sent.
+The join belongs to the *chord's task*, an internal task that waits as a blocked row in the outbox. That task is
+released when the header has finished, and then sends the body.
 
 The statements run in the application's transactions, which can have REPEATABLE READ. So each names its one row by the
 whole key, and locks no gap in which a receiver must write.
@@ -25,9 +21,8 @@ if TYPE_CHECKING:
 
 _IS_NEW_RUN: Final = "receiver_joins.operation_key <> new.operation_key"
 _IS_NEW_OR_UNKNOWN: Final = f"({_IS_NEW_RUN} OR receiver_joins.state = 'unknown')"
-# BEGIN is the INSERT with which a chord begins, and has nothing to do with SQL's BEGIN. It creates the join, whose
-# columns `succeeded`, `failed` and `missing` count the members by state. A member is missing if the outbox has no task
-# with its key. `any_end` is 0 because all members must succeed, and not just end.
+# BEGIN is the INSERT with which a chord begins, and has nothing to do with SQL's BEGIN. `any_end` is 0 because all
+# members must succeed, and not just end.
 #
 # If a join already has this id, there are three cases:
 # 1. The application has sent the same chord again with the same ids, as after Celery's `freeze()`. The chord's task
@@ -61,14 +56,12 @@ SELECT_MEMBERS: Final = (
     " STRAIGHT_JOIN receiver_members AS m FORCE INDEX (PRIMARY) ON m.join_id = j.join_id AND m.run = j.run"
     " WHERE j.join_id = %(join_id)s AND m.member_id > %(after)s ORDER BY m.member_id LIMIT %(most)s"
 )
-"""Read a page of the members of the join's current run: at most `most`, whose ids sort after `after`."""
 
 
 def as_blocked_row(row: dict[str, Any]) -> dict[str, Any]:
     """Return the outbox row of a chord's task as blocked.
 
-    The receiver periodically *checks* other blocked rows, in case it has missed the end of a task that they wait for.
-    A chord needs no check, because each member's result updates the join.
+    A chord needs no periodic check, because each member's result updates the join.
 
     The INSERT subtracts `head_start_s` from the present time to get `due_at`, which for a blocked row is the time of
     its next check. So a negative value puts that decades ahead.

@@ -1,19 +1,6 @@
 """The queries that read joins and members without locks: for counting, for the dashboard and commands, and for pruning.
 
-A *join* is the row that counts the tasks, its *members*, for which another task waits. That is the callback of a
-Celery chord, or a task with the option `after=[keys]`. It waits as a *blocked* row of the outbox, the table from which
-the *relay* submits tasks to Orbit. If a join's id is used again, its `run` grows, and only that run's members count.
-
-In the SQL, `j` is a join, `m` a member, `o` a row of the outbox, and `v` a task's view, which has its last stored
-state. `operation_key` is the idempotency key of an outbox row, or in a join that of its blocked row. An empty
-`queue_id` means that the sender has named no queue, and `chosen_queue_id` is then the one to which the task was sent.
-
-A member's id is its task's idempotency key for `after`, and Celery's task id for a chord. The prefix of a join's id
-tells the two kinds apart. A member is PENDING until its task has ended, or MISSING if the outbox has no row for its
-key. A join is `waiting` for its members, `held` while a failed or missing one keeps it from going on, and `closed` once
-nobody needs its members. With `any_end`, a failure counts like a success.
-
-`$most` is a limit, and `$names` are the receiver names under which results are stored.
+A member's id is its task's idempotency key for `after`, and Celery's task id for a chord.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -59,7 +46,7 @@ BY_KEY: Final = sql(
     f" FROM (SELECT * FROM {_JOINS_IN_STATE} ORDER BY changed_at DESC LIMIT {MAX_CHORDS_SEARCHED}) AS j"
     " WHERE j.operation_key IN ($keys)"
 )
-"""The joins of the outbox rows with the keys `$keys`. Only the newest joins in the state `$state` are searched."""
+"""Only the newest joins in the state `$state` are searched."""
 COUNT_IN_STATE: Final = sql(f"SELECT COUNT(*) FROM (SELECT 1 FROM {_JOINS_IN_STATE} LIMIT $most) AS found")
 NEWEST_IN_STATE: Final = sql(
     f"SELECT {_JOIN_COLUMNS}, o.operation_key IS NOT NULL, {IS_CANCELLED}"
@@ -79,10 +66,7 @@ HELD_BY_FAILURE: Final = sql(
     " AND ($at IS NULL OR j.changed_at > $at OR j.changed_at = $at AND j.join_id > $after)"
     " ORDER BY j.changed_at, j.join_id LIMIT $most"
 )
-"""A page of the joins with `after` that wait until an operator repairs a failed member.
-
-`$at` and `$after` are the `changed_at` and the id of the last join of the previous page.
-"""
+"""A page of the joins with `after` that wait until an operator repairs a failed member."""
 
 _MEMBERS_WITH_JOINS: Final = (
     "receiver_members AS m FORCE INDEX (by_member)"
@@ -98,12 +82,10 @@ KEYS_WAITING_FOR: Final = sql(
     f"SELECT j.operation_key FROM {_MEMBERS_WITH_JOINS}"
     f" WHERE m.member_id = $key AND j.state IN ('waiting', 'held') AND {_IS_AFTER} LIMIT $most"
 )
-"""The keys of the blocked tasks that wait for one key."""
 _MEMBERS_AMONG_IDS: Final = (
     f"SELECT DISTINCT m.member_id FROM {_MEMBERS_WITH_JOINS} AND j.run = m.run WHERE m.member_id IN ($ids)"
 )
 MEMBERS_OF_AFTER: Final = sql(f"{_MEMBERS_AMONG_IDS} AND {_IS_AFTER_IN_QUEUE}")
-"""Those of the ids in `$ids` that are members of a join with `after`. The next query asks the same for chords."""
 MEMBERS_OF_CHORDS: Final = sql(
     f"{_MEMBERS_AMONG_IDS} AND LEFT(m.join_id, {len(CHORD_PREFIX)}) = '{CHORD_PREFIX}' AND j.state <> 'closed'"
 )
@@ -117,7 +99,6 @@ FAILED_MEMBERS: Final = sql(
     f"SELECT member_id {_FROM_MEMBERS_OF_RUN} AND state NOT IN ('{PENDING}', '{MISSING}', '{SUCCEEDED}') LIMIT $most"
 )
 ANY_ADDED: Final = sql(f"SELECT 1 {_FROM_MEMBERS_OF_RUN} AND added AND state = $state LIMIT 1")
-"""Whether any member that Celery's `add_to_chord` has added to a running chord is in the state `$state`."""
 HAS_POSITION: Final = sql(f"SELECT 1 {_FROM_MEMBERS_OF_RUN} AND position = $position LIMIT 1")
 """Whether the member with this index in a chord's header has a row. The last index shows that all were sent."""
 HAS_ENDED: Final = sql(f"SELECT 1 {_FROM_MEMBERS_OF_RUN} AND member_id = $member AND state <> '{PENDING}'")
@@ -158,8 +139,6 @@ any other state is left to the relay or to `receiver.flows.checks`.
 
 
 class ListedJoin(NamedTuple):
-    """A join, with whether its row is blocked, and whether its task is cancelled."""
-
     join: Join
     is_blocked: bool
     is_cancelled: bool

@@ -1,14 +1,9 @@
 """The SQL with which `receiver prune` finds old joins, and deletes them with their members.
 
-Some tasks wait for others: the callback of a Celery chord, and a task with our option `after`. A *join* is the row that
-counts those others, its *members*. It is *open* until it has released the waiting task or was closed. Its `run` grows
-if its id is used again. The waiting task needs the members' results, so `receiver.repair.prune.joins` decides by that
-task's state whether an old join can go.
+A join is *open* until it has released the waiting task or was closed. The waiting task needs the members' results, so
+`receiver.repair.prune.joins` decides by that task's state whether an old join can go.
 
-In the SQL, `j` is a join, `m` a member, `o` the waiting task's row in the outbox (the table of sent tasks), and `v`
-that task's *view*, the row with its last stored state. A view belongs to one RECEIVER_NAME. Each of the names in this
-database (`$names`) can have one, so the one with the highest version counts. An empty `queue_id` means that the sender
-has named no queue.
+Each receiver name (`$names`) can have a view of that task, so the one with the highest version counts.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -40,10 +35,7 @@ SELECT_OLD: Final = sql(
     " AND (j.changed_at > $at OR j.join_id > $after) AND j.changed_at < $before"
     " ORDER BY j.changed_at, j.join_id LIMIT $most"
 )
-"""A page of up to `$most` joins that last changed before `$before`, as `OldJoin` rows.
-
-`$at` and `$after` are the `changed_at` and the id of the last join of the previous page.
-"""
+"""A page of `OldJoin` rows."""
 WAITING_KEYS: Final = sql(
     "SELECT operation_key FROM receiver_joins FORCE INDEX (by_state)"
     f" WHERE state IN ({_OPEN_STATES}) AND operation_key IN ($keys)"
@@ -66,10 +58,10 @@ DELETE: Final = sql("DELETE FROM receiver_joins WHERE join_id = $id")
 
 
 class OldJoin(NamedTuple):
-    """A join, with its task's row in the outbox and that task's last stored state (its view), as far as they exist.
+    """A join, with its task's row in the outbox and that task's view, as far as they exist.
 
-    `key` is the waiting task's idempotency key. `row_state`, `row_at` (its `due_at`) and `chosen_queue_id` (the queue
-    to which it was submitted, if it named none) are from the outbox row. `view_state` and `view_at` are from the view.
+    `row_state`, `row_at` (its `due_at`) and `chosen_queue_id` (the queue to which it was submitted, if it named none)
+    are from the outbox row.
     """
 
     changed_at: datetime
@@ -85,7 +77,6 @@ class OldJoin(NamedTuple):
 
     @property
     def is_open_chord(self) -> bool:
-        """Whether it is a chord that still counts its members."""
         return self.id.startswith(CHORD_PREFIX) and self.state in OPEN_JOIN_STATES
 
 

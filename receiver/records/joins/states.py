@@ -1,9 +1,4 @@
-"""The ids and states of joins and their members, and the row of a join. No I/O.
-
-A task with the option `after=[keys]`, or the body (the callback) of a Celery chord, must wait for other tasks. Until
-then it is a blocked row of the outbox, the table from which tasks are submitted. Its *join* is the row that counts the
-tasks it waits for, its *members*. The docstring of this package has the transitions between the states.
-"""
+"""The ids and states of joins and their members, and the row of a join. No I/O."""
 
 from enum import StrEnum
 from typing import Final, NamedTuple
@@ -23,30 +18,22 @@ HOLDING_STATES: Final = [FAILED, "CANCELLED", "NEEDS_REVIEW", "REFUSED", "DISCAR
 
 
 class JoinState(StrEnum):
-    """The column `state` of a join."""
+    """The column `state` of a join. The package's docstring explains the states and their transitions."""
 
     UNKNOWN = "unknown"
     """Members of a chord have ended before the chord itself was written, as can happen in a replay after a restore. So
     the join does not know its size or its blocked task."""
     WAITING = "waiting"
-    """Some members have not finished yet, and nothing else keeps the task from starting."""
     HELD = "held"
-    """A member has failed or is missing, so the task waits until it succeeds after all, or an operator decides."""
     FAILED = "failed"
-    """All members of a chord have finished, but not all have succeeded."""
     READY = "ready"
-    """The task could be released, but another transaction had locked its row. The periodic check tries again soon."""
     RELEASED = "released"
-    """The task is not blocked any more."""
     CLOSED = "closed"
-    """The join is over: its chord has sent the callback, or an operator or a cancellation has decided about the task.
-    """
 
 
 OPEN_JOIN_STATES: Final = (JoinState.UNKNOWN, JoinState.WAITING, JoinState.HELD, JoinState.FAILED, JoinState.READY)
 
 COLUMNS: Final = "join_id, operation_key, queue_id, any_end, run, size, succeeded, failed, missing, state"
-"""The columns of `Join`."""
 
 
 class Join(NamedTuple):
@@ -70,12 +57,11 @@ class Join(NamedTuple):
 
     @property
     def is_chord(self) -> bool:
-        """Whether Celery has made this join."""
         return self.id.startswith(CHORD_PREFIX)
 
     @property
     def have_all_members_ended(self) -> bool:
-        """Whether all members have ended. Those that Celery's `add_to_chord` adds later are not in these counts."""
+        """The members that Celery's `add_to_chord` adds later are not in these counts."""
         return self.size is not None and self.succeeded + self.failed >= self.size
 
 

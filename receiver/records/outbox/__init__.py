@@ -1,11 +1,10 @@
 """The table `receiver_outbox`: the tasks that an application has committed, on their way to Orbit.
 
-The *relay*, a loop in every receiver, submits the rows to Orbit. The state of a row is a `states.RowState`. Most rows
-are written as waiting, become submitted, and are pruned. A blocked row waits for other tasks, which its *join* counts.
-A *refused* row is set aside until an operator or a replay decides about it, and a *discarded* row was given up.
+The state of a row is a `states.RowState`. Most rows are written as waiting, become submitted, and are pruned. A
+*refused* row is set aside until an operator or a replay decides about it, and a *discarded* row was given up.
 
-A row is named by its task's idempotency *key*. A task waits for others if it has the option `after`, or if it sends the
-callback of a Celery chord. Its join is a row in `receiver_joins`, and the tasks that it waits for are its *members*.
+A task is blocked if it has the option `after`, or if it sends the callback of a Celery chord. A row's *request* is the
+JSON that the relay submits. If the sender has named no queue, `chosen_queue_id` records where the task is sent.
 
 A *replay* delivers results again, as after a restore from a backup. The application's code then submits, or *derives*,
 their follow-up tasks again. Those may have run already, so their rows are written as refused, and are then compared
@@ -38,8 +37,8 @@ These are all transitions. The statements in capitals are in `transitions`, and 
 | submitted, discarded | (no row)    | DELETE             | pruning.delete           | retention, or `prune`         |
 | blocked              | (no row)    | DELETE             | pruning.delete           | pruning gives up its chord    |
 
-1. The application, a task, Celery's beat, or the quarantine (the dead-letter table) when it announces a failure.
-   In Django's tests, `django.under_test` also empties the whole table.
+1. The application, a task, Celery's beat, or the quarantine when it announces a failure. In Django's tests,
+   `django.under_test` also empties the whole table.
 2. Or refused, if a replay has derived the task; see `replayed`.
 3. Also when the task is cancelled, so that a worker drops it, and when an operator starts it (`flows.repairs.start`).
 4. The dashboard's buttons call the same functions as these commands of `receiver`.

@@ -1,26 +1,10 @@
-"""The SQL for the *blocked* rows of the outbox: tasks that are not sent to Orbit until other tasks have finished.
+"""The SQL for the blocked rows of the outbox: tasks that are not sent to Orbit until other tasks have finished.
 
-There are two kinds: a task with the option `after`, and the callback of a Celery chord. What such a row waits for is
-counted in its *join*, a row of `receiver_joins`. The awaited tasks are its *members*.
+A chord's row is an *announcement*, an internal task that sends the callback. In its payload, `headers` has the
+callback's name and Celery id, and `end` says what has ended: here, the chord.
 
-The column `request` has the JSON that will be sent to Orbit, and `request_bytes` the length of that. A new row with
-`after` has no join yet, so the keys of its members are appended to `request`. A periodic *check*
-(`receiver.flows.checks`) makes the join from them. It also counts the members that no stored result has counted, such
-as those that had finished before the join existed. Whichever transaction completes the join *releases* (unblocks) the
-row. That is normally the one that stores the last result. The dashboard, `receiver status` and pruning also read these
-rows.
-
-A chord's row is an *announcement*, an internal task that sends the callback. The column `handler`, which is a task's
-name in Orbit, then has one of the names in ANNOUNCEMENTS. In its payload, `headers` has the callback's name and Celery
-id, and `end` says what has ended: here, the chord.
-
-A row is identified by its idempotency key (`operation_key`) and its `queue_id`, a queue of Orbit and not of Celery,
-which is empty if the sender has named none. In the parameters, `$queue_id` is a value of that column, `$own` is the
-receiver's queue, and `$most` limits the rows that are read. A *revocation* is a row of `receiver_revocations` that
-cancels the task with some key.
-
-The `due_at` of a row with `after` is the time of its next check, at most CHECK_LONGEST_S ahead. A chord's row needs no
-checks, because its members release it. So its `due_at` is decades ahead, beyond CHORDS_AHEAD_S.
+In the parameters, `$queue_id` is a value of that column, and `$own` is the receiver's queue. `states` explains what
+`due_at` and `request` hold in a blocked row.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -65,7 +49,6 @@ LOCK_DUE: Final = sql(
     f" WHERE state = '{RowState.BLOCKED}' AND queue_id = $queue_id AND due_at <= UTC_TIMESTAMP(6)"
     f" AND {HAS_VALID_KEY} ORDER BY due_at LIMIT {MAX_ROWS_PER_ROUND} FOR UPDATE SKIP LOCKED"
 )
-"""Lock the rows whose check is due. HAS_VALID_KEY skips a damaged key, which is not valid UTF-8."""
 URGENT: Final = sql(
     "(SELECT operation_key, queue_id, 0 FROM receiver_joins FORCE INDEX (by_state)"
     f" WHERE state = '{JoinState.READY}' AND queue_id IN ($own, '')"
@@ -86,20 +69,18 @@ CANCELLED: Final = sql(
     " STRAIGHT_JOIN receiver_outbox AS o FORCE INDEX (PRIMARY) ON o.operation_key = r.target AND o.queue_id = $queue_id"
     " WHERE r.kind = 'key' AND r.target IN ($keys) AND r.queue_id IN ($own, '') AND r.revoked_at >= o.created_at"
 )
-"""Find those of these rows whose keys were revoked after they were written."""
 TRY_LOCK_KEYS: Final = sql(
     f"SELECT {AFTER_KEYS} FROM receiver_outbox FORCE INDEX (PRIMARY) {BLOCKED_ROW}"
     f" AND {HAS_AFTER_KEYS} FOR UPDATE SKIP LOCKED"
 )
 """Lock a row that has no join yet, and read its awaited keys. In these names, TRY_ means that a row is skipped if
-somebody else has locked it. BLOCKED_ROW and RELEASABLE_ROW are WHERE clauses for a single blocked row.
-RELEASABLE_ROW also requires that its join has been made, so that no awaited keys are left in `request`."""
+somebody else has locked it.
+"""
 LOCK_ROW: Final = sql(f"SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY) {BLOCKED_ROW} FOR UPDATE")
 _SELECT_RELEASABLE: Final = (
     f"SELECT CAST(request AS BINARY), reason, created_at FROM receiver_outbox FORCE INDEX (PRIMARY) {RELEASABLE_ROW}"
 )
 LOCK_TASK: Final = sql(f"{_SELECT_RELEASABLE} FOR UPDATE")
-"""Lock a row in order to release it, and read its request."""
 TRY_LOCK_TASK: Final = sql(f"{_SELECT_RELEASABLE} FOR UPDATE SKIP LOCKED")
 IS_BLOCKED: Final = sql(f"SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY) {RELEASABLE_ROW}")
 """After TRY_LOCK_TASK has found nothing, this tells whether the row was only locked, or needs no release any more."""
@@ -110,7 +91,6 @@ COUNT_AND_AGE: Final = sql(
     "SELECT COUNT(*), COALESCE(TIMESTAMPDIFF(SECOND, MIN(created_at), UTC_TIMESTAMP(6)), 0)"
     f" FROM (SELECT created_at FROM receiver_outbox {_WHERE_BLOCKED} LIMIT $most) AS found"
 )
-"""Count the blocked rows, and find the age of the oldest in seconds."""
 UNCHECKED: Final = sql(
     "SELECT COUNT(*) - COUNT(j.join_id), COALESCE(MAX(TIMESTAMPDIFF(SECOND,"
     " IF(j.join_id IS NULL, o.created_at, GREATEST(o.created_at, o.due_at)), UTC_TIMESTAMP(6))), 0)"
@@ -128,7 +108,6 @@ NAMES: Final = sql(
     + ", ".join(_PAYLOAD_FIELD.format(path) for path in ("headers.task", "headers.id", "end.chord"))
     + f" FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys) AND state = '{RowState.BLOCKED}'"
 )
-"""Read the columns of `BlockedNames` for some blocked rows."""
 BY_CALLBACK: Final = sql(
     f"SELECT operation_key FROM (SELECT operation_key, queue_id, due_at FROM receiver_outbox {_WHERE_BLOCKED}"
     f" ORDER BY due_at DESC LIMIT {MAX_CHORDS_SEARCHED}) AS newest"
@@ -144,16 +123,13 @@ TASKS_OF_KEYS: Final = sql(
     f"SELECT o.operation_key, o.task_id, {IS_CANCELLED} FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"
     " WHERE o.operation_key IN ($ids) AND ($queue_id = '' OR o.queue_id IN ($queue_id, '')) AND o.task_id IS NOT NULL"
 )
-"""Read the task id of each awaited key in `$ids`, and whether it was cancelled."""
 AFTER_KEYS_PAGE: Final = sql(
     f"SELECT due_at, operation_key, {AFTER_KEYS} FROM receiver_outbox {_WHERE_BLOCKED}"
     " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
     f" AND due_at < ADDDATE(UTC_TIMESTAMP(6), INTERVAL {CHORDS_AHEAD_S} SECOND) AND {HAS_AFTER_KEYS}"
     f" ORDER BY due_at, operation_key LIMIT {_AFTER_KEYS_PAGE_SIZE}"
 )
-"""For pruning: read the awaited keys of rows that have no join yet. The page follows the row with the `due_at` `$at`
-and the key `$after`.
-"""
+"""For pruning: read the awaited keys of rows that have no join yet."""
 READ_ANNOUNCEMENTS: Final = sql(
     "SELECT operation_key, "
     + ", ".join(_PAYLOAD_FIELD.format(path) for path in ("end.state", "end.code", "end.chord"))
@@ -164,7 +140,6 @@ REQUESTS: Final = sql(
     f"SELECT operation_key, state, {REQUEST_BYTES} FROM receiver_outbox"
     " FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys) AND queue_id IN ($queue_id, '')"
 )
-"""Read the state of some rows, and their requests to Orbit without the awaited keys."""
 _SELECT_KEYS: Final = (
     "SELECT CAST(operation_key AS BINARY) FROM receiver_outbox FORCE INDEX (by_state) WHERE queue_id IN ($queue_id, '')"
 )
@@ -181,8 +156,8 @@ these is already reported as a problem of its own.
 class AnnouncementRow(NamedTuple):
     """A row of READ_ANNOUNCEMENTS, in any state.
 
-    An *announcement* is an internal task that runs Celery's follow-up work. It either reports another task's `state`
-    and error `code`, or it runs the callback of a `chord`, and then has the fixed `state` "JOINED".
+    An announcement either reports another task's `state` and error `code`, or it runs the callback of a `chord`, and
+    then has the fixed `state` "JOINED".
     """
 
     key: str
@@ -205,7 +180,6 @@ class DueRow(NamedTuple):
 
     @property
     def join_id(self) -> str:
-        """The id of its join."""
         return after_join_id(self.key, self.queue_id)
 
 

@@ -1,8 +1,8 @@
 """Remember the keys of tasks whose payloads differed in a replay, until an operator dismisses them.
 
-A *replay*, as after a restore from a backup, passes old results of tasks to the application's code again. That code
-submits its follow-up tasks again, under the same idempotency keys, so Orbit does not run them a second time. If the
-replay gave such a task another payload, its result is therefore still for the first one, and an operator should know.
+A replay submits follow-up tasks again, under the same idempotency keys, so Orbit does not run them a second time. If
+the replay gave such a task another payload, its result is therefore still for the first one, and an operator should
+know.
 
 The keys of each queue are kept in one value of `receiver_state`. The calls run in the caller's transaction, so a key
 commits together with the new state of its row in the outbox.
@@ -30,7 +30,6 @@ _log: Final = get_logger("receiver.outbox.changed")  # applications configure th
 
 
 def warn(keys: Sequence[str]) -> None:
-    """Log these keys, if there are any."""
     if keys:
         _log.warning(
             "replayed tasks had other payloads",

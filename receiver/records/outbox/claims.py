@@ -1,7 +1,6 @@
 """The transactions of the relay, which submits the outbox's rows to Orbit: poll, claim, and record the outcomes.
 
-The *outbox* is the table of tasks that the application has sent, and Orbit is the task server. Every receiver process
-runs a relay, which repeats these steps:
+Every receiver process runs a relay, which repeats these steps:
 
 1. `poll` reads the first due rows, and locks nothing.
 2. `claim` takes a short lease on a batch. It moves the rows' `due_at` into the future and commits, so other relays
@@ -21,7 +20,6 @@ The SQL has these parameters:
     $own        the id of the relay's queue in Orbit
     $queue_id   a value of that column, which is NO_QUEUE ('') if the row names no queue
     $sent       the keys that the leader has sent without a claim and not yet marked, which must not be sent again
-    $bytes      the size up to which a row's `request`, the task as it is submitted, is read
     $lock       the name of the MySQL lock whose holder is the leader
 """
 # ruff: noqa: S608 - only constants are formatted
@@ -68,9 +66,8 @@ _IS_DUE: Final = (
 # Texts are read as bytes, because those of an edited row need not be valid UTF-8.
 _KEY_AND_DIGEST: Final = "operation_key, CAST(request_sha256 AS BINARY)"
 _REQUEST: Final = f"LEFT(CAST(request AS BINARY), {MAX_BATCH_BYTES})"
-# A *blocked* row waits for other tasks. If it has the option `after`, the relay checks it periodically, and its
-# `due_at` is the time of the next check, within a day. A chord's row needs no check, so its `due_at` is decades ahead.
-# `_SUMMARY_COLUMNS` completes this fragment with a comparison.
+# The `due_at` of a blocked row with `after` is the time of its next check, within a day. A chord's row needs no check,
+# so its `due_at` is decades ahead.
 _ANY_BLOCKED_WITH_DUE_AT: Final = (
     "SELECT 1 FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE state = '{RowState.BLOCKED}' AND queue_id IN ($own, '') AND due_at"
@@ -81,12 +78,10 @@ _TASK_COLUMNS: Final = (
     " IF(created_at < UTC_TIMESTAMP() - INTERVAL 1 DAY, created_at, NULL), chosen_queue_id IS NOT NULL,"
     " CAST(due_at AS BINARY), CAST(handler AS BINARY)"
 )
-"""The columns of `DueTask`."""
 _NO_TASK_COLUMNS: Final = ", ".join(["NULL"] * 9)
 
 
 def _union_due_rows(queue_number: int, queue_sql: str) -> str:
-    """Return the part of a poll that reads the first due rows with one value of `queue_id`."""
     return (
         f" UNION ALL (SELECT {queue_number}, NULL, NULL, NULL, NULL, NULL, {_TASK_COLUMNS}"
         " FROM receiver_outbox FORCE INDEX (by_state)"
@@ -108,7 +103,6 @@ _SUMMARY_COLUMNS: Final = (
 _POLL: Final = f"{_SUMMARY_COLUMNS}, {_NO_TASK_COLUMNS}" + _union_due_rows(0, "$own") + _union_due_rows(1, "''")
 
 POLL: Final = sql(f"SELECT NULL, NULL, NULL, {_POLL}")
-"""Read one summary row for `PollResult`, and the first due rows, each with the number of its queue."""
 POLL_AS_LEADER: Final = sql(f"SELECT NULL, @@GLOBAL.gtid_executed, NULL, {_POLL}")
 """POLL, which also reads the ids (GTIDs) of the server's committed transactions.
 
@@ -142,8 +136,7 @@ LOCK_BY_KEYS: Final = sql(
 class DueTask(NamedTuple):
     """A row that is to be submitted, with the columns of `_TASK_COLUMNS`.
 
-    `sha256` is the digest of the request, which tells this task from a later one with the same key. `trace` is the
-    sender's context for distributed tracing.
+    `sha256` is the digest of the request, which tells this task from a later one with the same key.
 
     `request` is empty if the query has left it out because of its `size`. `old_since` is the row's `created_at` if it
     is older than a day, which is Orbit's shortest `retention_days`, and otherwise None. Orbit may have run such a task
@@ -165,9 +158,7 @@ class DueTask(NamedTuple):
 class SendResult(NamedTuple):
     """The next state of a row, with the id of its task, or with the reason why it has none.
 
-    `other_payload` says that Orbit already had a task with this key, but with another payload. That happens if the
-    application's function for a result is called again, as after a restore, and submits other arguments. The key is
-    then recorded for an operator.
+    `other_payload` says that Orbit already had a task with this key, but with another payload; see `changed_payloads`.
     """
 
     state: RowState
@@ -193,8 +184,6 @@ class InPlaceClaim(NamedTuple):
 
 
 class _PollSummary(NamedTuple):
-    """The summary row of a poll, as MySQL returns it. `PollResult` explains the fields."""
-
     executed: str | None
     receivers_json: bytes | None
     leader: int | None
@@ -220,7 +209,6 @@ class PollResult(NamedTuple):
 
     @property
     def keys(self) -> set[str]:
-        """The keys of the rows."""
         return {row.key for rows in self.queues.values() for row in rows}
 
     @property
@@ -243,8 +231,7 @@ async def poll(
 ) -> PollResult:
     """Return the due rows that name the relay's `queue_id` or no queue, without locking anything.
 
-    `lock` is the name of the leader's lock. The rows with the keys in `sent` are skipped. Only the leader (`leads`)
-    gets the column `request`, because any other relay must claim a row before it sends it.
+    Only the leader (`leads`) gets the column `request`, because any other relay must claim a row before it sends it.
     """
     as_leader = POLL_WITH_RECEIVERS if with_receivers else POLL_AS_LEADER
     rows = await transaction.fetch(
@@ -255,7 +242,6 @@ async def poll(
 
 
 def _parse_poll(rows: Sequence[Sequence[Any]], queue_id: str) -> PollResult:
-    """Separate the summary row from the due rows, and group these by queue, in the order in which they are sent."""
     queue_by_number = (queue_id, NO_QUEUE)
     summary_width = len(_PollSummary._fields)
     summaries: list[_PollSummary] = []
@@ -342,7 +328,7 @@ async def record_outcomes(
 
     With `record_queue`, the rows record the relay's queue, as their claim would have.
 
-    A row can have changed while its task was being sent, so this locks and reads it again. `state` is what it has now:
+    A row can have changed while its task was being sent, so this locks and reads it again.
 
     - If it is submitted, it stays as it is. Its task id may by now be that of an operator's retry.
     - Otherwise, a success is always recorded, even if an operator has discarded the row, because Orbit has the task.

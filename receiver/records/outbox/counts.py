@@ -1,8 +1,7 @@
 """The SQL that counts the outbox's due tasks in one Celery queue, for Celery's question how long that queue is.
 
-The outbox is the table into which an application writes its tasks, and from which a worker submits them to Orbit, the
-task server. `receiver.celery.control.counting` adds these counts up. It only uses `WITHOUT_RESULT` if no worker answers
-that could ask Orbit for the submitted tasks.
+`receiver.celery.control.counting` only uses `WITHOUT_RESULT` if no worker answers that could ask Orbit for the
+submitted tasks.
 
 The queries are plain text with `%(name)s` parameters, so that any driver can run them. `name_hex` is the name of the
 Celery queue in hexadecimal digits, and `queue_id` is the id of Orbit's queue.
@@ -44,8 +43,4 @@ WITHOUT_RESULT: Final = (
     f" WHERE queue_id = %(queue_id)s AND state = '{RowState.SUBMITTED}'"
     f" ORDER BY due_at DESC LIMIT {_MAX_ROWS}) AS newest WHERE counts"
 )
-"""Count the tasks that were submitted, and for which no receiver in `names` has stored a result.
-
-`receiver_task_views` has a row for each task with a stored result. An outbox row that names no queue of Orbit has the
-one that it was sent to in `chosen_queue_id`.
-"""
+"""Count the tasks that were submitted, and for which no receiver in `names` has stored a result."""

@@ -1,8 +1,5 @@
 """Compute the order in which the relay sends the outbox's rows, and how late a waiting row is. No I/O.
 
-The outbox is the table of tasks that an application has committed, and the *relay* is the loop in each receiver that
-submits them to Orbit.
-
 Relays of all releases send the rows in the order of `due_at`. A new row is due at once, so priority is expressed by
 backdating it: its `due_at` lies before its `created_at` by a *head start*. That is the sum of two parts:
 
@@ -10,8 +7,7 @@ backdating it: its `due_at` lies before its `created_at` by a *head start*. That
   ends, and tasks that are due now go before a backlog of delayed ones, such as reminders.
 - A day for each step of priority, unless the task is delayed by an hour or more, and so has no reason to overtake.
 
-For example, with priority 0, an undelayed task has a head start of 60 minutes, and one that is delayed by 10 minutes
-has 50. The delay itself is enforced by Orbit, to which the relay submits the row.
+The delay itself is enforced by Orbit, to which the relay submits the row.
 
 In rows that releases up to 0.6.0 have written, the head start only has the days for the priority.
 """
@@ -52,8 +48,6 @@ def lateness(created_at: datetime, due_at: datetime, now: datetime, *, sent_at: 
     This is the row's age, less the *excused* time for which it was meant to let other rows go first. But a row is
     always at least as late as the time since `sent_at`, up to its age. So a relay that has stopped is noticed even if
     only delayed tasks wait.
-
-    A relay that takes a row *claims* it, by setting its `due_at` to `lease_s` seconds in the future.
     """
     age, head_start = now - created_at, created_at - due_at
     excused = timedelta(0)

@@ -1,11 +1,6 @@
 """The query for how far the task with a given key has come, from its row in the outbox to its stored result. No I/O.
 
-`task.result(key)` and Django's task results run it on the application's own connection. It joins the outbox with the
-task's *view* (its latest state, in `receiver_task_views`) and with the event that has set that state.
-
-The *key* is the task's idempotency key, in the column `operation_key`. The column `handler` has the name by which Orbit
-routes the task to a worker. An *event* is a result of the task as Orbit has delivered it, and is stored in
-`receiver_inbox`. Two smaller queries by key are here as well.
+`task.result(key)` and Django's task results run it on the application's own connection.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -29,19 +24,14 @@ IS_DISCARDED: Final = (
     "SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY)"
     f" WHERE operation_key = %(key)s AND state = '{RowState.DISCARDED}' LIMIT 1"
 )
-"""Returns a row if the task with this key was discarded. The result backend asks this about the callback of a chord."""
 REQUEST_OF_KEY: Final = "SELECT request FROM receiver_outbox WHERE operation_key = :key LIMIT 1"
-"""Reads a task's request to Orbit, for the Celery message in it.
-
-Its parameter is in SQLAlchemy's style, `:key`, because it runs through SQLAlchemy while a result is being stored.
+"""The parameter is in SQLAlchemy's style, `:key`, because the query runs through SQLAlchemy while a result is being
+stored.
 """
 
 
 def progress_query(*, with_request: bool = False) -> str:
-    """Return the query whose rows are `Progress`. It reads each table by its primary key.
-
-    For a row that names no queue, `chosen_queue_id` is the queue to which it was sent.
-    """
+    """Return the query whose rows are `Progress`. It reads each table by its primary key."""
     return (
         f"SELECT o.state, o.reason, o.task_id, v.result, i.event, {'o.request' if with_request else 'NULL'}"
         " FROM receiver_outbox AS o LEFT JOIN receiver_task_views AS v ON v.consumer_name = %(name)s"

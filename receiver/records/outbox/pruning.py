@@ -3,13 +3,6 @@
 When the application submits a key that exists, it locks that row, and it does so in any order. If pruning held one row
 and waited for another, MySQL could abort the application's transaction as a deadlock. So a locked row is left for the
 next pass.
-
-The outbox has a row for each task that the application has committed, under the task's idempotency key. A `queue_id` of
-'' (NO_QUEUE) means that the application has named no queue, so queries for a queue include those rows.
-
-A row is WAITING until a *relay*, a loop in the receiver, has sent its *request* (the task as JSON) to Orbit, the task
-queue. It is then SUBMITTED, and stays so when the task ends. A DISCARDED row was given up. A BLOCKED row waits for
-other tasks, as the callback of a Celery chord does. *Retention* is the workers' periodic job that deletes old tasks.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -49,8 +42,8 @@ LOCK: Final = replace(
 )
 """Lock the prunable rows that nobody else has locked. A DELETE must also lock a row's entry in the index `by_state`,
 and a query of the application can hold that lock without the row's. So the table is joined to itself through that
-index, which makes SKIP LOCKED test both locks. OceanBase, a server that is compatible with MySQL, gets the statement
-without that join."""
+index, which makes SKIP LOCKED test both locks.
+"""
 SIZES: Final = sql(
     "SELECT operation_key, request_bytes FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys)"
 )
@@ -73,9 +66,8 @@ WITHOUT_SUCCESS: Final = sql(
 Such a task can still run or be retried. `receiver.repair.prune.chords` searches their messages for the id of a chord's
 group. If none has it, no further member of that chord can finish, so the chord is abandoned.
 
-`$names` are the receiver's names, under which `receiver_task_views` has the state of each task. `$begun` is when the
-search began. A task that succeeds after that still counts as unsuccessful: its success writes the next task of its
-chain, whose row the search may already have passed.
+`$begun` is when the search began. A task that succeeds after that still counts as unsuccessful: its success writes the
+next task of its chain, whose row the search may already have passed.
 """
 
 

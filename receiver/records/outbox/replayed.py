@@ -1,13 +1,12 @@
 """The texts in the outbox's column `reason` that mark the tasks which a replay has submitted again. No I/O.
 
-A result function is the application's code for a task's result, and can submit further tasks. A *replay*, as after a
-restore from a backup, calls it again for a result that was already acknowledged. That function has run before, so
-Orbit, the task server, should already have the tasks that it submits. If Orbit lacks one, the first call may have sent
-the same work under another idempotency key, and sending it now would run it twice.
+A replay calls a result function again for a result that was already acknowledged. That function has run before, so
+Orbit should already have the tasks that it submits. If Orbit lacks one, the first call may have sent the same work
+under another idempotency key, and sending it now would run it twice.
 
-So the outbox row of such a task is written in the state `refused`. The relay, which submits the outbox's rows to Orbit,
-leaves that state alone in all releases. The replay then asks Orbit whether it has the task (`receiver.restore`). Its
-`reason` says how far that has come. Stored rows have these texts, so they may not change.
+So the outbox row of such a task is written in the state `refused`. The relay leaves that state alone in all releases.
+The replay then asks Orbit whether it has the task (`receiver.restore`). The row's `reason` says how far that has come.
+Stored rows have these texts, so they may not change.
 """
 
 from typing import Final

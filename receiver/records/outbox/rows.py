@@ -1,23 +1,8 @@
 """Read and change the outbox for operators: which tasks are not submitted and why, and retry, discard or resubmit them.
 
-The commands, the dashboard, the monitor and pruning use `Outbox`. Each row is a task that the application has written,
-and that the *relay* submits to Orbit. Its *key* is its idempotency key.
-
-- `state` is `blocked` (it waits for other tasks), `waiting` (a relay is to submit it), `submitted` (Orbit has it, as
-  `task_id`), `refused` (it is set aside, and `reason` says why) or `discarded` (it was given up).
-- `handler` is the name of the task's type.
-- `queue_id` is the queue that the sender has named, or NO_QUEUE (empty). In that case, a relay records the queue that
-  it has picked in `chosen_queue_id`.
-- `due_at` is a waiting row's place in the order of sending. For a submitted, refused or discarded row, it is the time
-  at which it got that state; see `receiver.records.outbox.states`.
-
-A *replay* calls the application's function for old results again, as after a restore from a backup. The tasks that it
-submits may have run before, so their rows are written as refused, and are *unchecked* until the replay has compared
-them with Orbit. One that Orbit does not know is then *held* for an operator to decide. One that Orbit has with other
-arguments is *changed*. It does not run again, so its key is reported until an operator dismisses that.
-
-A `Lane` is a connection to MySQL. `if_migrated` gives None instead of an error if a table is missing, as before
-`receiver migrate`, or if the account may not use it. `valid_time` replaces a date such as 0000-00-00 with the earliest.
+The rows that a replay writes are *unchecked* until it has compared them with Orbit. One that Orbit does not know is
+then *held* for an operator to decide. One that Orbit has with other arguments is *changed*. It does not run again, so
+its key is reported until an operator dismisses that.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -85,7 +70,6 @@ PAGE: Final = sql(
     " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
     f" AND due_at <= $before ORDER BY due_at, operation_key LIMIT {MAX_ROWS}"
 )
-"""A page of rows. `$at` and `$after` are the `due_at` and the key of the last row of the previous page."""
 NTH_LATEST_DUE_AT: Final = sql(
     f"SELECT due_at FROM receiver_outbox {_WHERE_STATE} ORDER BY due_at DESC LIMIT 1 OFFSET $count"
 )
@@ -100,7 +84,6 @@ ANY_FOR_OTHER_QUEUE: Final = sql(
     f"SELECT 1 FROM receiver_outbox WHERE state IN ('{RowState.WAITING}', '{RowState.BLOCKED}')"
     " AND COALESCE(chosen_queue_id, queue_id) NOT IN ('', $queue_id) LIMIT 1"
 )
-"""Whether a task that is not submitted yet is meant for another queue than `$queue_id`."""
 TASKS_WITH_RESULT: Final = sql(
     "SELECT task_id FROM receiver_task_views"
     " WHERE consumer_name IN ($names) AND queue_id = $queue_id AND task_id IN ($task_ids)"
@@ -139,7 +122,6 @@ class OutboxEntry(NamedTuple):
 
 
 def parse_entry(columns: Sequence[Any]) -> OutboxEntry:
-    """Return the entry with the values of `ENTRY_COLUMNS`."""
     key, state, handler, created_at, *rest = _decode_texts(columns)
     return OutboxEntry(key, state, handler, valid_time(created_at), *rest)
 
@@ -161,8 +143,6 @@ class OutboxSummary(NamedTuple):
     - `behind_s` is by how many seconds the most overdue waiting row is late; see `Outbox._max_lateness_s`.
     - `reason` says why one of the waiting rows was not submitted.
     - `unserved` are the queues of waiting rows for which no receiver has ever started on this database.
-    - `held` are the refused rows that a replay has left to an operator.
-    - `unchecked` counts the refused rows that a replay has yet to compare with Orbit.
     - `changed` are this queue's tasks that had other arguments in a replay.
     """
 
@@ -191,15 +171,12 @@ class Outbox:
         self._rows = RowReader(lane, {}, budget_s)
 
     async def is_readable(self) -> bool:
-        """Return whether the table exists and the account may read it."""
         return await if_migrated(self._rows.fetch(BY_KEYS, keys=[""])) is not None
 
     async def now(self) -> datetime:
-        """Return the time by the database's clock."""
         return await self._rows.now()
 
     async def other_queues(self) -> set[str]:
-        """Return the other queues that have a receiver in this database."""
         return {row[0] for row in await self._rows.fetch(RECEIVED_QUEUES)} - {self._queue_id}
 
     async def receiver_queues(self) -> list[str]:
@@ -237,12 +214,7 @@ class Outbox:
         )
 
     async def _max_lateness_s(self, queue_id: str, sample: Sequence[Sequence[Any]]) -> float:
-        """Return by how many seconds the most overdue of these waiting rows is late.
-
-        A row is late by its age, less its task's delay (up to an hour), because the relay sends undelayed tasks first.
-        A row that a relay is sending, which may take LEASE_S, is not late. But any row is at least as late as the
-        time since the last submission (`sent_at`), up to its age, so that a relay that has stopped is noticed.
-        """
+        """Return by how many seconds the most overdue of these waiting rows is late; see `order.lateness`."""
         sent_at = await self._nth_latest_submission(queue_id, skipped=0) or datetime.min  # noqa: DTZ901 - the columns have no zone
         now = await self.now()
         return max(
@@ -259,18 +231,15 @@ class Outbox:
         return keys
 
     async def changed_keys(self) -> list[str]:
-        """Return the keys of this queue's tasks that had other arguments in a replay, and are not dismissed."""
         reading = self._lane.read(partial(changed_payloads.read_keys, queue_id=self._queue_id), budget_s=self._budget_s)
         return await if_migrated(reading) or []
 
     async def describe_tasks(self, keys: Sequence[str]) -> TaskList:
-        """Return these keys with a description of the first few tasks."""
         rows = await if_migrated(self._fetch(TASK_NAMES, keys=list(keys[:MAX_NAMED]))) or ()
         names = {key: f"{key} ({handler} for {task})" if task else f"{key} ({handler})" for key, handler, task in rows}
         return TaskList(tuple(keys), tuple(names.get(key, key) for key in keys[:MAX_NAMED]))
 
     async def find_by_keys(self, *keys: str) -> list[OutboxEntry]:
-        """Return the rows with these keys."""
         return [parse_entry(row) for row in await self._rows.fetch_if_migrated(BY_KEYS, keys=list(keys))]
 
     async def without_other_queues(self, entries: Sequence[OutboxEntry]) -> list[OutboxEntry]:
@@ -395,7 +364,6 @@ class Outbox:
             yield with_result, without_result
 
     async def receiver_names(self) -> list[str]:
-        """Return the names under which receivers have stored this queue's results."""
         return [name for name, queue_id in await self._rows.fetch(SELECT_SCOPES) if queue_id == self._queue_id]
 
     async def _read_states_and_queues(self) -> list[list[str]]:

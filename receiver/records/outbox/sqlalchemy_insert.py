@@ -1,8 +1,5 @@
 """A task's INSERT into the outbox as a SQLAlchemy Core statement, for applications with a session or a connection.
 
-The outbox is the table into which an application writes a task in its own transaction. The task is submitted to Orbit
-after the commit. Its *key* is its idempotency key, which identifies its row, so that a repeated INSERT adds no task.
-
 The statement does the same as the SQL text in `receiver.records.outbox.inserts`. It is built so that SQLAlchemy
 compiles it once, and takes it from its cache for each further task.
 """
@@ -79,18 +76,12 @@ _NOW: Final = func.utc_timestamp(literal_column("6"))
 _BASE_INSERT: Final = TaskInsert(receiver_outbox).values(
     state=literal_column(f"'{RowState.WAITING}'"), reason=null(), created_at=_NOW
 )
-"""The part of the INSERT that all tasks share."""
 
 
 def build_core_insert(row: dict[str, Any], request_hex: Callable[[], str]) -> TaskInsert:
     """Return the INSERT for a row of `receiver.outbox.request.build_row`. This changes `row`.
 
-    The entries of `row` that are not columns are removed from it, and become parameters:
-
-    - `head_start_s`, by which `due_at` is backdated. Tasks are submitted in the order of `due_at`, so this gives the
-      task its priority.
-    - The parameters of the *upsert*, the ON DUPLICATE KEY UPDATE clause. It accepts an existing row with the same key
-      if that is the same task, and makes the statement fail if it is another one.
+    The entries of `row` that are not columns are removed from it, and become parameters.
 
     `request_hex` returns the task's JSON in hexadecimal, for the column `request`. SQLAlchemy only calls it when it
     executes the statement. So if it is never called, our caller knows that the application has built the statement and

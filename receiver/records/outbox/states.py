@@ -1,8 +1,7 @@
 """The states of a row of `receiver_outbox`, and how its other columns are encoded. No I/O.
 
-Each row is a task that the application has committed, and that the *relay* submits to Orbit. Rows of earlier releases
-have these formats, so they may only be extended. `due_at` orders the index `by_state`, and its meaning depends on the
-row:
+Rows of earlier releases have these formats, so they may only be extended. `due_at` orders the index `by_state`, and its
+meaning depends on the row:
 
 | row                           | `due_at`                                                               |
 |-------------------------------|------------------------------------------------------------------------|
@@ -15,13 +14,9 @@ row:
 
 (1) The module `order` computes by how much.
 
-A *chord* is Celery's group of tasks with a callback that runs after all of them. The option `after` lists the *keys*
-(idempotency keys) of tasks that must finish first. A row's own key is in the column `operation_key`.
-
-A relay *claims* rows so that no other relay sends them meanwhile. A *blocked* row waits for other tasks, and is
-*released* when those have finished. A receiver also *checks* a row with `after` from time to time, in case it has
-missed their ends. A *replay* calls the application's handler again after a restore, and sets the tasks that this
-submits aside as refused, until it has compared them with those in Orbit.
+A relay *claims* rows so that no other relay sends them meanwhile. A blocked row is *released* when the tasks that it
+waits for have finished. A receiver also *checks* a row with `after` from time to time, in case it has missed their
+ends.
 
 The column `request` can have two JSON documents. The first `request_bytes` bytes are the request to Orbit. In a new
 blocked row, the keys of the option `after` follow, until a receiver moves them into the tables of
@@ -58,8 +53,9 @@ CHECK_SHORTEST_S: Final = 1
 CHECK_LONGEST_S: Final = 600
 """The limits of the time between two checks of one blocked row."""
 NEVER_S: Final = 50 * 365 * 24 * 3600
-"""Fifty years, which stands for never. It is not longer, because OceanBase, a database that is compatible with MySQL,
-refuses an interval whose seconds need more than 32 bits."""
+"""Fifty years, which stands for never. It is not longer, because OceanBase refuses an interval whose seconds need more
+than 32 bits.
+"""
 CHORDS_AHEAD_S: Final = NEVER_S // 2
 """A blocked row that is due later than this belongs to a chord. So a query can tell the two kinds apart by `due_at`."""
 

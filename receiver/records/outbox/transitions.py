@@ -1,25 +1,9 @@
-"""Every SQL statement that changes `receiver_outbox`, the table of the tasks that the application has committed.
+"""Every SQL statement that changes `receiver_outbox`.
 
 The two exceptions are the INSERT of senders (`inserts`) and the clean-up of tests (`receiver.records.testing`). The
 package's docstring has the table of state transitions, and names who makes each. `states` explains the columns.
 
-A row's *key* (`operation_key`) is its task's idempotency key, `handler` is the name by which Orbit routes the task to a
-worker, and `request` is the JSON for Orbit, the task queue. Each `$name` in a statement is a parameter.
-
-A row normally begins as *waiting*. The *relay*, a loop in each receiver, sends such rows to Orbit from their `due_at`
-on, and marks them as *submitted*. A *refused* row is set aside with a `reason`, until an operator retries or *discards*
-it.
-
-A *blocked* row waits for other tasks: it is the callback of a Celery chord, or was submitted with the option `after`.
-Its *join*, a row of `receiver_joins`, counts these tasks as they end. The transaction that stores their last result
-normally *releases* it to the relay. A row with `after` is also *checked* periodically: the check creates its join, and
-counts the results that were missed.
-
-A *replay* delivers results again, as after a restore from a backup, and so writes their follow-up tasks again. These
-may have run already, so they are refused until the replay has looked for them in Orbit. Until then, their `reason` ends
-with "it is not compared with Orbit yet", which callers pass as `$unchecked`.
-
-A `queue_id` of '' means that the application has named no queue. `chosen_queue_id` then records where the task is sent.
+`$unchecked` is `replayed.UNCHECKED`, with which a row's `reason` ends until a replay has compared it with Orbit.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -48,8 +32,7 @@ Such a row must not be released: a join that names it is that of an earlier, dis
 _RECORD_QUEUE: Final = "chosen_queue_id = COALESCE(chosen_queue_id, $chosen)"
 """A row that names no queue records the one that it is sent to. With a `$chosen` of NULL, nothing changes."""
 _PLACE_IN_LINE: Final = "SUBDATE(UTC_TIMESTAMP(6), INTERVAL $head_start_s SECOND)"
-"""The `due_at` of a new waiting row. The relay sends rows in the order of that column, so an urgent task gets a head
-start by a time further in the past; see `order`."""
+"""The `due_at` of a new waiting row; see `order`."""
 
 # The relay records Orbit's answer. These two test no state: `claims.record_outcomes` locks and reads the rows first.
 # A replay (`restore.derived_tasks`) and an application's tests (`testing.tasks`) use MARK_SUBMITTED without that lock.
@@ -57,7 +40,6 @@ MARK_SUBMITTED: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE}, state = '{RowState.SUBMITTED}',"
     f" task_id = ELT(FIELD(operation_key, $keys), $task_ids), reason = NULL, due_at = UTC_TIMESTAMP(6) {WHERE_KEYS}"
 )
-"""`$keys` and `$task_ids` are parallel lists, and ELT with FIELD gives each row the id that belongs to its key."""
 MARK_FAILED: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE}, state = $state, reason = $reason,"
     f" due_at = UTC_TIMESTAMP(6) {WHERE_KEYS}"
@@ -166,15 +148,10 @@ CLAIM: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE},"
     f" due_at = UTC_TIMESTAMP(6) + INTERVAL {LEASE_S} SECOND {WHERE_KEYS}"
 )
-"""Lease rows to one relay, by making them due again only after LEASE_S."""
 CLAIM_IN_PLACE: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE}, reason = $reason {WHERE_KEYS}"
 )
-"""The relay's fallback while an application's transaction has a gap lock on the index `by_state`.
-
-CLAIM would wait for that lock, because `due_at` is in the index. This only writes other columns, and `$reason` tells an
-operator about the lock. It is no lease, so other relays may send the rows too, and Orbit recognises the repeated keys.
-"""
+"""The relay's fallback while the application has a gap lock on the index `by_state`; see `claims.InPlaceClaim`."""
 CHOOSE_QUEUE: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET chosen_queue_id = $own {WHERE_KEYS} AND queue_id = ''"
 )
@@ -208,4 +185,3 @@ CHECK_NOW: Final = sql(
     "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = LEAST(due_at, UTC_TIMESTAMP(6))"
     f" WHERE operation_key IN ($keys) AND queue_id IN ($queue_id, '') AND state = '{RowState.BLOCKED}'"
 )
-"""Make the next check of these blocked rows due at once."""

@@ -1,16 +1,10 @@
 """Read rows of the outbox together with details from their requests, for the task lists of the dashboard and commands.
 
-An application commits its tasks into the outbox table, and Orbit does not know a task until the *relay* has submitted
-it from there. So the lists take such tasks from here, with their labels, start times and Celery calls.
-`receiver.records.outbox.rows` reads the same rows without their requests.
+Orbit does not know a task until the relay has submitted it. So the lists take such tasks from here, with their labels,
+start times and Celery calls.
 
-A row's *request* is the JSON that the relay submits, its *key* (`operation_key`) is the task's idempotency key, and
-`handler` is the task's name. A row is `waiting` for the relay, `blocked` until other tasks have finished, `submitted`,
-`refused` (set aside until somebody decides about it), or `discarded`.
-
-In the SQL, `$name` is a parameter. The rows of the receiver's queue (`$queue_id`) have one of two values in the column
-`queue_id`: that id, or an empty text if the row names no queue. A query by state reads only one of them, `$of_queue`.
-`$most` limits the number of rows. The column `due_at` is a row's place in the relay's order.
+The rows of the receiver's queue (`$queue_id`) have one of two values in the column `queue_id`: that id, or an empty
+text if the row names no queue. A query by state reads only one of them, `$of_queue`.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -49,7 +43,6 @@ _SHORTENED_REQUEST: Final = (
     " AS BINARY)"
 )
 _IS_FOR_QUEUE: Final = "queue_id IN ($queue_id, '') AND COALESCE(chosen_queue_id, $queue_id) = $queue_id"
-"""The row names our queue or none. If it names none, no relay has chosen another queue for it."""
 _BY_STATE: Final = (
     "SELECT operation_key, queue_id, due_at FROM receiver_outbox FORCE INDEX (by_state)"
     " WHERE state = $state AND queue_id = $of_queue"
@@ -63,14 +56,11 @@ PAGE: Final = sql(
     f" ORDER BY due_at DESC, operation_key DESC LIMIT $most) AS newest {_JOIN_FULL_ROWS}"
     " ORDER BY due_at DESC, operation_key DESC"
 )
-"""One page, in descending order. `$at` and `$key` are those of the previous page's last row, and `$at` is NULL at
-first."""
 NEXT_TO_SEND: Final = sql(
     f"SELECT {_SHORTENED_REQUEST}, {ENTRY_COLUMNS} FROM ({_BY_STATE}"
     f" ORDER BY due_at LIMIT {MAX_ROWS_SEARCHED}) AS oldest {_JOIN_FULL_ROWS}"
     f" WHERE handler NOT IN {tuple(sorted(ANNOUNCEMENTS))} LIMIT $most"
 )
-"""The first rows in the relay's order, without ANNOUNCEMENTS, the internal tasks that report an outcome to Celery."""
 BY_KEYS: Final = sql(
     f"SELECT {_SHORTENED_REQUEST}, {ENTRY_COLUMNS} FROM receiver_outbox FORCE INDEX (PRIMARY)"
     f" WHERE operation_key IN ($keys) AND {_IS_FOR_QUEUE}"
@@ -119,7 +109,7 @@ class UnsentTask(NamedTuple):
 
 
 class UnsentTasks:
-    """Reads the rows of one queue, with a MySQL connection (a `Lane`) or a pool of them. Safe to cancel.
+    """Reads the rows of one queue. Safe to cancel.
 
     The methods raise NotCommitted if a query fails. They find no rows if the table is missing or may not be read.
     """
@@ -127,7 +117,6 @@ class UnsentTasks:
     def __init__(self, lanes: Lane | LanePool, queue_id: str, budget_s: float) -> None:
         self._rows = RowReader(lanes, {"queue_id": queue_id}, budget_s)
         self.queue_ids = (queue_id, NO_QUEUE)
-        """The values that the column `queue_id` has in this queue's rows."""
 
     async def page(
         self, state: RowState, of_queue: str, after: tuple[datetime, str] | None, most: int
@@ -141,7 +130,6 @@ class UnsentTasks:
         return await self._read(NEXT_TO_SEND, state=RowState.WAITING.value, of_queue=of_queue, most=most)
 
     async def find_by_keys(self, keys: Sequence[str]) -> list[UnsentTask]:
-        """Return the rows with these keys, in any state."""
         return await self._read(BY_KEYS, keys=list(keys))
 
     async def with_celery_id(self, celery_id: str) -> UnsentTask | None:

@@ -1,15 +1,13 @@
 """The SQL for a hint row in `receiver_results`, which says that a caller of `AsyncResult.get()` waits for a task.
 
-A worker normally lets Orbit, the task server, deliver a result later, in a batch, if nobody needs it at once. So when
-`get` finds no value yet, `receiver.celery.results.waiting` writes this row. A worker that finds the row does not let
-the result be delayed. This module does no I/O, and does not import Celery.
+A worker normally lets Orbit deliver a result later, in a batch, if nobody needs it at once. So when `get` finds no
+value yet, `receiver.celery.results.waiting` writes this row. A worker that finds the row does not let the result be
+delayed. This module does no I/O, and does not import Celery.
 
-The table belongs to our Celery result backend. Its primary key is `result_id`, the task's id in Celery, and `part`,
-which tells apart the task's state, the pieces of a large value, and this hint. A hint's `state` and `content` are
-empty.
+A hint's `state` and `content` are empty.
 
-A hint needs no cleanup of its own. Pruning, the periodic deletion of old rows, examines each row from its `due_at` on.
-It takes a hint for a piece that nothing refers to, and deletes it. So even workers of release 0.7.0 delete hints.
+A hint needs no cleanup of its own. Pruning takes it for a piece that nothing refers to, and deletes it. So even workers
+of release 0.7.0 delete hints.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -23,7 +21,6 @@ if TYPE_CHECKING:
     from receiver.records.outbox.inserts import CompanionWrite
 
 AWAITED: Final = "awaited"
-"""The value of the column `part` that marks such a row."""
 
 # A hint's `expires_at` and `due_at`. Once `get` has waited for a minute, the delay of a batch no longer matters to it.
 _EXPIRY: Final = "ADDDATE(UTC_TIMESTAMP(6), INTERVAL 60 SECOND)"
@@ -33,13 +30,10 @@ _EXPIRY: Final = "ADDDATE(UTC_TIMESTAMP(6), INTERVAL 60 SECOND)"
 AWAITED_AMONG: Final = (
     f"FROM receiver_results FORCE INDEX (PRIMARY) WHERE result_id IN ($ids) AND part = '{AWAITED}' AND state = ''"
 )
-"""The FROM and WHERE clauses that find the hints for the ids in `$ids`."""
 
 
 def write_awaited(result_ids: Collection[str]) -> CompanionWrite:
-    """Return the INSERT of hints for these ids, as a `CompanionWrite`: a pair of SQL text and parameters.
-
-    Such a write usually accompanies the INSERT of a task into the outbox, but the caller runs this one alone.
+    """Return the INSERT of hints for these ids, which the caller runs alone.
 
     A hint that already exists stays as it is. The rows are inserted in sorted order, so that two callers of `get`
     cannot deadlock.

@@ -1,22 +1,17 @@
 """The row formats of our Celery result backend (the table `receiver_results`), and the statements for them.
 
-This module only builds SQL and parameters. It does no I/O, and does not import Celery. A `CompanionWrite` is such a
-pair of SQL and parameters, which the caller executes. It is named for accompanying the INSERT of a task into the
-outbox, but those of this module can also commit without a task.
+This module does no I/O, and does not import Celery. Its `CompanionWrite`s can also commit without a task.
 
 The key of a row is Celery's id and a `part`, which says what the row has:
 
 - The state of a task, or a saved group.
 - A *piece* of a content that is too large for one row or for a task's result. The state then only has a reference to
   its pieces. The pieces of a task's outcome are written before it, and nothing refers to them until it commits.
-- A chord's own *copy* of the outcome of a member, one of the tasks that the chord's callback waits for. The chord needs
-  a copy because another task can use the member's id before the chord ends.
+- A chord's own *copy* of the outcome of a member. The chord needs a copy because another task can use the member's id
+  before the chord ends.
 
 An *outcome* is the state with which one run of a task ends, such as SUCCESS or RETRY. It is written in the transaction
 that stores the run's result.
-
-A row is invisible to readers from `expires_at` on. From `due_at` on, pruning examines it, and either deletes it or
-moves `due_at` because the row is still needed.
 
 All texts are ASCII, so that no character set of an application's connection changes them. Stored rows have these
 formats, so they may only be extended.
@@ -175,7 +170,6 @@ def write_state(result_id: str, state: str, content: str, expires_s: int, age_s:
 
 
 def write_group(result_id: str, content: str, expires_s: int) -> list[CompanionWrite]:
-    """Return the statements that save a group."""
     content, pieces = _split_if_large(result_id, content)
     values = {"id": result_id, "part": GROUP_PART, "state": "", "content": content, "expires_s": expires_s}
     return [*pieces, (_OVERWRITE, values)]

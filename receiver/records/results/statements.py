@@ -1,12 +1,6 @@
 """The SQL with which the receiver writes task outcomes to `receiver_results`, reads them for reports, and prunes them.
 
-That is the table of our Celery result backend; `rows` explains its formats. A row's primary key is Celery's id
-(`result_id`) and a `part`, which says what the row holds. That is a task's state (the empty part), a saved group, a
-chord's own copy of a member's outcome, or a *piece* of a value that is too large for one row. A row whose value is in
-pieces only holds a reference to them.
-
-`expires_at` is when Celery's result expires. `due_at` is when pruning (`receiver.repair.prune.expiry`) next checks the
-row, and either deletes it or moves its `due_at`. A row is *due* from that time on.
+`rows` explains the formats.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -26,10 +20,7 @@ WRITE_OUTCOMES: Final = {
     False: RepeatedRow(pyformat_sql(WRITE_OUTCOME)),
     True: RepeatedRow(pyformat_sql(WRITE_SECONDHAND_OUTCOME)),
 }
-"""The statement that writes many states, by whether they are *secondhand*.
-
-A secondhand state, such as one that reports a cancellation afterwards, must not replace a stored success.
-"""
+"""The statement that writes many states, by whether they are secondhand; see WRITE_SECONDHAND_OUTCOME."""
 FAILED_STEPS: Final = sql(
     "SELECT r.result_id, r.state, "
     + ", ".join(f"IF(JSON_VALID(i.event), i.event->>'$.{path}', NULL)" for path in ("labels.id", "key", "error_code"))
@@ -42,10 +33,9 @@ FAILED_STEPS: Final = sql(
 """Find which task has made each of the chord members in `$ids` fail.
 
 A member that is a chain has the id of its last step, but an earlier step may be the one that failed. So this follows
-the member's state to the Orbit task whose outcome has written it, then to that task's view (the row with its latest
-state), and from there to its last event in the inbox. The columns are the member's id and state, and that task's Celery
-id, idempotency key and error code. `$names` and `$queues` list all receiver names and queues, so that the joins can use
-the primary keys.
+the member's state to the Orbit task whose outcome has written it, then to that task's view, and from there to its last
+event in the inbox. The columns are the member's id and state, and that task's Celery id, idempotency key and error
+code. `$names` and `$queues` list all receiver names and queues, so that the joins can use the primary keys.
 """
 
 _TABLE_BY_KEY: Final = "receiver_results FORCE INDEX (PRIMARY)"
@@ -57,12 +47,10 @@ DUE_PAGE: Final = sql(
     " WHERE due_at >= $at AND (due_at > $at OR result_id > $id OR result_id = $id AND part > $part) AND due_at <= $now"
     " ORDER BY due_at, result_id, part LIMIT $most"
 )
-"""The next page of due rows after the cursor `$at`, `$id`, `$part`."""
 LOCK_DUE: Final = sql(
     f"SELECT result_id, expires_at <= UTC_TIMESTAMP(6), {_REFERENCE} FROM {_TABLE_BY_KEY}"
     " WHERE result_id IN ($ids) AND part = $part AND due_at <= UTC_TIMESTAMP(6) FOR UPDATE SKIP LOCKED"
 )
-"""Lock the rows with these ids and this part that are still due. Read whether each has expired, and its reference."""
 _IS_PROGRESS: Final = f"part = '{TASK_PART}' AND state NOT IN ('SUCCESS', 'FAILURE', 'REVOKED')"
 REFERENCES: Final = sql(
     f"SELECT result_id, {_REFERENCE}, {_IS_PROGRESS} FROM {_TABLE_BY_KEY} WHERE result_id IN ($ids)"
@@ -73,9 +61,7 @@ REFERENCES: Final = sql(
 The last column says whether the row is a progress report: a state that is not final, and will soon be replaced.
 """
 LOCK_PIECE: Final = sql(f"SELECT 1 FROM {_TABLE_BY_KEY} {_WHERE_ROW} FOR UPDATE SKIP LOCKED")
-"""Lock a piece before it is deleted. This returns no row if another transaction has locked it."""
 POSTPONE_UNTIL_EXPIRY: Final = sql(f"UPDATE {_TABLE_BY_KEY} SET due_at = expires_at {_WHERE_ROW}")
-"""For a due row that has not expired: check it again when it expires."""
 POSTPONE: Final = sql(
     f"UPDATE {_TABLE_BY_KEY} SET due_at = ADDDATE(UTC_TIMESTAMP(6), INTERVAL $seconds SECOND) {_WHERE_ROW}"
 )

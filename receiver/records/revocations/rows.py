@@ -1,7 +1,4 @@
-"""The types for a row of `receiver_revocations`, and the INSERT with which a sender revokes a task. No I/O.
-
-A worker looks a task up in that table before it runs it, and drops it if it is revoked.
-"""
+"""The types for a row of `receiver_revocations`, and the INSERT with which a sender revokes a task. No I/O."""
 
 from __future__ import annotations
 
@@ -56,7 +53,6 @@ def make_target(kind: TargetKind, text: str) -> Target:
 
 
 def insert_parameters(target: Target, queue_id: str, terminate_signal: str | None = None) -> dict[str, str | None]:
-    """Return the parameters of `INSERT`."""
     return {
         "kind": target.kind,
         # As hexadecimal digits, no character set of the application's connection can change it.

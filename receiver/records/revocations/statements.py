@@ -1,18 +1,10 @@
 """The SQL with which the receiver reads, renews and prunes the table `receiver_revocations`.
 
-A *revocation* is a row which says that the application has cancelled a task. Its *target* names the task, by its
-idempotency key, its Celery id, or a stamp (a header with which Celery marks tasks). A worker calls `find_revocations`
-or `find_revocations_and_awaited` before it runs a task. The sender's INSERT is in `rows`.
-
-A `queue_id` of '' (NO_QUEUE) means that the sender has named no queue. A `RowReader` runs a SELECT and fills in the
-worker's `$queue_id`. `valid_time` turns an invalid date, such as 0000-00-00, into the earliest time.
-
 A key or an id can be used again, so whether a revocation applies depends on when the task was written; see
-`Revocation.covers`. `find_written_at` returns that time.
+`Revocation.covers`.
 
-A task that was submitted with `after` is *blocked*: it stays in the outbox until other tasks have ended, which a row of
-`receiver_joins`, its *join*, tracks. Then it is *released* for sending, which sets its outbox row's `created_at` to the
-current time. A revocation from while it was blocked must still apply to it, although it now looks older than the task.
+The release of a blocked task sets its outbox row's `created_at` to the current time. A revocation from while it was
+blocked must still apply to it, although it now looks older than the task.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -48,7 +40,6 @@ TRY_LOCK_OF_TASK: Final = sql(
 RENEW: Final = sql(
     f"UPDATE {_REVOCATIONS} SET revoked_at = UTC_TIMESTAMP(6) {_WHERE_TASK_KEY} AND queue_id = $queue_id"
 )
-# Pruning finds, locks and deletes the old revocations with these three.
 OLDEST: Final = sql(
     "SELECT revoked_at FROM receiver_revocations WHERE queue_id IN ($queues) ORDER BY revoked_at LIMIT 1"
 )
@@ -86,8 +77,7 @@ async def find_revocations_and_awaited(
 ) -> tuple[list[tuple[Target, Revocation]] | None, list[str]]:
     """Like `find_revocations`, but also return those of `result_ids` for which a caller of `get()` waits.
 
-    That is Celery's `AsyncResult.get()`. A worker lets Orbit deliver a result later, in a batch, unless such a caller
-    waits for it. The two questions share a query only to save a round trip; see `receiver.records.results.awaited`.
+    The two questions share a query only to save a round trip; see `receiver.records.results.awaited`.
     """
     if targets and result_ids:
         try:
