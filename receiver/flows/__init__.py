@@ -2,8 +2,8 @@
 
 What follows is the *outcome* of a Celery task (its states and next steps), and the release of tasks that wait for it.
 
-A task that waits for others is a `blocked` row of the outbox. Its *join* is a row that counts those other tasks, its
-*members*, and releases the task when they have finished. The option `after` and Celery's chords both make a join.
+A task that waits for others is a `blocked` row of the outbox, and to *release* it is to unblock that row. The option
+`after` and Celery's chords both make a join; `receiver.records.joins` has its states.
 
 outcome      no I/O: the format in which an outcome travels in a task's result
 commit_hook  writes outcomes and counts members, just before the results commit

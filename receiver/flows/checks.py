@@ -1,31 +1,19 @@
 """Poll the tasks that were submitted with `after=[keys]`, and release those that need not wait any longer.
 
-Such a task is a `blocked` row of the outbox, the table from which tasks are sent to Orbit. To *release* it means to
-unblock that row. The keys are the idempotency keys of the tasks that it waits for, its *members*, and its *join* is a
-row that counts them.
-
 A member is normally counted by the transaction that stores its result. That misses it if the join is created later or
 at the same moment, if the receiver is of release 0.6.0, or if the member is never sent and so has no result. So the
 receiver regularly calls `JoinChecker.check_due`. It creates the join of a new row, and looks the members up in the
-outbox and in the *views* (the table `receiver_task_views`, with each task's last stored state). It reads them without
-locks, so it can miss a result that is just being stored. The next check finds that one: a row is checked again and
-again, with a backoff, for as long as it is blocked.
+outbox and in the views. It reads them without locks, so it can miss a result that is just being stored. The next check
+finds that one: a row is checked again and again, with a backoff, for as long as it is blocked.
 
-A row is *new* until its keys have been moved into its join. `DueRow.new_bytes` is the size of the keys that are still
-in the row, so it is above 0 only for a new row.
+A row is *new* until its keys have been moved into its join.
 
 Two kinds of row are *urgent*, and are checked in every round: one that was cancelled, and one that could not be
 released because the application had locked it.
 
 A member's state is PENDING until its task ends, and then that of its result, such as SUCCEEDED or FAILED. Three more
 states come from the outbox: MISSING (there is no task to wait for), REFUSED (it is not sent until an operator decides)
-and DISCARDED (it was given up). The join's own state is one of:
-
-UNKNOWN          only just created, and without members yet
-WAITING, HELD    its row is blocked; HELD means that a member has failed or is missing
-READY            its row should be released, but was locked
-RELEASED         its row is not blocked any more
-CLOSED           it is over, as after a cancellation
+and DISCARDED (it was given up).
 """
 
 from __future__ import annotations
@@ -67,12 +55,8 @@ class JoinChecker:
 
     `names` returns the receiver's consumer names, whose views are read.
 
-    `compare` matters after a restore from a backup. A *replay* then processes old results again, and so writes the rows
-    of their follow-up tasks again, although these tasks may have run before. Such a row must not simply be sent:
-
-    1. When its members have ended, its release moves it to `refused`, a state in which nothing sends it.
-    2. `compare` (`restore.derived_tasks.compare_derived_tasks`) looks its key up in Orbit. If Orbit has the task, the
-       row is marked as submitted, without being sent. Otherwise, it stays refused until an operator decides.
+    `compare` looks up in Orbit the released rows that a replay has written, because their tasks may have run before;
+    see `receiver.records.outbox.replayed`.
 
     `compare` finds these rows itself, so it is called whenever a check may have released a row whose members had ended.
     """
@@ -128,20 +112,12 @@ class JoinChecker:
             raise failure
 
     async def _check_batch(self, rows: Sequence[blocked.DueRow], tx: Transaction) -> bool:
-        """Check one batch of `_split_into_batches`. Return whether a row was released because its members have ended.
-
-        1. If the rows are new, create their joins. A batch has either only new rows, or none.
-        2. Read, without locks, what is known of the members, which rows were cancelled, and the joins themselves.
-        3. Lock only the joins that have something to do: a cancellation, news of a member, or the state READY.
-        4. Release the cancelled rows. For the others, `joins.count_members` records the news, and releases the row if
-           it has nothing left to wait for.
-        """
+        """Return whether a row was released because its members have ended."""
         queue_id, by_id = rows[0].queue_id, {row.join_id: row for row in rows}
         if rows[0].new_bytes:
             for join in await changes.lock_or_create(tx, by_id, queue_id):
                 await _initialize_join(tx, join, by_id[join.id])
-        # `together` sends the queries in one round trip. `queue_id` is that of the rows, which can be NO_QUEUE, while
-        # `own` is always this receiver's queue.
+        # `queue_id` is that of the rows, which can be NO_QUEUE, while `own` is always this receiver's queue.
         members, revoked, stored_joins = await tx.together(
             (lookups.OPEN_MEMBERS, {"ids": list(by_id), "names": list(self._names())}),
             (blocked.CANCELLED, {"keys": [row.key for row in rows], "queue_id": queue_id, "own": self._queue_id}),
@@ -149,7 +125,6 @@ class JoinChecker:
         )
         updates = _find_member_updates(members.rows)
         cancelled = {after_join_id(key, queue_id) for (key,) in revoked.rows}
-        # READY means that the members are complete, but the row was locked when it should have been released.
         ready = [join.id for join in map(Join._make, stored_joins.rows) if join.state == JoinState.READY]
         locked = await changes.lock(tx, cancelled.union(updates, ready))
         for join in locked:
@@ -159,19 +134,14 @@ class JoinChecker:
             if is_cancelled and await joins.release(tx, join, may_be_replay=False):
                 await changes.close(tx, join)
         uncancelled = [join for join in locked if join.id not in cancelled]
-        # With `may_be_replay`, a row that a replay has written becomes `refused`, and is left to `compare`.
         released = await joins.count_members(tx, uncancelled, updates, may_be_replay=True)
         if released or cancelled:
-            # Wake the relay, which sends the outbox's rows, as soon as this transaction has ended.
             tx.when_over(lambda _: note_write())
         return bool(released)
 
 
 async def _claim_due_rows(queue_id: str, tx: Transaction) -> list[blocked.DueRow]:
-    """Return some rows whose check is due, and postpone their next check, so that no other process takes them.
-
-    A new row is due again in a second. For any other, the delay is its age, within limits.
-    """
+    """Return some rows whose check is due, and postpone their next check, so that no other process takes them."""
     rows = [blocked.DueRow._make(row) for row in await tx.fetch(blocked.LOCK_DUE, {"queue_id": queue_id})]
     if rows:
         await tx.execute(transitions.POSTPONE_CHECK, {"queue_id": queue_id, "keys": [row.key for row in rows]})
@@ -256,8 +226,7 @@ def _find_member_updates(rows: Iterable[Sequence[Any]]) -> dict[str, dict[str, j
 def _member_state(in_outbox: str | None, reason: str | None, in_view: str | None) -> str:
     """Return a member's state by one row of the outbox, and by the view of that row's task.
 
-    `in_outbox` and `reason` are the row's columns `state` and `reason`, and `in_view` is the state in the view. Each is
-    None if there is none. If the receiver could not store the member's result, `reason` says what was done about it:
+    If the receiver could not store the member's result, `reason` says what was done about it:
 
     - RESUBMITTED: an operator has submitted its work as a new task. That task carries the member's key in a label, so
       its result will count for the member, which is pending again.
@@ -265,7 +234,6 @@ def _member_state(in_outbox: str | None, reason: str | None, in_view: str | None
       traced back to the member, which is therefore MISSING.
     - RESULT_DISCARDED: the result was given up.
 
-    Without a view or such a reason, the member is pending, unless its row is refused or discarded (`is_set_aside`).
     A row that is only refused until a replay has compared it with Orbit counts as pending.
     """
     if in_outbox is None or reason == successors.UNFOLLOWED:

@@ -1,22 +1,8 @@
 """The last step of the transaction that stores a batch of results: write their outcomes, and release waiting tasks.
 
-Two kinds of tasks wait for others: the callback of a Celery chord, and a task that the application has submitted with
-`after=[keys]`. Each has a *join*, a row that counts the tasks for which it waits, its *members*; see `joins`.
+The step runs after the application's functions for these results have returned, so it holds its locks only briefly.
 
-An *outcome* is what a Celery task's result carries to be written with it; see `outcome`. It has these lists:
-
-- `states`: rows for Celery's result backend.
-- `steps`: the tasks to send next, which become rows of the outbox.
-- `chords`: the chords that the task has begun. Each gets a join, and a blocked row that will send its callback.
-- `members`: reports that a member of a chord has succeeded or failed.
-- `closed`: the chords whose callbacks the task has sent, so that their joins are finished.
-
-The store, which inserts results into the inbox, calls `FlowCommitHook` for each batch. That registers one
-`_PendingWrites.write` before the COMMIT. It runs after the application's functions for these results have returned, so
-it holds its locks only briefly.
-
-A waiting task is a blocked row of the outbox, and to *release* it is to unblock that row. `replayed` says that the
-results were handled once before, and are being stored again after a restore from a backup.
+`replayed` says that the results were handled once before, and are being stored again after a restore from a backup.
 """
 
 from __future__ import annotations
@@ -53,7 +39,7 @@ _pending_writes: Final[WeakKeyDictionary[Transaction, _PendingWrites]] = WeakKey
 
 
 class FlowCommitHook:
-    """Called by one store for each batch of events, which are the results that it stores.
+    """Called by one store for each batch of events.
 
     `can_be_awaited` says whether `after` can name an event's task. For other events, no join is looked up by key.
     """
@@ -110,20 +96,12 @@ class _PendingWrites:
         self.replayed = False
 
     async def write(self) -> None:
-        """Write the outcomes, and update their joins. Raises the errors of `Transaction.execute`. Safe to cancel.
-
-        1. Find out which joins these results concern.
-        2. In one batch of statements, write the states and steps, create missing joins of chords, and lock all joins.
-        3. Count the results in their joins. `count_members` releases the task of each join that is now complete.
-        4. Close the joins of the chords whose callbacks were sent.
-        """
+        """Write the outcomes, and update their joins. Raises the errors of `Transaction.execute`. Safe to cancel."""
         outcomes = list(self.outcomes.values())
         first_event = outcomes[0][0] if outcomes else self.awaitable_events[0]
         queue_id = first_event.queue_id
         after_updates, repoint_statements = await self._find_awaited_results(queue_id)
         chord_updates = _chord_member_updates(outcomes)
-        # A chord is `closed` by the outcome that sends its callback, and `begun` by the outcome of the task that has
-        # started it.
         closed = {chord_join_id(chord_id) for _, outcome in outcomes for chord_id in outcome.closed}
         begun = {chord_join_id(chord.id) for _, outcome in outcomes for chord in outcome.chords}
         chord_join_ids = await self._chords_to_lock(outcomes, chord_updates.keys(), closed)
@@ -153,7 +131,7 @@ class _PendingWrites:
             if join.id in closed or (join.id in begun and join.state == JoinState.CLOSED):
                 await joins.release(self._tx, join, may_be_replay=self.replayed)
         if locked or any(outcome.steps for _, outcome in outcomes):
-            # There may be new rows in the outbox, so wake the relay, which submits them to Orbit.
+            # There may be new rows in the outbox, so wake the relay.
             self._tx.when_over(lambda _: note_write())
 
     async def _chords_to_lock(
@@ -178,12 +156,8 @@ class _PendingWrites:
     ) -> tuple[dict[str, dict[str, joins.MemberUpdate]], list[BoundStatement]]:
         """Find the joins with `after` that wait for these events.
 
-        Return the updates by join and member, and the statements that *repoint* outbox rows. A member is named by its
-        idempotency key, and the outbox row with that key has the id of its task in Orbit.
-
-        If an operator retries or resubmits a failed task, Orbit makes a new task with a new id. Its result must count
-        for the old key, so the row gets the new id. A retry has the same key, and a resubmission has the old one in a
-        label.
+        Return the updates by join and member, and the statements that *repoint* outbox rows to the task that an
+        operator's repair has made; see `successors`.
         """
         events: dict[str, Event] = {}
         for event in self.awaitable_events:
@@ -201,8 +175,6 @@ class _PendingWrites:
         values: dict[str, Any] = {"keys": sorted(events), "queue_id": queue_id}
         rows = await self._tx.fetch(lookups.JOINS_WAITING_FOR, values) if events else []
         for join_id, key, row_state, reason in rows:
-            # `row_state` and `reason` are from the member's outbox row. A row that is "set aside" was refused or
-            # discarded, and is not submitted unless an operator decides so.
             if Progress(row_state, reason, task_id=None, result=None, event_text=None, request=None).is_set_aside:
                 continue  # so the result is that of another task with the same key
             updates[join_id][key] = joins.MemberUpdate(events[key].state)
@@ -214,10 +186,7 @@ class _PendingWrites:
 
 
 def _repoint_statement(key: str, event: Event) -> BoundStatement:
-    """Return the statement that makes the outbox row with this key refer to the event's task.
-
-    It does not replace the id of a newer task, unless this one has succeeded (`is_final`).
-    """
+    """Return the statement that makes the outbox row with this key refer to the event's task."""
     task = {"task_id": event.task_id, "queue_id": event.queue_id, "handler": event.handler}
     return transitions.POINT_TO_TASK, {**task, "key": key, "reason": None, "is_final": event.state == SUCCEEDED}
 
@@ -225,10 +194,8 @@ def _repoint_statement(key: str, event: Event) -> BoundStatement:
 def _state_statements(outcomes: Sequence[tuple[Event, TaskOutcome]]) -> Iterator[BoundStatement]:
     """Yield the statements for the rows of the result backend, with the rows in the order of their keys.
 
-    A row's key is the task's Celery id and a `part`. The ordinary row has TASK_PART. A chord's member gets a copy under
-    that chord's part, because the chord needs the value until it ends, whatever `result_expires` says.
-
-    `secondhand` states, which are not from the task's own run, have a separate statement that never replaces a success.
+    A chord's member gets a copy under that chord's part, because the chord needs the value until it ends, whatever
+    `result_expires` says.
     """
     states: dict[bool, list[dict[str, Any]]] = defaultdict(list)
     for event, outcome in outcomes:

@@ -1,8 +1,7 @@
 """Decide from its counts whether a join releases its task. No I/O.
 
-A *join* counts the tasks, its *members*, for which a blocked task waits: those whose keys are in its option `after`, or
-the header of a Celery chord. To *release* the task is to let it be submitted. With the option `after_any_end` (the
-field `any_end`), failed members do not prevent that. The module `joins` applies these rules whenever members finish:
+The option `after_any_end` is the join's field `any_end`. The module `joins` applies these rules whenever members
+finish:
 
 | the members                                 | `after`  | `after_any_end` | a chord                           |
 | ------------------------------------------- | -------- | --------------- | --------------------------------- |
@@ -57,7 +56,6 @@ def next_state(join: Join, added: Collection[str] = ()) -> JoinState:
     # Nothing changes if the join is already released or closed, or if its blocked task has not been written yet.
     if join.state not in OPEN_JOIN_STATES or join.key is None:
         return JoinState(join.state)
-    # READY means that the release was already decided, but the task's row was locked at the time.
     if join.state == JoinState.READY:
         return JoinState.RELEASED
     all_ended = join.have_all_members_ended and PENDING not in added

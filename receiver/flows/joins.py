@@ -1,29 +1,15 @@
 """Record which tasks have finished, and release the tasks that have waited for them, in the caller's transaction.
 
-A task with `after`, or the body of a Celery chord, waits as a `blocked` row of the outbox. Its *join* is the row that
-counts the tasks it waits for, its *members*. To *release* the task is to unblock its row, so that the relay submits it
-to Orbit. `decision` has the rules. The main callers are `commit_hook`, in the transaction that stores the members'
-results, and `checks`, which polls the joins of tasks with `after`, but not those of chords.
-
-A chord's *header* is the group of its members, and its *body* is the callback that waits for them. After each update,
-the join gets one of these states:
-
-    WAITING    members are still unfinished
-    HELD       a member has failed or is missing, so the task waits until that succeeds or an operator decides
-    FAILED     all members of a chord have ended, but not all have succeeded; see `send_failure`
-    READY      the task should be released, but another transaction has locked its row; `checks` tries again
-    RELEASED   the task's row is unblocked
-
-A HELD or FAILED join stays open: if the failed member is retried and succeeds, the task is still released. `JoinState`
-has two more states, which this module never chooses.
+`decision` has the rules. The main callers are `commit_hook`, in the transaction that stores the members' results, and
+`checks`, which polls the joins of tasks with `after`, but not those of chords.
 
 The caller holds the lock on the join until the COMMIT, so of members that finish together, exactly one is the last. A
-join is locked once for a whole batch of results, after the application's functions for them (result functions) ran.
+join is locked once for a whole batch of results, after their result functions ran.
 
 So our transaction already holds the locks on the rows that those functions have written, and the application's own
 transactions may be waiting for them. Such a transaction can in turn hold the lock on a blocked row, if it has submitted
-the same key again, or on a revocation (the row that records a cancellation). If we waited for it, that would be a
-deadlock. So the release of a task with `after` never waits for those two locks.
+the same key again, or on a revocation. If we waited for it, that would be a deadlock. So the release of a task with
+`after` never waits for those two locks.
 """
 
 from __future__ import annotations
@@ -70,9 +56,8 @@ async def count_members(
     """Apply the updates to the locked joins, and return those that have released their tasks.
 
     `may_be_replay` says that the members' results may be processed for a second time, as after a restore from a backup.
-    Such a replay calls the result functions again, and one of them may have submitted the waiting task. Before the
-    restore, the same work may already have run under another key. So the release of such a row makes it `refused`,
-    which the relay does not send, until Orbit has been asked for the task; see `receiver.records.outbox.replayed`.
+    A row that a replay has written then becomes `refused` at its release, because its work may have run before; see
+    `receiver.records.outbox.replayed`.
     """
     released = []
     for original in locked:
@@ -83,7 +68,6 @@ async def count_members(
             join = await _record_updates(tx, join, dict(join_updates[start : start + MAX_MEMBERS_PER_STATEMENT]))
         join = join._replace(state=next_state(join, await _blocking_added_states(tx, join)))
         if join.state == JoinState.RELEASED and not await release(tx, join, may_be_replay=may_be_replay):
-            # Another transaction has locked the task's row. The periodic check releases a READY join later.
             join = join._replace(state=JoinState.READY)
         if join != original:
             await changes.save(tx, join)
@@ -96,15 +80,13 @@ async def count_members(
 
 async def _record_updates(tx: Transaction, join: Join, updates: Mapping[str, MemberUpdate]) -> Join:
     """Write the members whose states change, and return the join with its new counts."""
-    # `run` counts the uses of the join's id, so this ignores the members of an earlier use.
     rows = await tx.fetch(lookups.MEMBERS_BY_ID, {"id": join.id, "members": sorted(updates), "run": join.run})
     known = {member: (state, is_added) for member, state, is_added in rows}
     changed = []
     for member, update in sorted(updates.items()):
         old_state, is_added = known.get(member, (None, False))
         # A join for `after` has rows for all its members from the start, so a task without a row is no member. A chord
-        # only gets a member's row when that ends. `should_update_member` ignores a repeated state, and any change after
-        # a success. `is_added` marks a member that Celery's `add_to_chord` has added later, which is not counted.
+        # only gets a member's row when that ends.
         if (old_state is not None or join.is_chord) and should_update_member(old_state, update.state):
             changed.append(
                 {"join_id": join.id, "member_id": member, "run": join.run, "added": is_added} | update._asdict()
@@ -139,7 +121,6 @@ async def release(tx: Transaction, join: Join, *, may_be_replay: bool) -> bool:
         # Either the row is locked, or it is not blocked any more, and then nothing is left to do.
         return not await tx.fetch(blocked.IS_BLOCKED, row)
     ((request, reason, created_at),) = locked_rows
-    # `is_unchecked` says that a replay has written the row, and that nobody has looked for its task in Orbit yet.
     may_be_duplicate = may_be_replay and is_unchecked(reason)
     state, reason = (RowState.REFUSED.value, reason) if may_be_duplicate else (RowState.WAITING.value, None)
     # RELEASE renews `created_at`. Otherwise, a task that has waited for long would be reported as late, or be refused
@@ -180,10 +161,7 @@ async def send_failure(tx: Transaction, join: Join) -> None:
 
 
 def _head_start_s(request: bytes, join: Join) -> int:
-    """Return by how many seconds a released row moves ahead in the order in which the relay submits rows.
-
-    That depends on the task's priority and delay, as for a new row; see `receiver.records.outbox.order`.
-    """
+    """Return by how many seconds a released row moves ahead in the order in which the relay submits rows."""
     try:
         return head_start_s(decode_request(request, join.queue_id), datetime.now(UTC).replace(tzinfo=None))
     except (InvalidJSON, msgspec.MsgspecError):

@@ -3,18 +3,13 @@
 The outcome is all that Celery would write when the task finishes: states for the result backend, the next tasks of its
 canvas, and reports to chords. The worker only collects it, and puts it into the field `end` of the result. The
 transaction that stores the result writes it; see `commit_hook`. Until then, none of it has happened. Its tasks already
-have their idempotency keys, so a replay, which processes an old result again, writes the same tasks, whatever code it
-runs.
+have their idempotency keys, so a replay writes the same tasks, whatever code it runs.
 
 A result with an outcome is `{"$exactly_once": "TASK_ID celery-end", "end": {...}, ...}`. Its first field, the *marker*,
-is borrowed from `receiver.app.exactly_once`, although the task need not have that option. The reason is older
-receivers: every release that knows Celery refuses a marked result whose format it does not know. So a receiver that
-cannot write an outcome never acknowledges it. For the same reason, unknown fields are refused. Stored results have this
-format, so it may only get further fields.
-
-A *canvas* is Celery's word for a workflow, such as a chain or a chord. A chord is a group of tasks (its *header*) with
-a callback (its *body*). The *outbox* is the table of tasks to send. A task with the option `exactly_once` returns its
-payload as a marked result, and its function then runs in the transaction that stores this result.
+is borrowed from `receiver.handler.hand_backs`, although the task need not have the option `exactly_once`. The reason is
+older receivers: every release that knows Celery refuses a marked result whose format it does not know. So a receiver
+that cannot write an outcome never acknowledges it. For the same reason, unknown fields are refused. Stored results have
+this format, so it may only get further fields.
 """
 
 from __future__ import annotations
@@ -75,10 +70,7 @@ class MemberReport(_StrictStruct):
 class OutboxStep(_StrictStruct):
     """A task to send, as a row of the outbox.
 
-    `key` is its idempotency key, `handler` its name in Orbit, `request` its JSON, and `sha256` the digest of that. The
-    row is backdated by `head_start_s`, which decides its place in the order of sending. `trace` is the context for
-    distributed tracing. A step with a `reason` is not sent, but set aside as a possible duplicate; see
-    `receiver.records.outbox.replayed`.
+    A step with a `reason` is not sent, but set aside as a possible duplicate; see `receiver.records.outbox.replayed`.
     """
 
     key: Id
@@ -131,7 +123,6 @@ _decode: Final = msgspec.json.Decoder(ResultWithOutcome).decode
 
 
 def step_from_row(row: Mapping[str, Any]) -> OutboxStep:
-    """Return the step for the values of a row that is ready to be inserted into the outbox."""
     return OutboxStep(
         key=str(row["operation_key"]),
         handler=row["handler"],

@@ -1,26 +1,16 @@
 """Read the tasks that wait for other tasks, with their progress, for the dashboard and for commands such as `status`.
 
-A task with `after`, or the body of a Celery chord, waits as a `blocked` row of the outbox. Its *join* is the row that
-counts the tasks it waits for, its *members*. A *flow* is one join together with its blocked row. These states of a join
-matter here:
-
-    WAITING   its members have not all finished, and none of them holds it
-    HELD      a member has failed or is missing, so that an operator must act. A chord is shown as failed already
-    FAILED    all members of a chord have finished, but not all have succeeded
-    UNKNOWN   members of a chord have finished, but the chord itself was never written. It is shown as *lost*
+A *flow* is one join together with its blocked row. A task with `after` has no join until its first check.
 
 Nothing here writes. However many joins there are, a statement reads a bounded number of rows: flows are counted up to
 MAX_ROWS, and a report normally gives details for only the first MAX_NAMED.
 
-The join of a task with `after` does not exist from the start. The receiver *checks* blocked rows periodically (in
-`receiver.flows.checks`), and the first check creates it. A lost chord has a join, but no blocked row.
+A *lost* chord has a join, but no blocked row: its members have finished, but the chord itself was never written.
 
-An *announcement* is an internal task, with a handler in ANNOUNCEMENTS, that we send on Celery's behalf. There are two
-kinds. A chord's blocked row is one: once released, it sends the chord's body, also called its callback. The other kind
-tells Celery of a task's end that Celery has not seen itself, such as a crash.
+An *announcement* is an internal task that either sends a chord's callback, or tells Celery of a task's end that Celery
+has not seen itself, such as a crash.
 
-Several of Orbit's queues can share the database, so rows and joins have a `queue_id`. It is NO_QUEUE, the empty string,
-if the sender did not say which queue it meant. This module treats those as belonging to the reader's own queue.
+This module treats rows and joins that name no queue as belonging to the reader's own.
 """
 
 from __future__ import annotations
@@ -62,9 +52,8 @@ if TYPE_CHECKING:
 
 
 _TASK_RAISED: Final = "TASK_RAISED"
-"""The error code of a task whose own function has raised an exception."""
 _NO_RUN: Final = 0
-"""The `run` of a placeholder for a join that is not stored. A stored join counts in `run` how often its id was used."""
+"""The `run` of a placeholder for a join that is not stored."""
 
 
 class FlowMember(NamedTuple):
@@ -160,7 +149,6 @@ class FlowReader:
 
     async def overview(self, *, described: int = MAX_NAMED) -> FlowOverview | None:
         """Return the unfinished flows, or None if there are none. The first `described` of each kind get details."""
-        # Find the queues that have blocked rows, and then whether the tables for joins exist.
         groups = await self._fetch(STATES_AND_QUEUES)
         queues = [queue_id.decode(errors="replace") for state, queue_id in groups if state == RowState.BLOCKED.encode()]
         if await if_migrated(self._rows.fetch(lookups.PROBE_TABLES)) is None:
@@ -251,12 +239,10 @@ class FlowReader:
         return flow
 
     async def _fetch_names(self, keys: Sequence[str]) -> dict[tuple[str | None, str], blocked.BlockedNames]:
-        """Return the handler, and a chord's ids and callback, of the blocked rows with these keys, by key and queue."""
         rows = [blocked.BlockedNames._make(row) for row in await self._fetch(blocked.NAMES, keys=list(keys))]
         return {(row.key, row.queue_id): row for row in rows}
 
     async def _with_holders(self, flow: Flow) -> Flow:
-        """Return a flow with `held_by` filled in."""
         join = flow.join
         if join.state == JoinState.UNKNOWN:
             return flow._replace(held_by=await self._fetch_members(join, [SUCCEEDED, FAILED]))
@@ -274,9 +260,7 @@ class FlowReader:
     async def _with_failure_details(self, members: Sequence[FlowMember]) -> tuple[FlowMember, ...]:
         """Give each failed member of a chord the id of the task to retry, and a more exact state than FAILED.
 
-        A member can be a chain, which has the id of its last step, although an earlier step may have failed. So
-        `FAILED_STEPS` finds the task whose outcome has written the member's state. It returns the member's id and
-        Celery state, and that task's id, key and error code.
+        `FAILED_STEPS` finds the task whose outcome has written the member's state.
 
         That task can be an announcement of either kind: of a step's end, or of an inner chord's callback. The error
         code that matters is then the one that it has announced. The member's state becomes

@@ -1,19 +1,10 @@
 """An operator's actions on tasks that wait for other tasks: start one now, discard it, or dismiss a lost chord.
 
-A task with the option `after=[keys]`, or the body (the callback) of a Celery chord, waits as a `blocked` row of the
-outbox. Its *join* is the row that counts the tasks it waits for, its *members*. A chord is *lost* if members have
-finished, but the chord itself was never written. The commands and the dashboard call these functions.
+The join of a task with `after` is created by `checks`, so it may not exist yet. `lock_or_create` then inserts one in
+the state UNKNOWN, which is also the state of a lost chord.
 
-For a task with `after`, the application only writes the blocked row. A periodic job of the receiver, in the module
-`checks`, creates the join, and later *checks* it again to count members that it has missed. So the join may not exist
-yet. `lock_or_create` then inserts one in the state UNKNOWN, which is also the state of a lost chord.
-
-The *outbox* is the table from which tasks are submitted to Orbit, and a task's *key* is its idempotency key. To
-*release* a blocked row is to let it be submitted. To *close* a join is to note that nobody needs its members any more.
-
-A `Lane` is a MySQL connection. All functions raise its errors: NotCommitted if nothing was changed, and
-CommitUnconfirmed if COMMIT got no answer. They are safe to cancel and to repeat. To avoid deadlocks, a join is always
-locked before its row in the outbox.
+All functions raise NotCommitted and CommitUnconfirmed. They are safe to cancel and to repeat. To avoid deadlocks, a
+join is always locked before its row in the outbox.
 """
 
 from __future__ import annotations
@@ -52,8 +43,8 @@ async def start(lane: Lane | LanePool, join: Join) -> bool:
         if is_blocked:
             # Until a check has made the join, the members' keys are appended to the column `request`. Cut them off.
             await tx.execute(transitions.REMOVE_AFTER_KEYS, row)
-            # A replay (which processes old results again after a restore) may have written this row for work that Orbit
-            # already has. `release` would normally set such a row aside. Here, the operator has decided that it runs.
+            # A replay may have written this row for work that Orbit already has. `release` would normally set such a
+            # row aside. Here, the operator has decided that it runs.
             await joins.release(tx, locked._replace(key=join.key), may_be_replay=False)
         # An UNKNOWN join was only created for the lock above, and must not stay open.
         if is_blocked or locked.state == JoinState.UNKNOWN:
@@ -85,8 +76,8 @@ async def discard(lane: Lane | LanePool, join: Join) -> bool:
                 await changes.close(tx, stored)
         return is_discarded
 
-    # `if_migrated` gives None if the tables of joins do not exist yet. Then there is only the row to discard.
-    # With `or_denied=False`, a missing privilege on them is still an error.
+    # If the tables of joins do not exist yet, there is only the row to discard. A missing privilege on them is still an
+    # error.
     is_discarded = await if_migrated(lane.run(discard_with_join, budget_s=CALL_TIMEOUT_S), or_denied=False)
     return await lane.run(discard_row, budget_s=CALL_TIMEOUT_S) if is_discarded is None else is_discarded
 
