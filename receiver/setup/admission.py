@@ -7,10 +7,6 @@ An instance or a command that changes the name or the handler, or prunes tasks, 
 is a named value in `receiver_state`. A storing transaction reads the notes after its events have arrived, so it sees
 every note that is older than their delivery. A refusal pauses the receiver, which then repeats the check until it
 passes.
-
-The *fence* is a row by which `receiver.restore.fence` notices that a backup is being restored. The *binding* is Orbit's
-record of the database into which a subscription's results go. A *lane* is one MySQL connection, which reconnects by
-itself.
 """
 
 from __future__ import annotations
@@ -63,11 +59,7 @@ class Admission:
     They run at two points:
 
     - Each new connection runs `admit_connection`: is this still the right database?
-    - Each transaction of a `Store` that was made with `for_store` runs `_admit_events` at its end. That calls `check`
-      for the fence and the notes, and then refuses single events that are too old.
-
-    An *instance* is one of the processes that run under the same receiver name. The *handler* is the user's function
-    that writes its own rows for each event (a task's result).
+    - Each transaction of a `Store` that was made with `for_store` runs `_admit_events` at its end.
     """
 
     def __init__(
@@ -81,9 +73,7 @@ class Admission:
         """Whether the table `receiver_state` can be used. If not, there are no notes to check."""
         self._binding: Binding | None = None
         self._requested: set[str | None] = set()
-        """The ids of the events that are admitted however old they are; see `requested`."""
         self.earlier_names: Sequence[str] = ()
-        """The names that this receiver had before it was renamed, as `prepare` has read them."""
 
     @property
     def for_store(self) -> dict[str, Any]:
@@ -150,7 +140,6 @@ class Admission:
         """
         settings, name = self._settings, self._settings.consumer_name
         names_note = names.NOTE_PREFIX + settings.subscription_id
-        # Each note is stored under an owner: a receiver's name, or SHARED_OWNER if it belongs to no single name.
         parameters = {
             "owners": [name, SHARED_OWNER, *self.earlier_names],
             "queue_id": settings.scope["queue_id"],

@@ -32,14 +32,12 @@ _GRANT: Final = re.compile(
 
 
 def for_problem(problem: Problem) -> str:
-    """Return what to do about a wrong setting of the server, or about a difference of the tables."""
     return problem.advice or "change the table back; schema.sql has its definition"
 
 
 def for_subscription(error: Exception) -> str:
-    """Return what to do if the subscription cannot be read, or is not suitable."""
-    # An embedded Orbit runs in the application's database, and its server (the "node") is a child process. So the
-    # advice below, about an operator, a credential or a URL, would not apply.
+    # An embedded Orbit's node is a child process. So the advice below, about an operator, a credential or a URL, would
+    # not apply.
     if advice.embedded and isinstance(error, HTTPError | TransportError):
         return "unset ORBIT_SUBSCRIPTION_ID if it is set; otherwise check the database, and the node's log on stderr"
     if isinstance(error, HTTPError) and error.code in _CREDENTIAL_ADVICE:

@@ -1,10 +1,9 @@
 """Bind a subscription in Orbit to one receiver, so that a misconfigured process cannot take its events.
 
-Orbit, the task server, delivers each result (an *event*) of a subscription to only one process. A process with the
-wrong database or without the *handler*, the user's function for results, would acknowledge events that then never reach
-the user's rows. The *binding*, which Orbit stores, prevents that. It has the receiver's name, the identity of its
-database, and whether it uses a handler. The first start creates it, later starts check it, and `receiver bind` replaces
-it.
+Orbit delivers each event of a subscription to only one process. A process with the wrong database or without the
+handler would acknowledge events that then never reach the user's rows. The binding, which Orbit stores, prevents that.
+It has the receiver's name, the identity of its database, and whether it uses a handler. The first start creates it,
+later starts check it, and `receiver bind` replaces it.
 
 A database is identified by a random id in `receiver_state`, which replicas and dumps take with them. A dump from before
 the first start has no id. It is identified by its location instead: the same server and database name as at the last
@@ -12,8 +11,6 @@ start. Orbit also remembers whether there is a handler, because such a dump does
 
 Everything here is safe to cancel and to repeat. The id is committed before it is sent to Orbit, and on both sides the
 first writer wins.
-
-A *node* is a server process of Orbit, and a `Lane` is a connection to MySQL.
 """
 
 from __future__ import annotations
@@ -77,9 +74,7 @@ class BindingRefused(Exception):
 class DatabaseIdentity(NamedTuple):
     """The identity of a receiver's database, and whether it has recorded that the receiver uses a handler.
 
-    `location` is a hash of the server's UUID, its port and the database's name. `unusable` is the reason why
-    `receiver_state` cannot be used, or None. `embedded` says that an Orbit keeps its own tables in this database,
-    instead of running as a separate service.
+    `unusable` is the reason why `receiver_state` cannot be used, or None.
     """
 
     location: str
@@ -89,7 +84,6 @@ class DatabaseIdentity(NamedTuple):
     embedded: bool = False
 
     def matches(self, bound: Binding) -> bool:
-        """Return whether this is the database of the binding."""
         return self.location == bound.location if self.database_id is None else self.database_id == bound.database_id
 
 
@@ -113,7 +107,6 @@ def find_mismatch(
 
 
 async def identify_database(transaction: Transaction, settings: Settings) -> DatabaseIdentity:
-    """Read the database's location, its id, and whether its receiver uses a handler."""
     ((location,),) = await transaction.fetch(_LOCATION)
     if unusable := await state.find_obstacle(transaction):
         return DatabaseIdentity(location, unusable=unusable)
@@ -148,16 +141,8 @@ async def bind(
 ) -> Binding | None:
     """Check as `check_binding` does, and bind the subscription if it is not bound yet.
 
-    The steps are:
-
-    1. Compare the settings and the database with the binding that `subscription` has, if any.
-    2. Commit whether this receiver submits tasks, the database's id, and that there is a handler, as far as needed.
-    3. Send the binding to Orbit, unless Orbit has exactly this one. Two receivers can get here at once, so Orbit's
-       answer is compared again.
-    4. Record the receiver's earlier names.
-
-    Return the binding that the database must match from now on. If `receiver_state` cannot be used, only step 1 is
-    done, with a warning. The result is then the binding that Orbit already has, or None.
+    Return the binding that the database must match from now on. If `receiver_state` cannot be used, this only compares
+    the existing binding, with a warning. The result is then the binding that Orbit already has, or None.
     """
     bound, database = _binding_of(subscription), await read_database_identity(lane, settings)
     _require_match(bound, database, settings)
@@ -191,7 +176,7 @@ async def rebind(
 ) -> Subscription | None:
     """Replace the subscription's binding with these settings, and return the changed subscription.
 
-    `receiver bind` calls this. `before` is the subscription as that command has read it.
+    `before` is the subscription as the caller has read it.
 
     If Orbit is too old to have bindings, only update the records in the database, and return None.
     """
@@ -226,8 +211,8 @@ async def _store_names(
     """Store the receiver's earlier names, and move their quarantined events to the current name.
 
     The inbox stores events under the receiver's name, so after a rename, the earlier names tell which results are
-    already handled. Instances that still run under one of them pause once it is stored. The quarantine is the table of
-    refused events. `also` are earlier names that neither Orbit nor the database has yet.
+    already handled. Instances that still run under one of them pause once it is stored. `also` are earlier names that
+    neither Orbit nor the database has yet.
     """
     queue_id = settings.scope["queue_id"]
     all_names = await names.read_names(lane, settings.scope, subscription, also)
@@ -238,8 +223,6 @@ async def _store_names(
                 names.record_names, queue_id=queue_id, subscription_id=settings.subscription_id, names=all_names
             )
             await _commit(lane, work)
-    # `earlier` can include the current name, and `others` is the same list without it. `if_migrated` skips the move if
-    # the quarantine's table is missing, or the account may not use it.
     if all_names.others:
         await if_migrated(_commit(lane, partial(names.take_over_refused, queue_id=queue_id, names=all_names)))
 

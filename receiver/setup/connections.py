@@ -1,9 +1,6 @@
 """Warn at a receiver's start if it could use up the connections that its MySQL account may have.
 
 The application usually shares that account, so it would be locked out too.
-
-The process can have three kinds of connection: the receiver's, which stores results; those of an *embedded node*, which
-is the task server Orbit as a child process on the same database; and one for each task that runs at once.
 """
 
 from __future__ import annotations
@@ -32,11 +29,10 @@ _log: Final = get_logger(__name__)
 
 
 async def warn_of_limit(lane: Lane, settings: ConsumeSettings) -> None:
-    """Log a warning if this process can use up its account. `lane` is a MySQL connection. Safe to cancel."""
+    """Log a warning if this process can use up its account. Safe to cancel."""
     limit = 0
     with suppress(NotCommitted):  # advice must not stop a start, and the checks after it notice an outage
         limit = int((await lane.read(lambda tx: tx.fetch(_LIMIT), budget_s=CALL_TIMEOUT_S))[0][0] or 0)
-    # `allowance.most` is the limit that the receiver keeps to. The node's connections are 0 if it is not embedded.
     own_connections = settings.allowance.most if settings.embedded or settings.max_connections else USUAL_CONNECTIONS
     own_connections += settings.node_connections
     configured = settings.max_connections  # RECEIVER_MAX_CONNECTIONS, or None

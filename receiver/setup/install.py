@@ -1,8 +1,4 @@
-"""`receiver init`: create the tables beside those of the application. The account only needs the privilege CREATE.
-
-`metadata` defines the receiver's tables. A `Lane` is one managed connection to MySQL, and a `RowReader` runs SELECTs on
-it. The reader's argument `{}` means that the queries need no parameters that select one receiver's rows.
-"""
+"""`receiver init`: create the tables beside those of the application. The account only needs the privilege CREATE."""
 
 from __future__ import annotations
 
@@ -38,7 +34,7 @@ class AlreadyInstalled(InstallRefused):
 async def init(dsn: DSN) -> int:
     """Create all tables. Return the number of foreign keys that lead from or to them.
 
-    The command prints that number. It should be 0, because the receiver's tables are designed to have none.
+    That number should be 0, because the receiver's tables are designed to have none.
 
     Raises InstallRefused before any DDL, or if another process creates the same tables at the same time. Raises
     NotCommitted or CommitUnconfirmed if a CREATE TABLE failed or was not confirmed. MySQL commits each of them
@@ -47,7 +43,6 @@ async def init(dsn: DSN) -> int:
     async with Lane(dsn, name="receiver-init") as lane:
         await _refuse_existing_tables(lane)
         try:
-            # Create the tables of `schema.sql`, and then run the steps of `receiver migrate` that add to them.
             for statement in (*map(Statement, ddl()), *(step.statement for step in STEPS)):
                 await execute_ddl(lane, statement, budget_s=CALL_TIMEOUT_S)
         except NotCommitted as error:
@@ -66,12 +61,9 @@ async def _refuse_existing_tables(lane: Lane) -> None:
     """
     present = {row[0] for row in await RowReader(lane, {}, CALL_TIMEOUT_S).fetch(_TABLE_NAMES)}
     if existing := [name for name in metadata.tables if name in present]:
-        # The keys of SHAPES name the two tables without which a receiver cannot run: `receiver_inbox` and
-        # `receiver_task_views`. If either is missing, the installation is incomplete, and does not count as installed.
+        # If either table of SHAPES is missing, the installation is incomplete, and does not count as installed.
         error_class = AlreadyInstalled if present >= SHAPES.keys() else InstallRefused
         raise error_class(f"the table {existing[0]} already exists; run init only once for a database")
-    # "The platform" is Orbit. ORBIT_TABLES are names such as `tasks` and `queues`, and a database with all of them is
-    # that of a separate Orbit server, not the application's. An Orbit that is embedded in the application's database is
-    # not refused here, because its tables have the prefix `orbit_`.
+    # An embedded Orbit is not refused here, because its tables have the prefix `orbit_`.
     if present >= ORBIT_TABLES:
         raise InstallRefused("the database has the platform's tables; the receiver needs a separate database")

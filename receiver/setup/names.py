@@ -1,15 +1,12 @@
 """Record and read the earlier names of a receiver that was renamed.
 
-A receiver gets the results of tasks (*events*) through a *subscription* in Orbit, the task queue. It stores them in its
-inbox table under its own name, which is the column `consumer_name`. After a rename, the old rows keep the old name. So
-the earlier names are needed to recognise a result that was handled under one of them, and not to handle it again.
+A receiver stores events under its own name. After a rename, the old rows keep the old name. So the earlier names are
+needed to recognise a result that was handled under one of them, and not to handle it again.
 
 Orbit remembers the names, because the receiver's database can be restored to a time before a rename. The database
 remembers them too, in a value of `receiver_state` for each subscription, because Orbit can be restored as well, and
-because some commands do not ask Orbit. That table is a key-value store whose rows also belong to a receiver's name.
-These values must be found under any name, so they are stored under the empty one, `state.SHARED_OWNER`.
-
-A `lane` is a managed MySQL connection. It raises NotCommitted if a call has failed and has changed nothing.
+because some commands do not ask Orbit. These values must be found under any name, so they are stored under the empty
+one, `state.SHARED_OWNER`.
 """
 
 from __future__ import annotations
@@ -41,7 +38,6 @@ class ReceiverNames(msgspec.Struct, frozen=True):
 
     @property
     def others(self) -> tuple[str, ...]:
-        """The earlier names without the current one."""
         return tuple(name for name in self.earlier if name != self.current)
 
 
@@ -58,8 +54,7 @@ async def read_names(
 ) -> ReceiverNames:
     """Return a receiver's current name, and its earlier names from all sources. Raises NotCommitted.
 
-    `scope` has the receiver's current `consumer_name` and its `queue_id`. `subscription` is Orbit's record, if the
-    caller has it. `also` are earlier names that neither Orbit nor the database has yet, as during a rename.
+    `also` are earlier names that neither Orbit nor the database has yet, as during a rename.
     """
     name, earlier = scope["consumer_name"], set(also)
     if subscription is not None:
@@ -72,15 +67,13 @@ async def read_names(
 
 
 async def record_names(transaction: Transaction, queue_id: str, subscription_id: str, names: ReceiverNames) -> None:
-    """Store the names of a subscription."""
     scope = {"consumer_name": state.SHARED_OWNER, "queue_id": queue_id}
     await state.write(transaction, scope, NOTE_PREFIX + subscription_id, msgspec.json.encode(names).decode())
 
 
 async def take_over_refused(transaction: Transaction, queue_id: str, names: ReceiverNames) -> None:
-    """After a rename, move the refused events in the quarantine (the dead-letter table) to the current name.
+    """After a rename, move the refused events in the quarantine to the current name.
 
-    An event is *refused* if the receiver could not store it, for example because the user's code has raised an error.
     Orbit now delivers such events to the receiver with the current name, so their entries must follow. An entry stays
     under the old name if a later try has stored its event after all.
     """

@@ -2,11 +2,6 @@
 
 The tests leave the tables as they were. `rehearse` stores fake events and rolls back, and `prove_commit` commits a
 transaction whose two changes cancel each other out.
-
-An *event* is a task's result, the *inbox* is the table of stored events, and a `Store` writes them. Its `scope` has the
-receiver's name (`consumer_name`) and `queue_id`, which select this receiver's rows. A `Lane` is one managed connection
-to MySQL: `lane.run` commits the work that it is given, and `lane.read` rolls it back. It raises NotCommitted if nothing
-has changed, and CommitUnconfirmed if COMMIT was sent and not confirmed.
 """
 
 from __future__ import annotations
@@ -72,8 +67,6 @@ class Probe:
     async def is_outage_over(self, in_doubt: Event | None, probes: int) -> bool:
         """Return whether an outage is over, and log the reason if it is not. Safe to cancel.
 
-        An outage is a time in which the database cannot store events.
-
         `in_doubt` is the last event whose COMMIT was not confirmed. It is stored as the test of a COMMIT if no inbox
         row is available for `prove_commit`. `probes` is the number of tests so far, and is only logged.
         """
@@ -110,8 +103,7 @@ class Probe:
         )
 
         async def work(transaction: Transaction) -> None:
-            # None means that there is no handler to call. With `compare`, the store first reads the task's stored
-            # version, which it must for a stale event, one that is older than that version.
+            # With `compare`, the store first reads the task's stored version, which it must for a stale event.
             await self.store.write([new], None, transaction, compare=False)
             await self.store.write([stale], None, transaction, compare=True)
             await self.store.write(batch, None, transaction, compare=False)

@@ -6,10 +6,6 @@ columns, indexes and triggers that somebody has added.
 
 Triggers are only visible with the TRIGGER privilege, which the receiver's account does not have. This is no problem,
 because the code that stores events does not rely on any value that a trigger can change.
-
-An *event* is a task's result, and the *handler* is the user's function that writes to their own tables in the
-transaction that stores the event. The *quarantine* is the optional dead-letter table for refused events. A *lane* is a
-MySQL connection, which raises NotCommitted when the database fails, even for a read.
 """
 
 from __future__ import annotations
@@ -138,8 +134,6 @@ async def check_database(transaction: Transaction, to_create: str = "") -> tuple
     """
     # The defaults of `Requirements`, such as the oldest version of MySQL, are those of a receiver.
     settings = await check_settings(transaction, Requirements())
-    # SHAPES has the expected definitions of the two tables that a receiver cannot work without, `receiver_inbox` and
-    # `receiver_task_views`. `judge_shape` sorts each difference from them into breaking, unwelcome or harmless.
     return settings, judge_shape(SHAPES, await read_tables(transaction, SHAPES), to_create)
 
 

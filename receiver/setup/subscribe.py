@@ -1,14 +1,11 @@
 """Create the subscription through which Orbit delivers a queue's results to a receiver, and find it again.
 
-`receiver init --subscribe` creates one for each receiver name and queue. The other commands look it up with
-`with_subscription`. A subscription's *window* limits how many events can be unacknowledged at a time.
+`receiver init --subscribe` creates one for each receiver name and queue.
 
-The *receiver name* is the setting RECEIVER_NAME (`settings.consumer_name`). All processes with one name share one
-subscription, and a receiver with another name gets its own copy of the results.
+All processes with one name share one subscription, and a receiver with another name gets its own copy of the results.
 
-At its first start, a receiver writes a *binding* into its subscription, which has the receiver's name. `receiver bind`
-can change that name, and Orbit then lists the old one in `earlier_names`. Before there is a binding, the name is only
-known from the idempotency key with which the subscription was created.
+Until its first start has made a binding, a receiver's name is only known from the idempotency key with which the
+subscription was created.
 """
 
 from __future__ import annotations
@@ -95,8 +92,8 @@ async def with_subscription(settings: ConsumeSettings, client: OrbitClient | Non
     """Return the settings with their subscription. If ORBIT_SUBSCRIPTION_ID is not set, look it up in Orbit.
 
     Exactly one subscription of the queue must belong to the receiver's name, or this raises InvalidConfiguration. It
-    also raises OrbitError. With a separate Orbit, it only needs the permission events:read, and changes nothing.
-    Without a `client`, it opens its own. Safe to cancel.
+    also raises OrbitError. With a separate Orbit, it only needs the permission events:read, and changes nothing. Safe
+    to cancel.
     """
     if settings.subscription_id:
         return settings
@@ -104,8 +101,8 @@ async def with_subscription(settings: ConsumeSettings, client: OrbitClient | Non
         async with OrbitClient(settings.url, settings.credentials) as own_client:
             return await with_subscription(settings, own_client)
     page = await client.list_subscriptions()
-    # An embedded Orbit, which is in the receiver's own database, gets its subscription from the first worker. Create it
-    # now, so that `status` and `doctor` also work before that.
+    # An embedded Orbit gets its subscription from the first worker. Create it now, so that `status` and `doctor` also
+    # work before that.
     if settings.embedded and not page.subscriptions:
         return dataclasses.replace(settings, subscription_id=(await _subscribe(settings, client)).subscription_id)
     name, names = settings.consumer_name, _receiver_names(page, settings.credentials.queue_id)
@@ -115,7 +112,7 @@ async def with_subscription(settings: ConsumeSettings, client: OrbitClient | Non
     # There are several or none. Each `reason` ends the message below, so "set it" refers to ORBIT_SUBSCRIPTION_ID.
     if matching:
         reason = f"the receiver {name} has several subscriptions; set it to one of {', '.join(matching)}"
-    # `keys` has the idempotency key of each subscription. An older Orbit does not send it.
+    # An older Orbit does not send the subscriptions' idempotency keys.
     elif page.subscriptions and page.keys is UNSET:
         reason = f"this version of Orbit does not tell which subscription was made for {name}; see `orbit sub list`"
     else:
