@@ -23,7 +23,6 @@ from receiver.records.outbox.states import RowState
 
 MAX_KEYS: Final = 10_000
 OPTIONS: Final = ("after", "after_any_end")
-"""The names of the two task options that this module reads."""
 
 _MAX_KEYS_IN_ERROR: Final = 5
 _Key = Annotated[str, msgspec.Meta(pattern=r"\A[!-~]{1,128}\Z")]

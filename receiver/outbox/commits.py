@@ -80,7 +80,6 @@ def find_connection_shortage(allowance: Allowance) -> str | None:
 
 
 async def _find_unsuitable_setting(lane: Lane | LanePool) -> str | None:
-    """Return which setting of the server rules the watch out, or None."""
     settings = dict(await lane.read(lambda tx: tx.fetch(_READ_SETTINGS), budget_s=CALL_TIMEOUT_S))
     if settings.get("gtid_mode") not in {"ON", "ON_PERMISSIVE"} or settings.get("log_bin") != "ON":
         return "the server does not have both gtid_mode=ON and a binary log"
@@ -96,13 +95,11 @@ class CommitWatch:
         self._fallback_reason: str | None = None
         """Why the relay polls on a timer, as it was last logged."""
         self._retry_at = 0.0
-        """After `give_up`, `start` does nothing until this monotonic time."""
         self._check_settings_at = 0.0
         """Until this monotonic time, `start` does not query the server's settings again, because they were suitable."""
 
     @property
     def is_watching(self) -> bool:
-        """Whether the watch has started, and so has a position to wait from."""
         return self._position is not None
 
     async def start(self, lane: Lane) -> None:
@@ -152,7 +149,6 @@ class CommitWatch:
         self._poll_timer.note_watch_stopped()
 
     def give_up(self, reason: str) -> None:
-        """Stop, log the reason if it is new, and do not start again for `RETRY_AFTER_S`."""
         self.stop()
         self._retry_at = time.monotonic() + RETRY_AFTER_S
         if reason != self._fallback_reason:

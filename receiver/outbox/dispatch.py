@@ -30,14 +30,11 @@ class Role(Enum):
 
 
 class Action(Enum):
-    """What to do with the polled rows."""
-
     SKIP = auto()
     """Do nothing, because there are no rows, or they are the leader's."""
     SEND_UNCLAIMED = auto()
     """Send the rows as the poll has read them."""
     CLAIM = auto()
-    """Claim a batch, and then send it."""
     RESIGN_AND_CLAIM = auto()
     """Give the leadership to a relay whose worker is less busy, but still claim and send these rows."""
     RESIGN_AND_SKIP = auto()
@@ -45,8 +42,6 @@ class Action(Enum):
 
 
 class RelayStatus(NamedTuple):
-    """The facts about a relay that the decision depends on."""
-
     can_start_task: bool
     """Whether a task that it sends now can be expected to start at once."""
     max_unclaimed: int
@@ -87,9 +82,7 @@ class DispatchPolicy:
 
     def __init__(self) -> None:
         self._skipped_keys: Set[str] = frozenset()
-        """The keys that the poll had found at the last check of `_has_overdue_row`."""
         self._next_overdue_check_at = self._may_resign_at = 0.0
-        """Before these times, `_has_overdue_row` does not check again, and a busy leader does not resign again."""
         self._handed_over_keys: Set[str] = frozenset()
         """The keys of the rows for which this relay has last resigned, because its worker could run none of them."""
 
@@ -100,8 +93,8 @@ class DispatchPolicy:
         """
         is_handed_over = not self._handed_over_keys.isdisjoint(polled.keys)
         if role is Role.STANDBY:
-            # A standby only sends if the leader seems stuck, or if it has work of its own. Rows that it has just left
-            # to the next leader are not its own work, or it would take them back at once.
+            # Rows that a standby has just left to the next leader are not its own work, or it would take them back at
+            # once.
             is_overdue = self._has_overdue_row(polled.keys, now)
             is_own_work = status.has_own_work and not is_handed_over
             return Action.CLAIM if polled.keys and (is_overdue or is_own_work) else Action.SKIP
@@ -109,8 +102,8 @@ class DispatchPolicy:
             return Action.SKIP
         if role is Role.NO_LEADER:
             return Action.CLAIM
-        # From here on, this relay is the leader. It hands the same rows over only once: if it leads again and they are
-        # still there, no other relay has taken them, so it sends them itself.
+        # The leader hands the same rows over only once: if it leads again and they are still there, no other relay has
+        # taken them, so it sends them itself.
         if status.can_hand_over and not is_handed_over:
             self._handed_over_keys = polled.keys
             return Action.RESIGN_AND_SKIP
@@ -133,8 +126,7 @@ class DispatchPolicy:
     def _has_overdue_row(self, keys: Set[str], now: float) -> bool:
         """Whether a row was already due STANDBY_PAUSE_S ago. A working leader would have marked it as sent by now.
 
-        This compares the keys with those of the previous check, and remembers them for the next. Calls that come less
-        than STANDBY_PAUSE_S after a check return false.
+        Calls that come less than STANDBY_PAUSE_S after a check return false.
         """
         if now < self._next_overdue_check_at:
             return False

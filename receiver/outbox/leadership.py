@@ -78,7 +78,6 @@ class Leadership:
         self._prepared_connection_id = 0
         """The connection on which `_RAISE_SLOW_LOG_LIMIT` was sent. After a reconnect, it must be sent again."""
         self._resigning = asyncio.Event()
-        """Set by `resign`, and cleared by the next `_step`, which releases the lock."""
         self._has_lost_lock = False
         """Whether `note_lost` has caused the pending resignation, so that `_step` pauses before it competes again."""
 
@@ -102,7 +101,7 @@ class Leadership:
     async def run(self, allowance: Allowance, draining: asyncio.Event) -> Never:
         """Take part in the election until `draining` is set, which begins the shutdown. Then wait to be cancelled.
 
-        Cancelling closes the connection, and so frees the lock. `reason` says why this relay cannot lead for now.
+        Cancelling closes the connection, and so frees the lock.
         """
         while True:
             try:
@@ -121,8 +120,7 @@ class Leadership:
         ((version,),) = await self._lanes.read(lambda tx: tx.fetch(_VERSION), budget_s=CALL_TIMEOUT_S)
         if is_oceanbase(version):
             return "OceanBase announces no commits, and keeps the named locks of a lost session for a minute"
-        # The lock needs a connection of its own. `waits_s` extends the time limit of its statements, which wait on
-        # purpose, and `silence_s` is the session's `wait_timeout`.
+        # The lock needs a connection of its own.
         async with self._lanes.separate("lead", waits_s=WAIT_TIMEOUT_S, silence_s=SESSION_TIMEOUT_S) as lane:
             # Keep one more idle connection open than usual. After a COMMIT of this process, the watch makes the relay
             # poll while the process is already reading on another connection. An idle receiver would otherwise open and
@@ -133,7 +131,6 @@ class Leadership:
         return commits.find_connection_shortage(allowance)
 
     async def _step(self, lane: Lane, allowance: Allowance) -> None:
-        """Run one round: release the lock after `resign`, acquire it if possible, and as leader wait for a COMMIT."""
         if self._resigning.is_set():
             self._resigning.clear()
             self.session_id = None
@@ -160,8 +157,7 @@ class Leadership:
                     await asyncio.sleep(0 if can_start_task else LOCK_RETRY_S)
                 return
             await self.watch.start(lane)
-            # A new leader must poll without waiting for a COMMIT, because the previous one may have left rows. Without
-            # a watch, `note_activity` shortens the timer's pause. With one, `should_poll` below is true at once.
+            # A new leader must poll without waiting for a COMMIT, because the previous one may have left rows.
             if was_candidate and not self.watch.is_watching:
                 self._poll_timer.note_activity()
         should_poll = self.watch.is_watching and (was_candidate or await self.watch.wait(lane))

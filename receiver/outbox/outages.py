@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 class NoPrimary(Exception):
-    """A read has only reached a read-only server. `is_outage` counts this as an outage."""
+    """A read has only reached a read-only server."""
 
 
 class OutageWaiter(NamedTuple):
@@ -52,7 +52,6 @@ def waiting_out_outages(waiter: OutageWaiter) -> Iterator[None]:
 
 
 def waits_out_outages() -> bool:
-    """Whether the caller is inside of `waiting_out_outages`."""
     return _WAITER.get() is not None
 
 
@@ -68,10 +67,7 @@ def is_outage(error: BaseException) -> bool:
 
 
 def retry_during_outage(call: Callable[[], T], can_repeat: Callable[[Exception], bool] = is_outage) -> T:
-    """Call a function, and repeat it after each error that `can_repeat` accepts, until the waiter gives up.
-
-    Outside of `waiting_out_outages`, the function is called only once.
-    """
+    """Call a function, and repeat it after each error that `can_repeat` accepts, until the waiter gives up."""
     if (waiter := _WAITER.get()) is None:
         return call()
     failure: Exception | None = None

@@ -78,20 +78,16 @@ class PollTimer:
 
     def __init__(self) -> None:
         self.has_backlog: Callable[[], bool] = lambda: False
-        """Whether tasks wait for the worker of this process."""
         self.is_standby = False
-        """Whether another relay is the leader."""
         self._load = Load(BACKLOG_PAUSE_S)
         self._found_at = self._written_at = 0.0
-        """The monotonic times of the last `note_rows_found` and `note_activity`, or 0 before the first."""
         self._changed = asyncio.Event()
         """Wakes a pause, so that it computes its length again."""
         self._watch_hold: asyncio.Future[None] | None = None
-        """While the watch is held, the future on which `notify_commit` waits. None while it is not held."""
+        """While the watch is held, the future on which `notify_commit` waits."""
         self._has_new_commit = False
         """Whether a notification still needs its poll."""
         self._has_found_rows = False
-        """Whether rows were found since the last pause."""
         self._is_follow_up = False
         """Whether the last pause has ended with the watch still held, so that the poll after it is a follow-up."""
         self._is_watching = False
@@ -155,17 +151,7 @@ class PollTimer:
     async def pause(self) -> None:
         """Return when the relay should poll again. Safe to cancel.
 
-        After any wait for a backlog, this normally just sleeps for `_pause_s`, which a notification cuts to 0.
-
-        But if the watch is still held after the poll for its notification, this must also decide when to release it.
-        That depends on the last poll, and on whether the watch is relied on (it is not while `_watch_missed_rows`):
-
-        | found rows | and                        | debounce | then                                        |
-        | ---------- | -------------------------- | -------- | ------------------------------------------- |
-        | yes        | the watch is relied on     | yes      | return for a follow-up, with the watch held |
-        | yes        | the watch is not relied on | yes      | release the watch, and sleep for `_pause_s` |
-        | no         | was not a follow-up        | yes      | release the watch, and sleep for `_pause_s` |
-        | no         | was a follow-up            | no       | release the watch, and sleep for `_pause_s` |
+        If the watch is still held after the poll for its notification, this also decides when to release it.
         """
         started_at = time.monotonic()
         await self._wait_during_backlog(started_at)
@@ -181,7 +167,6 @@ class PollTimer:
                 return
             self.release_watch()
         await self._wait(started_at, self._pause_s)
-        # If the timer has ended this pause and the next poll finds rows, `note_rows_found` stops relying on the watch.
         self._woke_by_timer, self._has_new_commit = not self._has_new_commit, False
 
     async def _wait(self, started_at: float, length_s: Callable[[float], float]) -> None:
@@ -226,5 +211,4 @@ class PollTimer:
 
 
 def _idle_pause_s(idle_s: float) -> float:
-    """Return the timer's pause after the outbox has been idle for this long."""
     return max(MIN_PAUSE_S, min(MAX_PAUSE_S, idle_s / 4))

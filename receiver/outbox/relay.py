@@ -166,7 +166,6 @@ class Relay:
         return not self._failed_batches and (self._worker is None or self._worker.free > 0)
 
     async def _step(self) -> None:
-        """Wait until another batch may start, poll once, and pause unless more rows are likely to be due."""
         # While Orbit fails, only one batch at a time is sent, to find out when it has recovered.
         if len(self._send_tasks) >= (1 if self._failed_batches else MAX_CONCURRENT_BATCHES):
             await asyncio.wait(self._send_tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -205,12 +204,10 @@ class Relay:
             self._start_blocked_checks()
         if not self.may_send:
             return 0
-        # `polled.leader` is the MySQL session that really holds the leader's lock.
         if session_id is not None and polled.leader != session_id:
             self.leadership.note_lost(session_id)
         role = determine_role(polled.leader, session_id)
-        # A standby relay polls rarely, because another one leads. Compare with the current session id again, because
-        # this relay may have become the leader during the poll.
+        # Compare with the current session id again, because this relay may have become the leader during the poll.
         self.poll_timer.is_standby = role is Role.STANDBY and polled.leader != self.leadership.session_id
         action = self._policy.choose(polled, role, self._get_status(polled), time.monotonic())
         if action is Action.SKIP:
@@ -225,9 +222,8 @@ class Relay:
     async def _read_due(self, *, is_leader: bool) -> PollResult | None:
         """Query the due rows. Return None if the table is missing or may not be read.
 
-        `sent` excludes the rows that this relay has sent without a claim, and has not marked yet. Shortly before the
-        list for `_queues_with_one_sender` expires, the leader reads it again in the same query, so that no task has to
-        wait for a separate one.
+        Shortly before the list for `_queues_with_one_sender` expires, the leader reads it again in the same query, so
+        that no task has to wait for a separate one.
         """
         poll = partial(
             claims.poll,
@@ -245,7 +241,6 @@ class Relay:
         return await if_migrated(self._lanes.read(poll, budget_s=CALL_TIMEOUT_S))
 
     def _get_status(self, polled: PollResult) -> RelayStatus:
-        """Gather the facts from which `DispatchPolicy` chooses what to do with the polled rows."""
         rows = [row for queue_rows in polled.queues.values() for row in queue_rows]
         are_all_for_others = polled.is_complete and self._sender.are_for_other_workers(rows, self._worker)
         return RelayStatus(
@@ -334,9 +329,8 @@ class Relay:
         An open transaction of the application can hold a gap lock on the outbox's index of `state` and `due_at`. That
         blocks changes to these columns, but not to `reason`. So a claim *in place* only writes LOCKED_REASON there.
 
-        The rows thus stay due, and the loop pages through them: `at` and `key` are the position of the last one. As
-        none can be marked as submitted, all are sent again every LEASE_S seconds (`repeat`). In between, only new rows
-        are sent, which have no reason yet.
+        The rows thus stay due, and the loop pages through them. As none can be marked as submitted, all are sent again
+        every LEASE_S seconds (`repeat`). In between, only new rows are sent, which have no reason yet.
         """
         self._log_wait_reason(LOCKED_REASON)
         in_place = claims.InPlaceClaim(repeat=time.monotonic() >= self._resend_at.get(queue_id, 0))
@@ -405,7 +399,6 @@ class Relay:
             self._failed_batches, self._batch_size = 0, min(SUBMIT_MAX, 2 * self._batch_size)
 
     def _log_outcomes(self, outcomes: dict[DueTask, SendResult]) -> None:
-        """Count and log the outcomes."""
         counts = Counter(outcome.state for outcome in outcomes.values())
         self.submitted += counts[RowState.SUBMITTED]
         if counts[RowState.SUBMITTED]:

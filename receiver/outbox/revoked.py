@@ -63,7 +63,6 @@ class RevocationReader:
         self._has_revocations = True
         """Whether the table had any row at the last query."""
         self._retrying: set[RevocationLookup] = set()
-        """The lookups that have failed and are tried again."""
         self.awaited: deque[str] = deque(maxlen=_MAX_AWAITED_IDS)
         """The latest result ids for which a caller of `get()` was waiting. The worker does not let these results wait
         for a batch. Any thread can test them with `in`."""
@@ -116,7 +115,6 @@ class RevocationReader:
     async def _choose_revocation(
         self, lookup: RevocationLookup, stored: list[tuple[Target, Revocation]]
     ) -> Revocation | None:
-        """Of the revocations that apply to a task, return the newest that terminates it, or else the newest of all."""
         matching = [revocation for target, revocation in stored if target in lookup.targets]
         if not matching:
             return None

@@ -108,7 +108,6 @@ class Sender:
             if _is_older_than_retention(row, removed_until):
                 outcomes[row] = OLDER_THAN_RETENTION
                 continue
-            # `row.trace` is the tracing context of the code that has written the row, in up to two parts.
             trace = TraceContext.read(*(row.trace or b"").decode(errors="replace").split(" ", 1))  # None if invalid
             try:
                 tasks[row] = _Submission(row.key, decode_request(row.request, self._queue_id), trace)
@@ -136,7 +135,6 @@ class Sender:
         return {row: SendResult(RowState.SUBMITTED, task_id=task_id) for row, task_id in task_ids.items() if task_id}
 
     async def _submit_by_http(self, tasks: _Tasks) -> dict[DueTask, SendResult]:
-        """Submit the tasks in one request."""
         outcomes = {}
         for row, result in zip(tasks, await self._client.submit_many(tasks.values()), strict=True):
             task = tasks[row].task

@@ -146,7 +146,6 @@ class _ExecutionGuard:
         self._is_excused = True
 
     def fail_call_if_unexecuted(self, call: CallScope) -> None:
-        """At the end of a call of the application's result handler, fail its transaction if it has dropped the task."""
         if self._is_unexecuted:
             self._is_unexecuted = False  # the failure reports the mistake, so `__del__` need not warn too
             call.dbapi.fail(NotAllowed(NOT_EXECUTED_MESSAGE))

@@ -34,7 +34,6 @@ class UnclaimedRows:
     def __init__(self, record_outcomes: RecordOutcomes) -> None:
         self._record_outcomes = record_outcomes
         self._sent_at: dict[tuple[str, DueTask], float] = {}
-        """When each row was sent, by its `queue_id` and the row."""
         self._pending: dict[str, dict[DueTask, SendResult]] = {}
         """The outcomes that wait for the next batch, by the column `queue_id`."""
         self._throttle = Throttle(self._start_write)

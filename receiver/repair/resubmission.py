@@ -74,7 +74,6 @@ async def _submit(tx: Transaction, event: Event, task: Task[Any, Any, Any], payl
     """
     labels = dict(event.labels)
     if event.key:
-        # The new task has a new key, and carries the old one in a label, unless it already has too many labels.
         has_room = len(labels.keys() | {successors.RESUBMITTED_KEY_LABEL}) <= LABELS_MAX
         if has_room:
             labels.setdefault(successors.RESUBMITTED_KEY_LABEL, event.key)
@@ -104,7 +103,6 @@ async def find_ready_deliveries(app: App, quarantine: Quarantine) -> list[str]:
     ready = []
     # The quarantine can hold a few more than MAX_EVENTS, so the limit leaves room. The list has the last seen first.
     for entry in reversed(await quarantine.list_open(2 * MAX_EVENTS)):
-        # An event that cannot be parsed or decrypted is not ready.
         with suppress(InvalidJSON, InvalidValue, KeyMissing, Damaged):
             entry_and_text = await quarantine.read(entry.delivery_id)
             if entry_and_text is None:

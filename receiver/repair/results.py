@@ -106,7 +106,6 @@ async def discard_results(
 async def find_deliveries(
     client: OrbitClient, subscription_id: str, delivery_ids: Sequence[str]
 ) -> list[DeliveryRecord]:
-    """Return those of the deliveries that Orbit has."""
     list_deliveries = partial(client.list_deliveries, subscription_id, limit=MAX_IDS_PER_REQUEST)
     pages = [
         await list_deliveries(ids=delivery_ids[start : start + MAX_IDS_PER_REQUEST])

@@ -127,7 +127,6 @@ async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, ke
 
 
 async def _fetch_tasks(client: OrbitClient, keys: Sequence[str]) -> dict[str, Task]:
-    """Return the tasks that Orbit has, by their keys."""
     tasks: dict[str, Task] = {}
 
     async def find(key: str) -> None:

@@ -85,7 +85,7 @@ class Fence:
 
     - With `halt`, which is for an embedded Orbit, that function is called, and ends the process. All transactions must
       then begin with `guard`.
-    - Otherwise, with a handler, the receiver pauses. Only in this case is `_can_pause` true.
+    - Otherwise, with a handler, the receiver pauses.
     - Without a handler, a restore endangers none of the user's rows. Nothing pauses, and only `went_back` is set, which
       `receiver.restore.recovery` reads before an automatic replay.
     """
@@ -273,9 +273,7 @@ class Fence:
                 self._halt()
 
     async def _read_and_note(self, transaction: Transaction, fence_state: FenceState) -> FenceReading | None:
-        """Read the fence, and let `fence_state.note` judge the reading."""
-        # The reading is compared with what was known before the query. Another transaction can raise the fence during
-        # the query, and the answer would look too low against that newer time.
+        # Take this before the query; `FenceState.note` says why.
         before = fence_state.seen
         reading = await self._read(transaction)
         fence_state.note(before, reading)

@@ -84,7 +84,7 @@ class FenceState:
         self.last_complete = self.seen
 
     def note_loss(self, resumed: FenceReading | None) -> None:
-        """Record that acknowledged events are missing. `resumed` is the reading that the last start or replay left.
+        """Record that acknowledged events are missing.
 
         A running server loses no committed rows by itself, so somebody is replacing its tables, and this counts as a
         restore. The fence alone does not show such a restore if the dump lacks the fence's table, or was taken after
@@ -106,7 +106,7 @@ class FenceState:
         self.restoring |= not is_declared_over
 
     def is_over(self, reading: FenceReading, resumed: FenceReading | None) -> bool:
-        """Whether a start or a replay has followed the restore. `resumed` is the reading that the last of these stored.
+        """Whether a start or a replay has followed the restore.
 
         There are two ways to tell. Usually, this process has seen the row `paused`, and the start or replay has since
         cleared that mark and raised the fence. But it can also come before any process has written the mark. It is then
@@ -122,6 +122,4 @@ class FenceState:
         # dump lowered the fence.
         if resumed is None or resumed.server_run != reading.server_run or resumed.raised_at > reading.raised_at:
             return False
-        # `resumed` is from the server's current run. So it is later than `seen` if that is from another run, or has a
-        # lower number.
         return resumed.server_run != self.seen.server_run or resumed.number > self.seen.number

@@ -71,7 +71,6 @@ class LossCheck:
         self._scope = scope
         self._subscription_id = subscription_id
         self._name = f"checked:{subscription_id}"
-        """The name of the progress's row in `receiver_state`."""
         self.permanent_losses = PermanentLosses(client, lanes, scope, subscription_id)
         self.went_back = False
         """Whether the last call of `find_missing` found the stored checkpoint moved back, as after a restore."""
@@ -123,7 +122,6 @@ class LossCheck:
         return exempt
 
     async def _find_missing_since(self, progress: _Progress, *, advance: bool) -> list[str]:
-        """Compare page after page from the stored checkpoint on. `checkpoint` is where the next request begins."""
         checkpoint = progress.checkpoint
         while True:
             page = await self._fetch_page(checkpoint)
@@ -192,8 +190,7 @@ class LossCheck:
             return [], ""
         # Ids begin with their time, so the range from the lowest to the highest has few others, and scanning it costs a
         # third of looking each id up. The scan stops after `most` rows, in case it does have many others. The ids that
-        # it has not found are then looked up in a second query. Each query returns its ids as one text, separated by
-        # commas.
+        # it has not found are then looked up in a second query.
         between: dict[str, str | int] = {"first": min(event_ids), "last": max(event_ids), "most": 2 * len(event_ids)}
         ((stored_ids, newest),) = await tx.fetch(event_sql.SEEN_BETWEEN, {**self._scope, **between})
         if absent := set(event_ids).difference((stored_ids or "").split(",")):

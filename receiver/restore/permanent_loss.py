@@ -132,7 +132,6 @@ class PermanentLosses:
         return msgspec.json.decode(await state.read(transaction, self._scope, self._name) or "{}", type=_LossRecord)
 
     async def _save(self, before: _LossRecord, record: _LossRecord) -> None:
-        """Replace the stored record `before` with `record`, if they differ and the table can be used."""
         if record != before and await state.why_unusable(self._lanes) is None:
             await self._lanes.run(partial(self._write, before, record), budget_s=state.CALL_TIMEOUT_S)
 

@@ -116,10 +116,7 @@ class ReplayRefused(Exception):
 
 
 class ReplayHandler(Handler):
-    """Calls the handler in the order of the events that were last passed to `expect`.
-
-    It also knows which of them were acknowledged, and so were handled before.
-    """
+    """Calls the handler in the order of the events that were last passed to `expect`."""
 
     def __init__(self, handler: OnResult, mistakes: Mistakes, reader: str) -> None:
         super().__init__(handler, mistakes, reader)
@@ -158,8 +155,8 @@ class ReplayHandler(Handler):
         """Call the function. If it has had this result before, the tasks that it submits without a key are held back.
 
         Their keys are derived from the event, and Orbit may have run the same work already. `REPLAYED_TASK` keeps the
-        outbox from sending their rows. After the replay, `compare_derived_tasks` looks for each in Orbit, and leaves
-        those that it does not find to an operator. A task with an explicit key is sent as usual.
+        outbox from sending their rows. After the replay, `compare_derived_tasks` looks for each in Orbit. A task with
+        an explicit key is sent as usual.
         """
         token = REPLAYED_TASK.set(events[0].task_id if events[0].event_id in self._acknowledged else None)
         try:
@@ -176,7 +173,6 @@ async def open_replay(client: OrbitClient, settings: ConsumeSettings, admission:
     handler = None
     if settings.handler is not None:
         handler = ReplayHandler(settings.handler, settings.mistakes, settings.subscription_id)
-    # A replay uses the same checks as a running receiver, but its own handler (`on_result`).
     for_store = admission.for_store | {"on_result": handler}
     async with (
         pool(settings.transactions, name="receiver-replay") as lanes,
@@ -194,8 +190,7 @@ async def open_replay(client: OrbitClient, settings: ConsumeSettings, admission:
 class Replay:
     """Replays events of one subscription. A refused event goes into the quarantine, and the replay goes on.
 
-    `queue` stores the events, and `side_lanes` are the MySQL connections for all other queries. `earlier_names` are
-    former names of this receiver, under which an event also counts as stored.
+    `earlier_names` are former names of this receiver, under which an event also counts as stored.
 
     The methods raise ReplayRefused, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
     """
@@ -221,7 +216,6 @@ class Replay:
         self.counts = ReplayCounts()
 
     async def page(self, selection: ReplaySelection, after: str | None = None) -> ReplayPage:
-        """Ask Orbit for a page of ids."""
         list_replay = partial(self._client.list_replay, self._subscription_id, **selection._asdict(), after=after)
         try:
             page = await patiently(list_replay, RETRY_FOR_S)
@@ -255,14 +249,12 @@ class Replay:
                 "results from before the subscription need the table receiver_state: run `receiver migrate`, and let"
                 " the account use it. `receiver replay --missing` works without it"
             )
-        # An item is a batch of entries with their events' JSON texts, or None after the last batch.
         prefetched: asyncio.Queue[list[tuple[ReplayEntry, str | None]] | None] = asyncio.Queue(1)
 
         async def fetch() -> None:
             page = first
             while True:
                 missing = await self._find_missing(page.entries)
-                # What needs no storing is done now. `store` reports the missing events when it has dealt with them.
                 progress(page.examined if dry_run else max(0, page.examined - len(missing)))
                 while missing and not dry_run:  # an answer of Orbit may only have room for the first few
                     texts = await self._fetch_texts(missing)
@@ -285,7 +277,6 @@ class Replay:
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None  # the first error has ended the other task
         if not dry_run:
-            # The tasks that the handler has submitted again without a key were held back; see `ReplayHandler.invoke`.
             held, changed = await compare_derived_tasks(self._client, self._side_lanes)
             self.counts.held_tasks += held
             self.counts.changed_tasks += changed
@@ -367,7 +358,6 @@ class Replay:
                 remaining = await self._store_events(remaining)
 
     async def _find_acknowledged(self, entries: list[ReplayEntry], source: ReplaySource) -> set[str]:
-        """Return the ids of those events that were acknowledged."""
         if source is ReplaySource.ACKNOWLEDGED:
             return {entry.event_id for entry in entries}
         event_of_delivery = {entry.delivery_id: entry.event_id for entry in entries if entry.delivery_id is not UNSET}
@@ -403,7 +393,6 @@ class Replay:
     async def _refuse(
         self, entry: ReplayEntry, event: Event | UnparsedEvent, outcome: Outcome, error: Exception
     ) -> None:
-        """Count and log a refused event, and put it into the quarantine if that is possible."""
         refused = RefusedEvent.from_error(
             entry.event_id if entry.delivery_id is UNSET else entry.delivery_id, event, outcome, error
         )
@@ -440,7 +429,7 @@ def _group_by_original_task(events: list[_ListedEvent]) -> Iterator[list[_Listed
     task_order: dict[str, int] = {}
     for _, event in events:
         task_order.setdefault(event.task_id, len(task_order))
-    # Sort each task's events by version, because Orbit's list need not have that order; see `_order_versions`.
+    # Orbit's list need not be in the order of versions; see `_order_versions`.
     ordered = sorted(events, key=lambda listed: (task_order[listed.event.task_id], listed.event.task_version))
     first_task_of: dict[str, str] = {}
     groups: dict[str, list[_ListedEvent]] = {}

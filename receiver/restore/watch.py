@@ -40,8 +40,7 @@ class LossWatch:
     - `before` runs first. It can end the round by raising an exception, as when a restore forbids storing.
     - `on_complete` runs if the check has compared all acknowledged events, and none is missing. A check can also stop
       before the newest ones, which it leaves to the next round. Then neither this nor `on_loss` runs.
-    - `on_loss` runs if some are missing. If the receiver has a handler, and a restore is the cause, it pauses the
-      receiver, and ends the round.
+    - `on_loss` runs if some are missing.
     - `repair` replays the missing events. It gets a callback, with which it can let `start` return early. It is None if
       automatic replays are switched off, and the loss is then only reported.
 
@@ -132,7 +131,6 @@ class LossWatch:
             await self._compare()
 
     async def _compare(self) -> None:
-        """Check for missing events, call the callbacks, record the losses, and log what has changed."""
         missing = await self._check.find_missing(advance=True)
         if self._check.found_all:
             self._on_complete()

@@ -46,7 +46,6 @@ class Dependencies:
         self._rows = RowReader(lane, {"queue_id": queue_id}, CALL_TIMEOUT_S)
 
     async def needed_keys(self, keys: Iterable[str]) -> set[str]:
-        """Return those of these keys whose rows must stay."""
         if not (wanted := set(keys)):
             return set()
         # A key is first only named by an outbox row, and later becomes the member of a join. Reading in the same
@@ -59,12 +58,10 @@ class Dependencies:
         return needed
 
     async def needed_events(self, events: Sequence[EventInfo]) -> list[EventInfo]:
-        """Return those of these events that must stay, with their views."""
         needed = await self.needed_keys(key for event in events for key in event.keys)
         return [event for event in events if event.keys & needed]
 
     async def removable_entries(self, entries: Sequence[OutboxEntry]) -> list[OutboxEntry]:
-        """Return those of these outbox rows that nothing depends on."""
         needed = await self.needed_keys(entry.key for entry in entries)
         return [entry for entry in entries if entry.key not in needed]
 

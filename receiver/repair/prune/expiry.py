@@ -94,7 +94,6 @@ async def _delete_or_postpone(ids: list[str], part: str, tx: Transaction) -> lis
 
 
 def _is_outcome(part: str) -> bool:
-    """Whether the row with this part holds a task's state, or a chord's copy of it."""
     return part == TASK_PART or part.startswith(CHORD_COPY_PREFIX)
 
 

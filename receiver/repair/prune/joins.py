@@ -39,7 +39,6 @@ class JoinCleanup(Cleanup):
     """Deletes the joins of one queue. If their tables are missing, there is nothing to delete."""
 
     async def exist(self) -> bool:
-        """Return whether there is any join."""
         return bool(await if_migrated(self._rows.fetch(pruning.SELECT_ANY)))
 
     async def remove_finished(self, cutoffs: Cutoffs) -> None:
@@ -48,7 +47,6 @@ class JoinCleanup(Cleanup):
             await self._remove([join for join in page if not join.is_open_chord and await self._is_due(join, cutoffs)])
 
     async def _is_due(self, join: pruning.OldJoin, cutoffs: Cutoffs) -> bool:
-        """Whether the join can be deleted."""
         # The task named no queue, and was sent to another one, whose receiver must decide.
         if join.chosen_queue_id not in {None, self._queue_id}:
             return False
@@ -95,7 +93,6 @@ class JoinCleanup(Cleanup):
                     _log.warning("chords given up", keys=", ".join(entry.key for entry in entries))
 
     async def _old_joins(self, states: Iterable[JoinState], before: datetime) -> AsyncIterator[list[pruning.OldJoin]]:
-        """Yield pages of the joins in these states that have not changed since `before`."""
         if not await self.exist():
             return
         fetch = partial(

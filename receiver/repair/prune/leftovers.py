@@ -35,8 +35,6 @@ REVOCATION_REACH: Final = timedelta(days=30)
 
 
 class LeftoverCleanup(Cleanup):
-    """Deletes the bodies, revocations and control messages that belong to no task any more."""
-
     async def remove_bodies(self, before: datetime) -> None:
         """Remove the messages from before this time whose tasks have left the outbox, and cannot run again."""
         async for body in self._bodies_between(LONG_AGO, before):
@@ -87,8 +85,6 @@ class LeftoverCleanup(Cleanup):
         oldest = rows[0][0] if rows else before
         if oldest >= before:
             return
-        # Move `before` back until no revocation before it could apply to an unfinished task. If even the oldest
-        # revocation could apply to one, there is nothing to delete.
         async for task in self._unfinished_tasks():
             if task.created_at <= oldest + REVOCATION_REACH:
                 return
@@ -98,9 +94,8 @@ class LeftoverCleanup(Cleanup):
     async def _unfinished_tasks(self) -> AsyncIterator[OutboxEntry]:
         """Yield the outbox rows that have no result yet.
 
-        A row can be BLOCKED until other tasks end, REFUSED until an operator decides, WAITING to be sent, or sent but
-        without a result. These states are read in the order in which a row passes through them, so a row that changes
-        meanwhile is not missed.
+        The states are read in the order in which a row passes through them, so a row that changes meanwhile is not
+        missed.
         """
         unsent = [self._outbox.pages(state) for state in (RowState.BLOCKED, RowState.REFUSED, RowState.WAITING)]
         for pages in (*unsent, self._outbox.pages_without_result()):
@@ -120,6 +115,5 @@ async def _delete_revocations(before: datetime, queues: list[str], tx: Transacti
 
 async def _delete_control_messages(tx: Transaction) -> int:
     rows = await tx.fetch(control.LOCK_TO_DELETE, {"most": BATCH_SIZE})
-    # Delete only as many as fit into one batch; the caller repeats.
     slots = next(split_into_batches((slot, size) for slot, size in rows), [])
     return await execute_each(tx, control.DELETE, [(slot,) for slot in slots])

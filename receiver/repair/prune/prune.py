@@ -53,7 +53,6 @@ class PruneCounts(NamedTuple):
     views: int = 0
 
     def plus(self, other: PruneCounts) -> PruneCounts:
-        """Return the sum."""
         return PruneCounts(*(count + other_count for count, other_count in zip(self, other, strict=True)))
 
 
@@ -100,7 +99,6 @@ class Pruner:
         return cutoff if horizon is None else min(cutoff, horizon.replace(tzinfo=None))
 
     async def has_events(self) -> bool:
-        """Return whether the database has any events of this consumer and queue."""
         return bool(await self._rows.fetch(event_sql.ANY))
 
     async def prune_results(self, before: datetime, *, without: Collection[str], dry_run: bool) -> PruneCounts:
@@ -112,7 +110,6 @@ class Pruner:
         return pruned
 
     async def _strip_results(self, tx: Transaction, event_ids: list[str], *, dry_run: bool) -> PruneCounts:
-        """Rewrite these events without their results."""
         counts = PruneCounts()
         writes: list[BoundStatement] = []
         for event_id, text, sha256, *_ in await tx.fetch(event_sql.READ, {**self._scope, "event_ids": event_ids}):
@@ -150,7 +147,6 @@ class Pruner:
     async def _remove_tasks(
         self, tx: Transaction, event_ids: list[str], before: datetime, *, dry_run: bool
     ) -> PruneCounts:
-        """Delete those of these events, and of their views, that may go."""
         removal, newest, *_ = await lock_removable(
             tx, self._scope, event_ids, before, has_quarantine=self._has_quarantine
         )
@@ -185,8 +181,6 @@ class Pruner:
             self._progress(len(rows))
 
     async def _run_locked(self, work: Callable[[Transaction], Awaitable[PruneCounts]], *, dry_run: bool) -> PruneCounts:
-        """Run `work` in a transaction that holds the named lock, and then pause."""
-
         async def locked(tx: Transaction) -> PruneCounts:
             if await tx.fetch(_LOCK) != [(1,)]:
                 raise RepairRefused("another `receiver prune` of this database is running; wait until it has ended")

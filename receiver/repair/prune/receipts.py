@@ -85,7 +85,6 @@ async def keys_with_receipts(rows: RowReader, keys: Collection[str]) -> dict[str
     """
     if not keys or not await rows.fetch_if_migrated(histories.ANY):  # the queue has no receipts at all
         return {}
-    # A key names its own history, unless it is derived.
     history_of = {key: key for key in keys} | await histories.find_lineages(
         rows, [key for key in keys if is_derived(key)]
     )
@@ -100,7 +99,6 @@ class ReceiptCleanup(Cleanup):
         super().__init__(client, lane, commit)
         self._cutoffs = cutoffs
         self._successors: dict[bool, dict[str, set[str]]] = {}
-        """The cache of `_successors_by_history`, for each value of `thorough`."""
 
     async def is_table_hidden(self) -> bool:
         """Whether the account may not read the table. MySQL then does not even tell whether it exists."""
@@ -142,7 +140,6 @@ class ReceiptCleanup(Cleanup):
             if await self._are_all_finished(writer_runs, outcomes, in_orbit):
                 # Task ids begin with their time of creation, so the highest is that of the last run.
                 last_outcome = outcomes.get(max(run.task_id for run in writer_runs))
-                # `may_continue` is false only if the stored result shows that no retry can have followed.
                 may_have_successor = (
                     writer.is_celery and not thorough and (last_outcome is None or last_outcome.may_continue)
                 )

@@ -81,8 +81,7 @@ def split_into_batches(sizes: Iterable[tuple[T, int]]) -> Iterator[list[T]]:
 def sort_originals_first(task_ids: Iterable[str], retry_of: Mapping[str, str]) -> list[str]:
     """Return the tasks in their given order, except that each retry comes after the tasks that it repeats.
 
-    A retry must not be deleted before its original. `retry_of` maps a retry to its original. An original is in the
-    result even if it is not in `task_ids`.
+    A retry must not be deleted before its original. An original is in the result even if it is not in `task_ids`.
     """
     ordered: dict[str, None] = {}
     for task_id in task_ids:
@@ -106,7 +105,7 @@ def with_their_retries(staying: Collection[str], task_ids: Sequence[str], retry_
 
 
 def plan_removal(events: Iterable[OldEvent], views: Mapping[str, OldView]) -> Removal:
-    """Return which of these old events and their views can be deleted now. `views` has the views by task id."""
+    """Return which of these old events and their views can be deleted now."""
     removal = Removal([], [], {})
     last_events: list[OldEvent] = []
     for event in events:

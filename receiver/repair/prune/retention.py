@@ -107,7 +107,6 @@ class RetentionJob:
         warnings."""
 
     async def run(self, retention: Retention | None) -> Never:
-        """Make passes until this is cancelled."""
         if reason := describe_ambiguous_period(self._settings):
             _log.warning("retention may not be as meant", reason=reason)
         every_s = min(PASS_INTERVAL, retention.finished if retention else PASS_INTERVAL).total_seconds()

@@ -282,7 +282,6 @@ class Sweep(Cleanup):
                 await run_paced(self._commit_removal(partial(remove_entries, entries)))
 
     async def _removed_until(self) -> datetime:
-        """Return the time up to which Orbit's own retention has deleted tasks."""
         until = await self._permanent_losses.removed_until()
         return parse_time(until, "removed_until").replace(tzinfo=None) if until else LONG_AGO
 

@@ -43,7 +43,6 @@ class SubjectIndex:
     def add(self, event: Event, *, due: datetime | None) -> None:
         """Add an event. `due` is the time at which a due event was stored, and None for an event that is not due."""
         # The task's id breaks ties, because that is the order in which a handler gets the events of one transaction.
-        # The column `due` holds this text, and so is NULL for an event that is not due.
         sort_key = None if due is None else f"{due.isoformat(timespec='microseconds')} {event.task_id}"
         self._db.execute(
             "INSERT OR IGNORE INTO events VALUES (?, ?, ?, ?, ?, ?, ?)",
@@ -71,7 +70,6 @@ class SubjectIndex:
         )
 
     def unknown(self, event_ids: Iterable[str]) -> list[str]:
-        """Return the ids that are not in the index."""
         query = "SELECT 1 FROM events WHERE event_id = ?"
         return [event_id for event_id in event_ids if not self._db.execute(query, (event_id,)).fetchone()]
 

@@ -206,7 +206,6 @@ class ReprocessRun:
             for event in events:
                 await calls.handle(tx, [event])  # one by one even for a batch function, because the order matters
             called += events
-            # Count each event of the subject once: as processed, as pruned, or else as stale.
             pruned = deleted + sum(row.pruned for row in history)
             position.processed += len(events)
             position.twice += sum(not is_due_by_id[event.event_id] for event in events)
@@ -226,10 +225,7 @@ class ReprocessRun:
         return position
 
     async def _index_new_events(self, tx: Transaction, recent: Statement) -> list[Event]:
-        """Find the stored events that the index does not have yet, add them to it as not due, and return them.
-
-        `recent` is the query for the ids of the inbox's rows since a given time, with or without a lock.
-        """
+        """Find the stored events that the index does not have yet, add them to it as not due, and return them."""
         rows = await tx.fetch(recent, {**self._scope, "since": self._since - self._extra_margin})
         event_ids, events = self._index.unknown(event_id for (event_id,) in rows), []
         for start in range(0, len(event_ids), _PAGE_SIZE):

@@ -45,7 +45,6 @@ class CountBalance:
         self._sums = array("Q", bytes(8 * BUCKETS))
 
     def add(self, key: str, times: int) -> None:
-        """Add `times` to the count of the key. A negative number subtracts."""
         key_hash = hash(key)
         bucket = key_hash % BUCKETS
         # `| 1` makes the hash odd, so that no multiple of it overflows to 0.
@@ -56,7 +55,6 @@ class CountBalance:
         return not self._sums[hash(key) % BUCKETS]
 
     def all_fit(self) -> bool:
-        """Return whether the counts of all keys are 0."""
         return not any(self._sums)
 
 

@@ -43,7 +43,7 @@ _TASK_LOST_DETAIL: Final = (
 async def compare_inbox(
     client: OrbitClient, subscription_id: str, reader: TableReader, scope: Scope, check: LossCheck
 ) -> AsyncIterator[list[Fault]]:
-    """Find events that are not stored, then views that disagree with Orbit. Yield the faults page by page.
+    """Find events that are not stored, then views that disagree with Orbit.
 
     Events that an operator has discarded or pruned need not be stored. A page of deliveries is read before the inbox,
     so an event that is stored meanwhile causes no fault. Raises OrbitError and NotCommitted.
@@ -93,12 +93,11 @@ async def compare_outbox(
 async def _compare_views(
     client: OrbitClient, subscription_id: str, reader: TableReader, scope: Scope
 ) -> AsyncIterator[list[Fault]]:
-    """Compare each view with Orbit's copy of its last event. Yield the faults page by page."""
+    """Compare each view with Orbit's copy of its last event."""
     # Orbit returns events by subscription. An earlier subscription may have filled the same tables, so an event that
     # ours does not have is looked up in the others.
     subscriptions = (await client.list_subscriptions()).subscriptions
     others = {subscription.subscription_id for subscription in subscriptions} - {subscription_id}
-    # `verify` has read the views once before, so `again` keeps them from being counted twice.
     async for views in reader.view_pages(scope, again=True):
         unknown = {view.last_event_id: view for view in views if _EVENT_ID.fullmatch(view.last_event_id)}
         faults = []

@@ -98,7 +98,6 @@ class TableReader:
                 self.progress(len(rows))
 
     async def views_of(self, scope: Scope, task_ids: Collection[str]) -> dict[str, View]:
-        """Return the views of these tasks."""
         return {row[0]: View(*row) for row in await self._rows(scope).fetch(view_sql.DIGESTS, task_ids=list(task_ids))}
 
     async def view_pages(self, scope: Scope, *, again: bool = False) -> AsyncIterator[list[View]]:
@@ -121,7 +120,6 @@ class TableReader:
         return [(View(*columns), None if same_task is None else bool(same_task)) for *columns, same_task in rows]
 
     async def stored_event_ids(self, scope: Scope, event_ids: Collection[str]) -> set[str]:
-        """Return those of these events that are in the inbox."""
         return {row[0] for row in await self._rows(scope).fetch(SELECT_MANY, event_ids=list(event_ids))}
 
     async def keys_and_times(

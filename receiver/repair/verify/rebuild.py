@@ -161,10 +161,7 @@ async def _write_views(transaction: Transaction, scope: Scope, events_to_write: 
 
 
 async def _correct_counts(transaction: Transaction, scope: Scope, miscounted: dict[str, Fault]) -> int:
-    """Set each view's count to `fault.counted`, and return the number of views.
-
-    Raises _RowChanged if a view differs from `fault.view`, which is the view as `find_faults` has read it.
-    """
+    """Set each view's count to `fault.counted`, and return the number of views. Raises _RowChanged."""
     views = await _lock_views(transaction, scope, sorted(miscounted))
     if any(views.get(task_id) != fault.view for task_id, fault in miscounted.items()):
         raise _RowChanged

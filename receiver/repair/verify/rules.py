@@ -74,8 +74,6 @@ REPAIRABLE: Final = frozenset(
 
 
 class Scope(NamedTuple):
-    """The consumer name and the queue of a row."""
-
     consumer_name: str
     queue_id: str
 
@@ -105,7 +103,6 @@ class EventContent(Struct, frozen=True):
 
     @property
     def version(self) -> int:
-        """The task version as a number."""
         return int(self.task_version)
 
     @property
@@ -121,7 +118,6 @@ class EventContent(Struct, frozen=True):
         return None if self.result_sha256 is UNSET else self.result_sha256
 
     def differing_columns(self, view: View) -> list[str]:
-        """Return the columns of a view that differ from this event."""
         equal = {
             "task_version": self.version == view.task_version,
             "state": self.state == view.state,
@@ -206,9 +202,6 @@ def is_contested(fault: Fault, refused: Iterable[QuarantinedIds]) -> bool:
 
     If somebody changes a stored event together with its digest, the row looks right. The original event is then refused
     as a conflict when Orbit sends it again. A rebuild would overwrite the right view with the changed event.
-
-    So a fault is contested if a refused event is of the same task, has the same id, or conflicts with the fault's event
-    (`recorded_event_id`).
     """
     return any(
         (fault.task_id is not None and fault.task_id == refusal.task_id)
@@ -267,7 +260,6 @@ def _check_earlier_event(content: EventContent, view: View) -> tuple[Problem, st
 
 
 def _check_last_event(stored: InboxRow, differing_columns: list[str]) -> tuple[Problem, str] | None:
-    """Check the event from which the view was last updated."""
     if differing_columns:
         return Problem.VIEW_WRONG, f"the view differs from its last event: {', '.join(differing_columns)}"
     return (
