@@ -73,7 +73,6 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         super().__init__(*arguments, **options)
         self._open_chords: dict[str, Callable[[int], None]] = LRUCache(_MAX_OPEN_CHORDS)
         """By the id of its group, the function that writes the size of each chord that is being sent."""
-        # Celery calls some errbacks as plain functions. Those with an option such as `once` must be sent as tasks.
         errbacks.intercept_inline_errbacks(self)
         bulk.install()  # lets a GroupResult read its members' states in batches
 
@@ -259,7 +258,6 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         """
         wait = WaitHint()
 
-        # A hint tells the workers that somebody waits for this result, so that they do not delay it for a batch.
         def after_miss() -> None:
             wait.write_once([stored_id(task_id)])
             if on_interval is not None:
@@ -394,7 +392,6 @@ def _collected_content(result_id: str) -> str | None:
 
 
 def _unpack_content(content: str) -> bytes | str:
-    """Return the serialized `meta` in a content, decrypted if necessary."""
     if contents.has_ciphertext(content):
         note_decrypted()  # a task that reads this, as that of a chord does, is encrypted from now on
     return contents.decode_content(content)

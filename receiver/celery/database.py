@@ -1,8 +1,5 @@
 """Find the database that Celery's setting `receiver_database_url` names. A Django project uses DATABASES instead.
 
-The rest of the receiver reads its database as a DSN from an environment variable. The functions here convert the
-setting, which is a URL of SQLAlchemy, and supply that variable for senders, workers and commands.
-
 A process has one database for its tasks. kombu does not tell a transport which app sends a message, and a task's next
 steps commit with its outcome. So apps that name different databases are refused, and nothing is guessed.
 """
@@ -117,7 +114,6 @@ def _collect_garbage_once(_conflict: frozenset[str]) -> None:
 
 
 def _dsns_of_apps() -> dict[str, str]:
-    """Return each DSN with the name of an app that has it."""
     return {dsn: str(app.main) for app in list(_get_active_apps()) if (dsn := dsn_from_settings(app))}
 
 

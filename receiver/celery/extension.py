@@ -26,7 +26,6 @@ class CeleryExtension(Extension["App"]):
     """Does nothing for an App unless its attribute `celery` has a Celery app."""
 
     def app_for(self, found: object) -> App | None:
-        """Return the App that runs the tasks of `found`, or None if that is no Celery app."""
         if _APP_MODULE not in sys.modules or not isinstance(found, sys.modules[_APP_MODULE].Celery):
             return None
         from receiver.celery.apps import app_of
@@ -72,7 +71,6 @@ class CeleryExtension(Extension["App"]):
         return () if app.celery is None else (Permission.TASKS_CANCEL,)
 
     def ignored(self, app: App, checked: Collection[str]) -> Iterable[IgnoredSetting]:
-        """Return warnings about the options in Celery's tasks, schedule and settings that have no effect."""
         if app.celery is None:
             return ()
         from receiver.celery.sending.misspelt import find_ignored_options
@@ -80,7 +78,6 @@ class CeleryExtension(Extension["App"]):
         return find_ignored_options(app.celery, checked)
 
     def encryption_options(self, app: App) -> Mapping[str, object]:
-        """Return the option `encrypted` of each Celery task, by the task's name."""
         if app.celery is None:
             return {}
         from receiver.celery.messages.encrypted import option_of

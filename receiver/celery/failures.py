@@ -46,7 +46,6 @@ def failure_details(error: BaseException) -> dict[str, str]:
     lines = "".join(line[:_MAX_MESSAGE_LENGTH].rstrip("\n") + "\n" for line in described.format())
     return {
         "exception": class_name(error),
-        # `portable` removes the folder from which Python imported the file, so that all machines name the line alike.
         "line": portable(_failing_line(error)),
         "message": _as_utf8(str(described))[:_MAX_MESSAGE_LENGTH],
         "traceback": _as_utf8(lines)[-_MAX_TEXT_LENGTH:],
@@ -80,7 +79,6 @@ def _failing_line(error: BaseException) -> str:
 
 
 def _index_of_task_code(codes: list[CodeType]) -> int:
-    """Return the index of the first frame in a task's own function, or else in a method `run`, or else 0."""
     for registered in (_task_functions, _run_methods):
         for index, code in enumerate(codes):
             if code in registered:
@@ -110,7 +108,6 @@ def _truncate_argument(argument: object) -> object:
 
 
 def truncate_text(text: str) -> str:
-    """Return the beginning of a text, and say how much is left out."""
     left_out = len(text) - _MAX_TEXT_LENGTH
     return f"{text[:_MAX_TEXT_LENGTH]}... ({left_out} more characters)" if left_out > 0 else text
 

@@ -64,10 +64,7 @@ class DueRun(NamedTuple):
 
 
 class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no types
-    """A mixin that comes before the application's scheduler among the bases of a class.
-
-    The subclasses in `in_table` and `in_django` implement the methods that depend on where the entries are stored.
-    """
+    """A mixin that comes before the application's scheduler among the bases of a class."""
 
     turn: ClassVar[Turn]
     keep_removed_s: ClassVar[int]
@@ -184,7 +181,6 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
     def apply_async(self, entry: Any, producer: Any = None, advance: bool = True, **options: Any) -> Any:
         """Send an entry's task. A scheduler with its own `tick` may call this instead of `apply_entry`."""
         if not self._is_sending:
-            # No transaction is open yet. `_commit_reserved` opens one, and calls this method again inside it.
             entry = self.reserve(entry) if advance else entry
             return self._commit_reserved(partial(self.apply_async, entry, producer, advance=False, **options))
         try:

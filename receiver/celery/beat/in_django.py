@@ -47,8 +47,6 @@ def find_database_problem(model: Any) -> str | None:
 
 
 class _DjangoWriter:
-    """A `BeatWriter` on Django's connection: it runs our SQL, and inserts tasks into the outbox."""
-
     def __init__(self, connection: Any) -> None:
         self._connection = connection
 
@@ -80,7 +78,6 @@ class NonBlockingEntry:
     """
 
     can_save: ClassVar[Any]
-    """Returns whether the entry with a name can be saved without waiting."""
     model: Any
     _default_now: Any
 

@@ -141,7 +141,6 @@ def _describe_exit(process_exit: Exit) -> str:
 
 
 def _set_deadline(times: Times, seconds: float) -> None:
-    """Tell the fork server to interrupt the child in `seconds`, and to kill it soon after that."""
     deadline = lease_clock.now() + seconds
     times.set(_SLOT, interrupt_at=deadline, kill_at=deadline + _KILL_GRACE_S)
 
@@ -180,7 +179,7 @@ class _Turn:
 
 
 def _run_scheduler(celery: Any, scheduler: type[CommittingScheduler], links: Links, times: Times, _slot: int) -> None:
-    """The main function of the child. It runs Celery's beat service until the turn ends."""
+    """The main function of the child."""
     scheduler.turn = turn = _Turn(links, times)
     signal.signal(INTERRUPT, turn.on_timeout)
     celery.set_default()

@@ -27,7 +27,6 @@ _ALTERNATIVE: Final = "run `celery beat` as a process of its own"
 
 
 def import_path_of(scheduler: type) -> str:
-    """Return the name of a class, as `beat_scheduler` has it."""
     return f"{scheduler.__module__}:{scheduler.__qualname__}"
 
 

@@ -1,8 +1,5 @@
 """Leader election for `receiver work --beat`, so that only one worker at a time runs Celery's scheduler.
 
-Each such worker polls a lease in MySQL. The one that acquires it starts the scheduler in a child process, renews the
-lease while that child runs, and releases it when the child ends or the worker shuts down.
-
 The child commits each run in a transaction that also checks the lease, so a leader that has lost its turn without
 noticing sends nothing.
 """
@@ -35,7 +32,6 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 POLL_INTERVAL_S: Final = 2.0
-"""How often a worker that is not the leader reads the lease."""
 RENEW_INTERVAL_S: Final = LEASE_S / 3
 PAUSE_AFTER_FAILURE_S: Final = 2 * POLL_INTERVAL_S
 """The pause after a failed turn. It is longer than the poll interval, so that another worker gets the next turn."""

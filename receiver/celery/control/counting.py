@@ -72,7 +72,6 @@ def count_in_worker(app: App, settings: ConsumeSettings, queue_name: str) -> int
 
 
 def _task_kinds_in_queue(app: App, queue_name: str) -> set[tuple[str, str, str]]:
-    """Return each handler, handler version and payload version under which Orbit has the tasks of a Celery queue."""
     # Two sorts of call are not sent under their task's own name, but under a name that all tasks share: those that name
     # another queue than their task's route, and those with a large message. The handler version then encodes the queue,
     # as in "queue.mail". These kinds are computed here, because the App lacks them for a queue that it does not know.

@@ -61,8 +61,7 @@ def write_command(exchange: str, message: Message) -> None:
     queue_id = configured_queue()
     row = table.new_row_parameters(queue_id, exchange, serialize_message(message))
     with _own_cursor(autocommit=False) as cursor:
-        # A sender may only leave out the Orbit queue if the receivers of just one queue use this database. PyMySQL's
-        # `execute` returns the number of rows.
+        # A sender may only leave out the Orbit queue if the receivers of just one queue use this database.
         if queue_id == NO_QUEUE and cursor.execute(RECEIVED_QUEUES.sql()) > 1:
             raise NotOffered(_AMBIGUOUS_QUEUE)
         if cursor.execute(table.LOCK_EXPIRED.sql()):
@@ -125,8 +124,6 @@ def _dsn_of_django() -> DSN:
         for name in (DSN_VARIABLE, f"{DSN_VARIABLE}_FILE")
     }
     configured_dsn = Environment(variables).optional_secret(DSN_VARIABLE)
-    # A DSN in the environment or the settings wins. Without one, `register_database` builds it from DATABASES, and lets
-    # Django's backend supply the login for each connection.
     dsn = load_dsn(variables | register_database(database, configured_dsn))
     # During Django's tests, this is the name of the test database, so that no command reaches the real workers.
     return dsn.with_database(get_database_name(database))

@@ -26,7 +26,6 @@ class Declared(queue_declare_ok_t):  # type: ignore[misc]  # - kombu ships no ty
 
     @cached_property
     def message_count(self) -> int:
-        """The number of waiting tasks when it was first read."""
         return self._count(self.queue)
 
     def _as_plain_tuple(self) -> Any:

@@ -119,7 +119,6 @@ class Listener:
         self._seen_at = {message_id: seen_at for message_id, seen_at in self._seen_at.items() if seen_at > oldest}
 
     async def _read_new_commands(self, transaction: Transaction) -> list[tuple[str, ...]]:
-        """Return the id, the queue id and the text of the next commands that this listener has not read yet."""
         # Skip the commands from before this listener's start. The query gets an age instead of a time, so that this
         # host's clock need not agree with the database's.
         age_s = time.monotonic() - self._started_at
@@ -142,7 +141,7 @@ class Listener:
 
 
 async def _write_row(row: dict[str, Parameter], transaction: Transaction) -> None:
-    """Overwrite an expired row of the table if there is one, and add a row otherwise. So nothing needs a DELETE."""
+    """Overwrite an expired row if there is one, so that nothing needs a DELETE."""
     if expired := await transaction.fetch_one(table.LOCK_EXPIRED):
         (slot,) = expired  # the row's primary key
         await transaction.execute(table.OVERWRITE, row | {"slot": slot})

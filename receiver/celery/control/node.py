@@ -67,8 +67,7 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
     def handle_message(self, body: dict[str, Any], message: Any = None) -> object:
         """Run a command if it is addressed to this worker.
 
-        Our own command that counts a queue's tasks has its own name as its destination, so that workers of older
-        releases ignore it. Without that destination, kombu takes it as addressed to all workers.
+        kombu takes a command without a destination as addressed to all workers; see `counting.COUNT_COMMAND`.
         """
         if body.get("destination") == [counting.COUNT_COMMAND]:
             body = body | {"destination": None}
@@ -115,7 +114,7 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         self._reply = Reply(ticket, text)
 
     def _describe_active_tasks(self, *, safe: bool) -> list[dict[str, Any]]:
-        """Return the reply to `inspect active`. With Celery's option `safe`, it only has the arguments as text."""
+        """Return the reply to `inspect active`."""
         return [
             self._describe_task(message, pid, started_at, safe=safe)
             for message, pid, started_at in self._list_running()

@@ -70,8 +70,7 @@ _ASYNC_BODY_MESSAGE: Final = (
 
 def hand_back(task: Any, message: Message, payload: Raw, task_id: str, *, needs_value: bool) -> object:
     """Return the worker's result, which has the message. `needs_value` says if the backend or a step gets the value."""
-    # A collector is only active with our result backend. `versions`, the result's format tag, records this for
-    # `run_body`.
+    # A collector is only active with our result backend.
     commits_outcome = collecting.current_collector() is not None
     skips_announcement = (commits_outcome or not needs_value) and not success_listeners.has_listeners(task)
     versions = hand_back_versions(message, commits_outcome=commits_outcome)
@@ -105,7 +104,6 @@ def run_body(
                 end = execute(skips_announcement=skips_announcement)
             _write_outcome_in_transaction(tx, event, collector)
             if end:
-                # COMMITTED tells the announcement's worker that the state and the next steps are already written.
                 announcement = build_announcement(message, **end, **{COMMITTED: True})
                 writing.write(require_our_backend(announcement, message["queue"]))
         else:
@@ -140,7 +138,7 @@ class _BodyRun(TracedRun):
         """Run only the body, between the signals `task_prerun` and `task_postrun`. Raises its translated exception.
 
         `called_task` is the task itself, or the one that a map calls. `attempt` counts the deliveries of the result,
-        and is 0 outside of one. If a collector is active, it gets the task's state and its next steps.
+        and is 0 outside of one.
 
         Return the field `end` for the announcement. Return None if there is none to send, because the body has raised
         Ignore, or because it has succeeded and the caller `skips_announcement`.
@@ -163,10 +161,9 @@ class _BodyRun(TracedRun):
                 task.before_start(*self._tracer_arguments[:3])  # the task's id, args and kwargs
                 value = function(*errbacks.restore_arguments(task, self._request_dict, args), **kwargs)
                 _refuse_coroutines(value if task.name in MAP_TASKS else [value])
-                # `unflushed_watch` finds the SQLAlchemy sessions in which the body leaves unflushed changes. Under
-                # `celery worker`, a success hook or signal listener might commit those. Here it runs later, in the
-                # announcement, so they are lost, and `report_unwritten` below warns. Without such a listener, Celery
-                # would drop them too, which the task may intend.
+                # Under `celery worker`, a success hook or signal listener might commit the body's unflushed changes.
+                # Here it runs later, in the announcement, so they are lost, and `report_unwritten` below warns. Without
+                # such a listener, Celery would drop them too, which the task may intend.
                 if success_listeners.has_listeners(task):
                     unflushed_watch.note_return()
                 if collecting.current_collector() is not None:
@@ -182,8 +179,6 @@ class _BodyRun(TracedRun):
         began = time.monotonic()
         # `self.retry()` sends a new message and then raises Retry. `defer_successors` holds that message back, and
         # drops it when the exception leaves this block. The retry is made by delivering the same result again instead.
-        # A revocation only applies to work that was sent before it. So `_propagating_first_sent` gives the next steps
-        # the time at which this work was first sent.
         with (
             self._propagating_first_sent(),
             defer_successors(self._request_dict),

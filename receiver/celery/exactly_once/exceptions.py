@@ -60,11 +60,7 @@ def _delay_s(when: float | datetime | None, task: Any) -> float:
 
 
 def _is_final(error: Exception, task: Any) -> bool:
-    """Whether an exception fails the task for good.
-
-    That is so if the task's retries are used up, if it raises `Reject` without `requeue`, or if it lists the
-    exception's class in `throws` or `dont_autoretry_for`.
-    """
+    """Whether an exception fails the task for good."""
     # When no retries are left, `Task.retry` raises the body's own exception, so only the traceback tells. The name is
     # compared because it also raises for another task that the body has called as a function.
     from_retry = any(

@@ -83,7 +83,6 @@ class SessionTracker:
 
 @contextmanager
 def watching() -> Iterator[SessionTracker]:
-    """Follow the sessions that this block uses."""
     token = _TRACKER.set(sessions := SessionTracker())
     try:
         yield sessions

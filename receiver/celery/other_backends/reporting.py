@@ -20,11 +20,7 @@ from receiver.flows.outcome import TaskOutcome, build_result
 def run_without_collecting(work: Callable[[], object], context: TaskContext) -> object:
     """Call `work`, which runs the task, and return its value or raise its failure. Both are encrypted if the task is.
 
-    `work` raises Withdrawn if the run has ended without a success or a failure. With one of `NON_FINAL_CODES`, the task
-    has sent its own retry, or was ignored or requeued. Orbit normally records that as a cancellation.
-
-    But if an earlier attempt has crashed (`effect_uncertain`), Orbit holds any result but a success for an operator's
-    review, although the retry goes on with the work. To avoid that review, this function can report a success instead.
+    After a crash, a retry can be reported as a success to avoid a needless review; see `continuation_fields`.
     """
     try:
         return _run_encrypted(work, context.task_id) if encrypted.is_encrypted_run() else work()

@@ -74,9 +74,6 @@ def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Call
 
     Celery only knows the number of members later, so this returns a function that writes that number in the same way.
     Raises what `writing.write` raises.
-
-    If the chord is the next step of the running task, both are not written now, but added to that task's `collector`,
-    and commit with its result.
     """
     chord, tracker = stored_id(group_id), steps.CURRENT_TRACKER.get()
     callback_id = next(steps.task_ids_in(callback), group_id)
@@ -166,7 +163,6 @@ def finish_chord(celery: Any, message: Message, collector: OutcomeCollector, key
 def _send_or_fail_callback(
     backend: Any, chord_fields: Mapping[str, Any], callback: Any, collector: OutcomeCollector, key: str
 ) -> None:
-    """Send the callback of a complete chord, fail that of a failed one, or revoke that of a cancelled one."""
     chord, chord_task_key = chord_fields["chord"], chord_fields["key"]
     is_complete = key == chord_task_key
     members = _read_members(chord)

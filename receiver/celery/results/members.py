@@ -105,10 +105,7 @@ def requests_for_last_tasks(
 
 
 def requests_for_all_tasks(canvas: Mapping[str, Any] | Iterable[Any] | None) -> Iterator[Any]:
-    """Yield a Celery request for each task in one or more frozen signatures, except their callbacks and errbacks.
-
-    Unlike those of `requests_for_last_tasks`, these requests have only an id and a name, and belong to no chord.
-    """
+    """Yield a Celery request for each task in one or more frozen signatures, except their callbacks and errbacks."""
     if not isinstance(canvas, Mapping):
         for signature in canvas or ():
             yield from requests_for_all_tasks(signature)

@@ -58,7 +58,6 @@ class PackedOutcome(NamedTuple):
 
 
 def encoded_size(part: object) -> int:
-    """Return the bytes that an outcome, or a part of it, needs in a result."""
     return len(msgspec.json.encode(part))
 
 
@@ -186,5 +185,4 @@ def make_carrier_task(part: TaskOutcome, headers: Mapping[str, Any]) -> Submissi
 
 
 def unpack_carried_part(end: Mapping[str, Any]) -> TaskOutcome:
-    """Return the part of an outcome that `make_carrier_task` has put into the field `end` of a message."""
     return msgspec.convert(end["part"], TaskOutcome)

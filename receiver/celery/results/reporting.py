@@ -75,7 +75,6 @@ def run_and_attach_outcome(
     if collector.is_empty and (is_hand_back_value(context.task_id, value) or not encrypted.is_encrypted_run()):
         return value
     # The value will be nested one level deeper in the result, so it is checked against Orbit's limits inside a list.
-    # `[1:-1]` removes that list's brackets again.
     try:
         value_json = (text_of([value], Limits()) or "")[1:-1].encode() if value is not None else b""
     except (TooLarge, Unfit):

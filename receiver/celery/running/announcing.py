@@ -1,11 +1,6 @@
 """Send announcements, and run the internal tasks of our Celery result backend.
 
 The receiver sends an announcement when it stores a result that Celery has not seen, and a worker runs it.
-
-Two other internal tasks also use the field `end`, and any worker can run them. `end["state"]` tells them apart:
-
-- JOINED is a chord's task, which sends the callback; see `results.chords`.
-- CARRIED is a carrier; see `results.packing`.
 """
 
 from __future__ import annotations

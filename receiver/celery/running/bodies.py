@@ -27,7 +27,6 @@ _log: Final = get_logger(__name__)
 
 
 def wrap_task_handler(run: Handler) -> Handler:
-    """Return a handler that takes a reference, and calls `run` with the whole message."""
 
     def run_large(payload: Raw, context: TaskContext) -> object:
         reference = parse_stored_message(bytes(payload))

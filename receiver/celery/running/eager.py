@@ -91,7 +91,6 @@ def _prepare_all_tasks(celery: Any) -> None:
 
 
 def _with_tx(name: str, function: Callable[..., object]) -> Callable[..., object]:
-    """Wrap the function of the task `name`, so that an eager call without `tx` gets a new transaction."""
 
     @wraps(function)
     def call(*args: object, **kwargs: object) -> object:

@@ -25,7 +25,6 @@ _TASK_MODULE: Final = "celery.app.task"
 
 
 def install() -> None:
-    """Wrap `apply` now, or as soon as Celery defines it."""
     if _TASK_MODULE in sys.modules:
         _patch_apply_methods()
     else:
@@ -75,8 +74,6 @@ class _Finder:
 
 
 class _Loader:
-    """Executes the module of `Task` with its original loader, and then applies the patch."""
-
     def __init__(self, spec: ModuleSpec) -> None:
         self._spec = spec
         self._original: Any = spec.loader

@@ -8,15 +8,11 @@ The outcome reaches Orbit in one of these ways:
   `retry()` or a requeue.
 - After any other exception, it is unknown whether the work was done.
 
-`_tracking_steps` and `_propagating_first_sent` surround the code that can send tasks.
-
 Celery's request can want its message back in the queue (`_should_requeue`) in two cases:
 
 - If the task has raised `Reject(requeue=True)`, we send the message again, as a new task.
 - If the task has failed, and Celery's settings for late acknowledgement ask for a requeue, we report the failure as
   retryable, so that Orbit may make another attempt.
-
-A bare `key` is the task's idempotency key, or its id if it has none. It is unrelated to the concurrency key.
 """
 
 from __future__ import annotations
@@ -57,8 +53,6 @@ _REQUEUES_WITHOUT_PAUSE: Final = 10
 
 
 class TaskExecution(TracedRun):
-    """One execution of a message, in a worker's thread or child process."""
-
     def require_concurrency_key(self, context: TaskContext) -> None:
         """Send the message again if it lacks its concurrency key, as from a sender that only knows the task's name.
 
@@ -100,7 +94,6 @@ class TaskExecution(TracedRun):
         | it raises anything else                           | WorkerFailure                                       |
         """
         task, request, conf = self._task, self._request, self._task.app.conf
-        # Celery's `time_limits` is the pair (hard, soft).
         soft_limit_s = parse_time_limit(request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit)
         request.on_accepted(os.getpid(), time.monotonic())
         # An errback with `exactly_once` is sent as a task, instead of being called inline. If a deploy has removed that

@@ -1,7 +1,6 @@
 """The handlers that a worker calls for the tasks of Orbit whose payloads are Celery messages.
 
-`Handlers.run` is the place to start reading: it takes an ordinary task from its payload to its result. The others run
-the body of an `exactly_once` task, and our internal tasks. `worker.tasks` registers them all.
+`Handlers.run` is the place to start reading: it takes an ordinary task from its payload to its result.
 
 Each message runs inside `encrypted.track_run`: if the message is encrypted, so is all that its task stores and sends.
 """
@@ -59,7 +58,7 @@ class Handlers:
 
     A task's return value is normally put into Orbit's result only for display, and is left out if it does not fit.
     `keeps_value` names the tasks for which it must be there, because the application has an `on_success` function that
-    gets the value when the result is stored. `worker.tasks` fills this set.
+    gets the value when the result is stored.
     """
 
     def __init__(self, celery: Any) -> None:
@@ -68,11 +67,7 @@ class Handlers:
         self.keeps_value: set[str] = set()
 
     def run(self, payload: Raw, context: TaskContext) -> object:
-        """Run a message, and return the result for Orbit. `worker.gate` has checked its revocation and rate limit.
-
-        An `exactly_once` task is not called here. Its message is handed back as the result, and the transaction that
-        stores this result calls `run_body`.
-        """
+        """Run a message, and return the result for Orbit. `worker.gate` has checked its revocation and rate limit."""
         message = self._parse_message(payload)
         task, headers = self._task_of(message), message["headers"]
         keeps_value = task.name in self.keeps_value
@@ -108,7 +103,6 @@ class Handlers:
             body.run_body(self._celery, task, message, tx, event, has_our_backend=self.has_our_backend(task))
 
     def announce(self, payload: Raw, context: TaskContext) -> object:
-        """Run an announcement."""
         message = self._parse_message(payload)
         # With ORIGIN set, the tasks that are sent from here get idempotency keys that are derived from this task's key,
         # not random ones. So another attempt of the announcement sends no callback twice.
@@ -127,7 +121,6 @@ class Handlers:
             return announcing.run_for_any_worker(self._celery, message, context)
 
     def announce_revocation(self, notice: dict[str, list[str]], context: TaskContext) -> None:
-        """Tell the result backend which tasks were revoked."""
         with _waiting_for_mysql(self._celery.backend, context):
             revoking.store_revoked_states(self._celery, notice)
 

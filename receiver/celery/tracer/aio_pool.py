@@ -37,8 +37,7 @@ def _redirect(library_function: FunctionType) -> None:
     """Make the library's function call `_build_tracer`, by replacing its code object with that of `_forward`.
 
     Assigning another function to its name would not do. A wrapper such as Sentry's keeps a reference to the original
-    function object, and the library can install that object again. So the object itself is changed. `@cache` makes sure
-    that this happens only once.
+    function object, and the library can install that object again. So the object itself is changed.
     """
     build = partial(
         _build_tracer, _load_celery_builder(), _copy_function(library_function, library_function.__globals__)
@@ -56,7 +55,6 @@ def _forward(*args: object, receiver_build: Callable[..., object], **kwargs: obj
 def _build_tracer(
     celery_builder: Any, library_builder: Any, name: str, task: Any, *args: object, **kwargs: object
 ) -> object:
-    """Build Celery's tracer for an app with our transport, and the library's for any other."""
     if not uses_our_transport(task.app):
         return library_builder(name, task, *args, **kwargs)
     tracer = celery_builder(name, task, *args, **kwargs)

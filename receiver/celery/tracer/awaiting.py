@@ -118,7 +118,6 @@ def _bound_class_attribute(task: Any, name: str) -> Any:
 
 
 def await_if_coroutine(value: object) -> object:
-    """Run a coroutine that has not started, and return its value. Return any other value as it is."""
     return _run_to_completion(value) if is_unstarted_coroutine(value) else value
 
 
@@ -128,7 +127,6 @@ def function_attribute_of(task: Any) -> str:
 
 
 def is_unstarted_coroutine(value: object) -> bool:
-    """Whether a value is a coroutine of which nothing has run."""
     return issubclass(type(value), Coroutine) and not was_awaited(value)
 
 
@@ -172,7 +170,6 @@ def _claim_call(task: Any) -> bool:
         # A task with the option `exactly_once` must not be async. In a worker, its coroutine is left unawaited, so that
         # `receiver.celery.exactly_once.body` finds it and raises an error.
         return request.is_eager or not is_exactly_once(task)
-    # Find the real caller, by skipping the frames of wrappers.
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
         module = frame.f_globals.get("__name__", "")
         if module in _INLINE_CALLER_MODULES:
@@ -183,7 +180,6 @@ def _claim_call(task: Any) -> bool:
 
 
 def _wrap_function(task: Any, function: Callable[..., object]) -> Callable[..., object]:
-    """Wrap a task's function, so that Celery's own call awaits it."""
 
     class Awaiting(partial[object]):
         """Inherits from `partial`, which `iscoroutinefunction` looks through, so `task.run` still counts as async."""

@@ -72,7 +72,6 @@ def _needs_own_task(celery: Any, errback: Any) -> bool:
     task = celery.tasks.get(errback.task)
     if task is None or errback.subtask_type:
         return False  # Celery sends it anyway
-    # The concurrency key can be an option of this one signature, or of the task's definition.
     has_concurrency_key = (
         concurrency.is_valid_key(errback.options.get(concurrency.OPTION))
         or concurrency.effective_option(task) is not None
@@ -81,8 +80,6 @@ def _needs_own_task(celery: Any, errback: Any) -> bool:
 
 
 class _ErrbackProxy(TaskProxy):
-    """Looks like an errback's task to Celery, but calls the function that is its second argument instead."""
-
     __slots__ = ()
 
     @property
@@ -132,7 +129,6 @@ def _send_as_task(errback: Any, request: Any, error: Exception, traceback: str |
 
 
 def _serializable_attributes(attributes: Mapping[str, object]) -> dict[str, object]:
-    """Return the public attributes that JSON can carry."""
     serializable = {}
     for name, value in attributes.items():
         if not name.startswith("_"):

@@ -1,12 +1,6 @@
 """Let a Celery task use `once`, by telling `receiver.receipts` about the running task.
 
 `once` must know which tasks are tries of the same work, and whether the task has already failed.
-
-In each attempt, this module is called at three points:
-
-1. Before the tracer, `begin_run` puts a `CeleryRun` into the attempt, where `once` finds it.
-2. The tracer calls the task's function through `_call_in_attempt`, which `enforce_attempt_stops` has installed.
-3. If the function has raised an exception or reached its hard time limit, `note_failure` forbids `once` from then on.
 """
 
 from __future__ import annotations
@@ -71,7 +65,6 @@ class CeleryRun(runs.Run):
         self.has_used_once = True
 
     def _variables(self) -> Mapping[str, str]:
-        """Return the environment variables that name the database, including a DSN from Celery's settings."""
         return database_variables()
 
     def _can_resume_elsewhere(self) -> bool:
@@ -133,7 +126,6 @@ def enforce_attempt_stops(tracer: Callable[..., object]) -> None:
 
 
 def _call_in_attempt(call: Callable[[], object]) -> object:
-    """Call the task's function, raise a stop of the attempt if there is one, and remember the function's exception."""
     attempt = ATTEMPT.get()
     try:
         value = call_to_end(attempt, call)
@@ -163,7 +155,6 @@ def error_of_function() -> Exception | None:
 
 
 def has_used_once() -> bool:
-    """Whether the running task has called `once`."""
     return (run := _current_run()) is not None and run.has_used_once
 
 

@@ -53,7 +53,7 @@ class TracedRun:
     """One run of a message. Raises WorkerFailure if Celery refuses it, as for its content type."""
 
     hostname: ClassVar[str] = default_nodename(None)
-    """The name of this process for Celery. `receiver work --hostname` changes it before the first run."""
+    """The name of this process for Celery."""
 
     def __init__(self, task: Any, message: Message, *, redelivered: bool = False) -> None:
         self._task, self._message = task, message
@@ -62,7 +62,6 @@ class TracedRun:
         try:
             # A copy, because Celery changes the headers, and the message may be sent again.
             message_copy = envelope.with_defaults(message)
-            # REQUEUES_FIELD counts how often we have sent this message again, where a broker would have redelivered it.
             redelivered = redelivered or bool(message.get(steps.REQUEUES_FIELD))
             kombu_message = to_kombu_message(message_copy, task.app.conf.accept_content, redelivered=redelivered)
             self._request = symbol_by_name(task.Request)(
@@ -130,7 +129,6 @@ class TracedRun:
             self._signal_failure(error, info)
 
     def _time_out(self) -> None:
-        """Report that the hard time limit has ended the task."""
         self._request.on_timeout(False, self._hard_limit_s)  # False stands for Celery's parameter `soft`
         if VERSION < (5, 7):  # these versions leave the signal to their pool
             try:
@@ -162,8 +160,8 @@ class TracedRun:
     def _trace(self, function: Callable[..., object], *, eager: bool = False, propagate: bool = True) -> None:
         """Run the tracer with the task's signals and hooks, but with `function` in the place of the task's own.
 
-        The options are those of Celery's `build_tracer`. An `eager` tracer normally stores no state. With `propagate`,
-        an exception of `function` reaches the caller, instead of being handled as the task's failure.
+        An `eager` tracer normally stores no state. With `propagate`, an exception of `function` reaches the caller,
+        instead of being handled as the task's failure.
         """
         task = TaskProxy(self._task, function)
         tracer = trace.build_tracer(

@@ -18,7 +18,6 @@ class TaskProxy(Proxy):  # type: ignore[misc]  # - Celery ships no types
         object.__setattr__(self, "run", function)
 
     def __call__(self, /, *args: object, **kwargs: object) -> object:
-        """Call the function instead of the task."""
         return self.run(*args, **kwargs)
 
     def before_start(self, *_: object) -> None:

@@ -46,7 +46,6 @@ def can_run(step: Any, available: type) -> bool:
 
 
 def skipped_step_names(celery: Any) -> list[str]:
-    """Return the names of the application's steps that are not run."""
     worker_steps = [step for step in celery.steps["worker"] if not can_run(step, _AVAILABLE_TO_WORKER)]
     consumer_steps = [step for step in celery.steps["consumer"] if not can_run(step, _AVAILABLE_TO_CONSUMER)]
     return sorted(symbol_by_name(step).name for step in (*worker_steps, *consumer_steps))
@@ -60,7 +59,6 @@ class _TolerantBlueprint(bootsteps.Blueprint):  # type: ignore[misc]  # - Celery
     enabled and can be started to `parent.steps`, which is the list that Celery's `stop` goes through."""
 
     def apply(self, parent: Any, **options: object) -> None:
-        """Create the steps."""
         try:
             super().apply(parent, **options)
         except Exception as error:  # noqa: BLE001 - the application's steps can do anything
@@ -93,7 +91,6 @@ class Blueprint(_TolerantBlueprint):
         super().__init__([Timer, *(step for step in steps if can_run(step, _AVAILABLE_TO_WORKER))])
 
     def apply(self, parent: Any, **options: object) -> None:
-        """Create the steps and the consumer."""
         super().apply(parent, **options)
         if not hasattr(parent, "timer"):  # a step has failed before the timer was made
             Timer(parent).include(parent)  # this creates `parent.timer`
@@ -101,19 +98,15 @@ class Blueprint(_TolerantBlueprint):
         parent.consumer.blueprint.apply(parent.consumer, **options)
 
     def start(self, parent: Any) -> None:
-        """Start the steps and the heartbeat."""
         super().start(parent)
         parent.consumer.blueprint.start(parent.consumer)
-        # The heartbeat only runs if the application has connected a listener to the signal.
         if signals.heartbeat_sent.receivers:
             Heart(parent.timer, _NullEventDispatcher()).start()
 
     def stop(self, parent: Any) -> None:
-        """Stop the steps and the timer."""
         consumer = parent.consumer
         consumer.blueprint.stop(consumer)
         super().stop(parent)
-        # A consumer's steps have a method `shutdown` besides `stop`. Call it on each, and only log its errors.
         consumer.blueprint.send_all(consumer, "shutdown", propagate=False)
         parent.timer.stop()
 

@@ -86,7 +86,6 @@ class CeleryGate(AppGate):
         """How many tasks of each name have begun."""
 
     def active(self) -> list[ActiveTask]:
-        """Return the running tasks."""
         return [
             ActiveTask(parse_stored_message(strict.canonical(running.task.payload)), call.pid, running.started_at)
             for call, running in self._running.copy().items()
@@ -179,11 +178,7 @@ class CeleryGate(AppGate):
         return call.outcome
 
     def may_wait(self, task: AssignedTask, result: str | None) -> bool:
-        """Whether Orbit may deliver this success later, in a batch with others, because nothing is waiting for it.
-
-        A Celery task's success may wait if storing it sets nothing off (`_is_only_stored`: it calls no function of the
-        application, sends no next task, and reports to no chord), and no caller of `AsyncResult.get` waits for it.
-        """
+        """Whether Orbit may deliver this success later, in a batch with others, because nothing is waiting for it."""
         # `receiver work` only sets `has_blocked` if this process passes its results to our App. Otherwise, we cannot
         # know what storing one sets off, and the base class says no.
         app_gets_results = self.has_blocked is not None

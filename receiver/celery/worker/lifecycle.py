@@ -183,7 +183,6 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
 
     @contextmanager
     def _in_child(self, slot: int) -> Iterator[None]:
-        """The context in which each child process runs its tasks."""
         with children.as_pool_process(self.app, self.hostname, slot), self._redirecting_output():
             yield
 
@@ -229,7 +228,6 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
 
     @asynccontextmanager
     async def _sending_ready_and_shutdown_signals(self, shutdown: Shutdown) -> AsyncIterator[None]:
-        """Send `worker_ready` now, and `worker_shutting_down` when the drain begins."""
 
         async def signal_shutting_down() -> None:
             await shutdown.drain.wait()

@@ -47,7 +47,6 @@ async def check_peers(celery: Any) -> None:
     try:
         incompatible = await asyncio.to_thread(peers.find_incompatible_workers, celery)
     except Exception as error:  # noqa: BLE001 - a serializer can raise anything, and no task depends on remote control
-        # The text of NotOffered says what remote control lacks, such as its table or a privilege.
         reason = str(error) if isinstance(error, NotOffered | OperationalError) else class_name(error)
         _log.warning("other workers not asked", reason=reason, todo="see that all workers have this result backend")
         return

@@ -49,8 +49,6 @@ def _replacing_stream(name: str, proxy: Any) -> Iterator[None]:
 
 
 class _RedirectingStream:
-    """Wraps stdout or stderr. A task's text goes to Celery's `LoggingProxy`, and all else to the real stream."""
-
     def __init__(self, stream: TextIO, proxy: Any) -> None:
         self._stream, self._proxy = stream, proxy
 

@@ -3,8 +3,8 @@
 Two starts must be at least an interval apart. Celery's own worker keeps tasks that are too early in its memory. Our
 worker's module `gate` sends such a task back to Orbit with a delay instead, so that it takes up none of the worker's
 capacity. The time at which it is to come back is its *turn*, and the tasks that have been given turns form the
-*backlog*. With an interval of 10 s, three early tasks get turns in about 10, 20 and 30 s. A task does not come back
-exactly on time, and perhaps to another worker, so the interval is checked again then.
+*backlog*. A task does not come back exactly on time, and perhaps to another worker, so the interval is checked again
+then.
 
 Nobody tells a worker if the tasks in its backlog were cancelled, revoked or taken by another worker, and new tasks
 should not wait behind turns that nobody uses. So if a task could have started and none has come, the limiter assumes
@@ -58,7 +58,6 @@ class RateLimiter:
         return now < self._backlog.next_turn
 
     def wait_s(self, now: float) -> float:
-        """Return how long it is until a task may start."""
         return max(0.0, self._next_start - now)
 
     def reserve_start(self, now: float) -> float:

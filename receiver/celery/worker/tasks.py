@@ -91,7 +91,7 @@ class TaskRegistrar:
             self._celery.loader.init_worker()
         except Exception as error:  # noqa: BLE001 - the application's modules can do anything
             raise SettingsError("Celery's tasks", str(not_imported(error))) from None
-        # The library celery-aio-pool replaces Celery's tracer. Undo that before the next line builds the tracers.
+        # This must come before the next line, which builds the tracers.
         aio_pool.bypass_tracer()
         trace.setup_worker_optimizations(self._celery, TracedRun.hostname)
         for name in (OTHER_QUEUE_HANDLER, LARGE_HANDLER):
@@ -123,7 +123,6 @@ class TaskRegistrar:
             raise SettingsError("Celery's tasks", f"cannot be used: {error}") from None
 
     def _add_queue(self, queue: str) -> None:
-        """Add the handlers that all tasks of a queue share."""
         for name, function in {
             OTHER_QUEUE_HANDLER: self._handlers.run,
             LARGE_HANDLER: bodies.wrap_task_handler(self._handlers.run),
@@ -176,7 +175,6 @@ class TaskRegistrar:
             raise TypeError(f"{task.name}: {exactly_once.NO_ON_SUCCESS_MESSAGE}")
         else:
             self._app.on(name_of(task.name), state="SUCCEEDED")(with_decoded_result(function, task.run))
-            # `on_success` needs the return value, so the worker must put it into the result.
             self._handlers.keeps_value.add(task.name)
 
     async def _on_failure_event(self, task: Any, tx: Transaction, event: Event) -> None:
@@ -214,4 +212,3 @@ class TaskRegistrar:
 
 
 registrar_for: Final = cache(TaskRegistrar)
-"""Returns the one registrar of an App."""
