@@ -24,7 +24,7 @@ from receiver.handler.current import BEFORE_CALL_HOOKS, BEFORE_SUBMIT_CHECKS
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
-    from receiver.handler.transaction import CallScope
+    from receiver.handler.scope import CallScope
 
 
 class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no types

@@ -72,7 +72,7 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from receiver.handler.dbapi import GuardedConnection
     from receiver.handler.guard import Savepoint
-    from receiver.handler.transaction import CallScope
+    from receiver.handler.scope import CallScope
     from receiver.inbox.calls import TransactionOutcome
 
     _CommitHook: TypeAlias = tuple[set[str], Callable[[], object], bool]

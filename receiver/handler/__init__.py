@@ -18,6 +18,8 @@ awaits             detects forgotten awaits
 watch              detects writes through other connections
 background_work    tracks the work that a handler passes to threads and pools
 transaction        what the function gets: SQLAlchemy's connection and session, `execute` and `fetch`
+scope              the state of one call, from its beginning to the transaction's outcome
+engine             creates SQLAlchemy's engine, connection and session, which refuse to end the transaction
 statements         runs what `execute` and `fetch` are given
 dbapi              the DB-API connection under them: the one place where a handler's SQL leaves for MySQL
 encryption_scope   whether a call or a task has got decrypted data, and so must encrypt what it sends

@@ -28,12 +28,13 @@ from typing import TYPE_CHECKING, Any, Final
 from receiver.handler.current import CURRENT_CALL
 from receiver.handler.guard import NotAllowed
 from receiver.handler.mistakes import Mistake, MistakeKind
-from receiver.handler.transaction import SyncTransaction, Transaction, call_of, count_gc_promotions
+from receiver.handler.scope import count_gc_promotions
+from receiver.handler.transaction import SyncTransaction, Transaction, call_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from receiver.handler.transaction import CallScope
+    from receiver.handler.scope import CallScope
 
 _HARMLESS: Final = frozenset({"sleep", "AsyncSession.flush"})
 """Coroutines whose missing `await` does not fail the event. No row is lost, and handlers that were written for

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from types import FrameType
 
-    from receiver.handler.transaction import CallScope
+    from receiver.handler.scope import CallScope
 
 BACKGROUND_WORK: Final[ContextVar[BackgroundWork | None]] = ContextVar("receiver_handed", default=None)
 """Marks the running code as work that a handler has handed to a thread or a pool.

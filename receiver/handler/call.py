@@ -51,7 +51,8 @@ from receiver.handler.guard import Advice, NotAllowed
 from receiver.handler.mistakes import Mistakes
 from receiver.handler.origin import ORIGIN, NotDerivable, Origin
 from receiver.handler.router import NoRoute, Router, follow_up_writer_of, line_of_router, prepare_events, route
-from receiver.handler.transaction import OnResult, Transaction, begin_call
+from receiver.handler.scope import begin_call
+from receiver.handler.transaction import OnResult, Transaction
 from receiver.handler.watch import install_hooks, report_late_write
 from receiver.inbox.outcome import HandlerFailed
 from receiver.records.outbox.inserts import outbox_advice
@@ -61,7 +62,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql import transaction as mysql
     from orbit.protocol.events.event import Event
-    from receiver.handler.transaction import CallScope
+    from receiver.handler.scope import CallScope
     from receiver.inbox.calls import TransactionOutcome
 
 __all__ = ["HANDLER_VARIABLE", "Handler", "OnResult", "Transaction", "load_handler", "why_not_a_handler"]

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
-    from receiver.handler.transaction import CallScope
+    from receiver.handler.scope import CallScope
 
 CURRENT_CALL: Final[ContextVar[CallScope | None]] = ContextVar("receiver_call", default=None)
 """The handler call to which the running code belongs. Asyncio tasks that the handler starts inherit the value."""

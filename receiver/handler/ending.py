@@ -26,7 +26,7 @@ from receiver.handler.guard import NotAllowed
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from receiver.handler.transaction import CallScope
+    from receiver.handler.scope import CallScope
     from receiver.inbox.calls import TransactionOutcome
 
 CALLBACK_TIMEOUT_S: Final = 30.0

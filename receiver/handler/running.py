@@ -29,12 +29,13 @@ from typing import TYPE_CHECKING, Any
 from sqlalchemy.util import greenlet_spawn
 
 from orbit.sdk.usercode import functions
-from receiver.handler.transaction import Misplaced, OnlyAsync
+from receiver.handler.scope import Misplaced
+from receiver.handler.transaction import OnlyAsync
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.handler.function import UserFunction
-    from receiver.handler.transaction import CallScope
+    from receiver.handler.scope import CallScope
 
 
 async def run(function: UserFunction, call: CallScope, events: list[Event]) -> None:

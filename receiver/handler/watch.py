@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from receiver.handler.function import UserFunction
-    from receiver.handler.transaction import CallScope
+    from receiver.handler.scope import CallScope
 
 _OUTSIDE_WRITE_MESSAGE: Final = (
     "a write through another connection would not commit with the event: use the handler's transaction."

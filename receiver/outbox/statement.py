@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
     from sqlalchemy.engine import ExceptionContext
 
-    from receiver.handler.transaction import CallScope
+    from receiver.handler.scope import CallScope
     from receiver.outbox.request import Options
     from receiver.records.outbox.inserts import CompanionWrite
 

@@ -58,7 +58,8 @@ if TYPE_CHECKING:
     from orbit.protocol.http.replay import ReplayEntry, ReplayPage
     from orbit.sdk import OrbitClient
     from receiver.handler.mistakes import Mistakes
-    from receiver.handler.transaction import CallScope, OnResult
+    from receiver.handler.scope import CallScope
+    from receiver.handler.transaction import OnResult
     from receiver.settings import ConsumeSettings
     from receiver.setup.admission import Admission
 

@@ -1,0 +1,143 @@
+"""SQLAlchemy's engine, connection and session for a handler. They cannot connect, or end the event's transaction."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from sqlalchemy import URL, Connection, Engine, event
+from sqlalchemy.dialects.mysql.aiomysql import MySQLDialect_aiomysql
+from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
+from sqlalchemy.orm import Session
+from sqlalchemy.pool import NullPool
+
+from receiver.handler.dbapi import GuardedConnection
+from receiver.handler.errors import on_error
+from receiver.handler.guard import WHY_NO_COMMIT, NotAllowed
+from receiver.handler.transaction import OnlyAsync
+
+if TYPE_CHECKING:
+    from sqlalchemy.orm import SessionTransaction
+
+
+def create_engine(dbapi: GuardedConnection, database: str | None) -> AsyncEngine:
+    """Create an engine that only provides the dialect for this server. It cannot open a connection."""
+
+    def refuse_connection() -> NoReturn:
+        raise NotAllowed("another connection would not commit with the event: use transaction.connection")
+
+    dialect = _Dialect(dbapi=MySQLDialect_aiomysql.import_dbapi())
+    engine = Engine(NullPool(refuse_connection), dialect, URL.create("mysql+aiomysql", database=database))
+    dialect.initialize(Connection(engine, dbapi))
+    # This `event` is SQLAlchemy's module for listeners. `on_error` gives each DBAPIError the further base class
+    # StatementFailed, which handlers that were written for an earlier release catch.
+    event.listen(engine, "handle_error", on_error)
+    return AsyncEngine(engine)
+
+
+def create_connection(engine: AsyncEngine, dbapi: GuardedConnection) -> Connection:
+    """Create a connection whose transaction has begun."""
+    connection = _Connection(engine.sync_engine, dbapi)
+    connection.dbapi = dbapi
+    connection.begin()
+    return connection
+
+
+def create_session(connection: AsyncConnection, dbapi: GuardedConnection) -> AsyncSession:
+    """Create a session that has joined the connection's transaction."""
+    session = AsyncSession(
+        connection,
+        sync_session_class=_Session,
+        join_transaction_mode="rollback_only",
+        expire_on_commit=False,
+    )
+    assert isinstance(session.sync_session, _Session)
+    session.sync_session.dbapi = dbapi
+    dbapi.guard.unflushed = session.sync_session.unflushed
+    Session.begin(session.sync_session)  # the base class's method, because `_Session.begin` would set a savepoint
+    return session
+
+
+class _Dialect(MySQLDialect_aiomysql):
+    supports_statement_cache = True
+
+    def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
+        # `is_reporting_outcome` is true once MySQL's transaction is over. A savepoint that the handler has left open
+        # has ended with it, so there is nothing to send.
+        if not connection.dbapi.is_reporting_outcome:
+            super().do_rollback_to_savepoint(connection, name)  # type: ignore[no-untyped-call]
+
+
+def _only_async(name: str) -> property:
+    """Return a property that raises OnlyAsync, by which `running.py` recognizes a function that needs the event loop.
+
+    A wrapper that does not look async, such as a lambda, runs in a thread, and so gets the blocking session. If the
+    async code behind it then asks for a member such as `run_sync`, that shows that it expects the async one.
+    """
+
+    def refuse(self: _RefusesToEnd) -> NoReturn:
+        error = OnlyAsync(f"only the session or connection of an async handler has {name}")
+        if self.dbapi.is_used_by_thread and self.dbapi.on_loop:
+            # A wrapper has taken this object in its thread, and its coroutine now uses it on the event loop. That may
+            # catch the error, so record it too.
+            self.dbapi.fail(error)
+        raise error
+
+    return property(refuse)
+
+
+class _RefusesToEnd:
+    """A mixin for SQLAlchemy's Connection and Session that refuses `commit`, `rollback` and `close`."""
+
+    dbapi: GuardedConnection
+
+    run_sync = _only_async("run_sync")
+    stream = _only_async("stream")
+    stream_scalars = _only_async("stream_scalars")
+    sync_connection = _only_async("sync_connection")
+    sync_session = _only_async("sync_session")
+
+    def commit(self) -> NoReturn:
+        self.dbapi.refuse(f"commit() is refused, because {WHY_NO_COMMIT}")
+
+    def rollback(self) -> NoReturn:
+        self.dbapi.refuse(f"rollback() is refused, because {WHY_NO_COMMIT}")
+
+    def close(self) -> NoReturn:
+        self.dbapi.close()  # always refuses
+
+
+class _Connection(_RefusesToEnd, Connection):
+    pass
+
+
+class _Session(_RefusesToEnd, Session):
+    _beginning = False
+
+    def begin(self, nested: bool = False) -> SessionTransaction:
+        """Set a savepoint, also for `begin()`: the event's transaction has begun, and must outlast the block."""
+        transaction = super().begin(nested=True)
+        # Send SAVEPOINT now. The session would delay it until its own first statement, so that a rollback would miss
+        # earlier statements of `transaction.execute`.
+        self._beginning = True
+        try:
+            self.connection()
+        finally:
+            self._beginning = False
+        return transaction
+
+    def unflushed(self) -> frozenset[int] | None:
+        """Return the ids of the objects with unwritten changes, or None while `begin` sets its savepoint.
+
+        The session does not know of a savepoint that the handler sets by other means, such as the SQL `SAVEPOINT a`. A
+        rollback to it would not undo the session's unwritten changes. So `dbapi.guard`, which checks each statement,
+        refuses that rollback if these ids have changed since the SAVEPOINT. None turns that check off, because the
+        session undoes its own savepoints.
+        """
+        return None if self._beginning else frozenset(map(id, (*self.new, *self.dirty, *self.deleted)))
+
+    def add(self, instance: object, *arguments: Any, **options: Any) -> None:
+        if self.dbapi.ended:
+            # The handler has ended, so nothing will flush this object. `on_late` reports this as a mistake of the
+            # handler, as it does for a statement that is sent after the end.
+            self.dbapi.on_late()
+        super().add(instance, *arguments, **options)
