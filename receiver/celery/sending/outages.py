@@ -43,8 +43,6 @@ def wait_during_task(context: TaskContext) -> AbstractContextManager[None]:
     def around_try(has_failed: bool) -> AbstractContextManager[None]:
         return time_limits_paused(_MAX_PAUSE_PER_ATTEMPT_S, after_s=0 if has_failed else _PAUSE_LIMITS_AFTER_S)
 
-    # The first argument sleeps between two tries, and returns true to give up. The second surrounds each try, and is
-    # told whether an earlier one has failed.
     return waiting_out_outages(OutageWaiter(context.cancelled.wait, around_try))
 
 
