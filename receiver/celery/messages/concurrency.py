@@ -119,7 +119,6 @@ def _declared_option(task: Any) -> object:
 
 
 def _reason_to_ignore(task: Any, value: object) -> IgnoredSetting | None:
-    """Return the warning for an option that can never apply to this task, or None."""
     # With the option `exactly_once`, a task's function runs later, in the transaction that stores the task's result. By
     # then, the task has ended in Orbit, and freed its key. `@once` runs the function while the task still holds its
     # key.
@@ -164,7 +163,6 @@ def _python_signature_of(task: Any) -> inspect.Signature:
 
 
 def _bind_self(function: Callable[..., object], task: Any) -> Callable[..., object]:
-    """Pass the task to a key function whose first parameter is called `self`."""
     first_parameter = next(iter(inspect.signature(function).parameters), None)
     return partial(function, task) if first_parameter == "self" else function
 

@@ -51,7 +51,7 @@ from receiver.outbox.request import Options
 from receiver.records.outbox.inserts import DIGEST_LABEL
 
 PAYLOAD_VERSION: Final = hand_backs.CELERY
-"""The text "celery", by which a task in Orbit says that its payload is a Celery message."""
+"""The text by which a task in Orbit says that its payload is a Celery message."""
 OTHER_QUEUE_HANDLER: Final = "celery.other-queue"
 """The handler of all calls that name another queue than their task's route. A worker can only ask for 1,000 kinds of
 task, which would not be enough for each task in each queue."""
@@ -142,7 +142,6 @@ def calls_ordinary_task(celery: Any, message: Message) -> bool:
 
 
 def _called_task_name(message: Message) -> str:
-    """Return the name of a message's task. For a map, return that of the task which it calls for each item."""
     name = message["headers"]["task"]
     if name in MAP_TASKS:
         return str(_decode_body(message)[_KWARGS].get("task", {}).get("task"))
@@ -181,7 +180,6 @@ def build_submission(celery: Any, message: Message) -> Submission:
     if runs_exactly_once:
         # The worker only hands the message back, which has no side effect. So it is idempotent, with many attempts.
         options |= exactly_once.DEFAULT_OPTIONS
-    # `tracker` is None unless a running task sends this message.
     tracker = steps.CURRENT_TRACKER.get()
     if tracker:
         message = message | tracker.inherited_fields(headers)
@@ -275,10 +273,10 @@ def _body_if_it_may_have_signatures(celery: Any, message: Message) -> object:
 
 
 def _uses_our_backend(celery: Any) -> bool:
-    """Whether the app's settings name our result backend.
+    """Guess by the name in the app's settings.
 
-    Comparing the name is only a guess. It is good enough, because a sender uses it only to choose the format tag with
-    which it checks that the message will fit into a result.
+    That is good enough, because a sender uses it only to choose the format tag with which it checks that the message
+    will fit into a result.
     """
     return "receiver.celery" in str(celery.backend_cls or celery.conf.result_backend)
 
@@ -362,7 +360,6 @@ def build_any_worker_announcement(message: Message, end: Mapping[str, object], k
 
 
 def _with_version(announcement: Submission, version: str) -> Submission:
-    """Change the version of an announcement, but keep the id of the encryption key that is a part of it."""
     key_id = key_id_in(announcement.options["version"])
     return announcement._replace(options=announcement.options | {"version": version_with(key_id, version)})
 
@@ -382,7 +379,7 @@ def to_kombu_message(message: Message, accept: Iterable[str], *, redelivered: bo
 
 
 def _to_submission(shared_handler: str | None, message: Message, options: Options, key: str) -> Submission:
-    """Add the labels and options that all tasks have, and encrypt the message if it is marked for that.
+    """Add the labels and options that all tasks have.
 
     `shared_handler` is None if the task is routed by its own name. Orbit gets no timeouts, because our worker enforces
     Celery's time limits. Unless `options` has `idempotent`, Orbit only uses a further attempt if the task did not begin
@@ -445,7 +442,6 @@ def _decode_body(message: Message) -> Any:
 
 
 def _with_body(message: Message, body: object) -> Message:
-    """Return a message with another body, which gets the message's own serializer and compression."""
     *_, encoded = serialization.dumps(body, serialization.registry.type_to_name[message["content-type"]])
     if method := message["headers"].get("compression"):
         encoded, _ = compress(encoded, method)

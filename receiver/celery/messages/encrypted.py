@@ -138,8 +138,7 @@ def _is_encrypted_entry(entry: object) -> bool:
 def needs_encryption(celery: Any, task_name: str, call_option: object, get_signatures: Callable[[], object]) -> bool:
     """Whether a new message for a task must be encrypted. Raises InvalidConfiguration.
 
-    The option of the call overrides that of the task, which overrides the setting for all tasks. `get_signatures`
-    returns the part of the message that can have signatures, and is only called if that matters.
+    `get_signatures` returns the part of the message that can have signatures, and is only called if that matters.
     """
     if is_encrypted_run() or _asks_for_encryption(celery, task_name, call_option):
         return True
@@ -219,7 +218,7 @@ def to_stored_form(message: Message) -> Message:
     headers = {name: message["headers"][name] for name in _PLAINTEXT_HEADERS if name in message["headers"]}
     whole = {name: value for name, value in message.items() if name != "end"}
     outline: Message = {name: message[name] for name in _PLAINTEXT_FIELDS if name in message}
-    # `argsrepr` would show the arguments, so it gets the word "encrypted" instead.
+    # `argsrepr` would show the arguments.
     outline |= {"headers": headers | {"argsrepr": ENCRYPTED}, ENCRYPTED: _ciphertext_of(whole)}
     # Without the key, nobody could see that no chain, callback or chord follows the task, so the outline says it.
     if not envelope.may_have_steps(message):

@@ -69,8 +69,7 @@ def propagate(
 def fields_for_new_message(headers: Mapping[str, Any], step_id: str) -> Mapping[str, object]:
     """Return the fields for a message that is being published. `step_id` is its task's id in Celery.
 
-    A step, retry or replacement of the running task inherits them. Any other message is new work, and gets the present
-    time. It needs no `first_key`, because that is its own key.
+    New work needs no `first_key`, because that is its own key.
     """
     running = _RUNNING_TASK.get()
     if running and (step_id in running.step_ids or steps.is_successor(headers, running.request)):

@@ -35,7 +35,6 @@ CHORD_UNLOCK: Final = "celery.chord_unlock"
 LINEAGE_FIELD: Final = "lineage"
 """The field of a stored message that has an inherited `Lineage.key`."""
 _REPLACED_FIELD: Final = "replaced"
-"""The field of a stored message that has `Lineage.replaced`."""
 REQUEUES_FIELD: Final = "requeues"
 """The field of a stored message that counts how often it was *requeued*: sent again as a new task of Orbit, as after
 Celery's `Reject(requeue=True)`."""
@@ -87,9 +86,8 @@ def lineage_of(message: Mapping[str, Any], key: str) -> Lineage:
 class StepTracker:
     """Derives the keys for what one run of a task publishes, so that another run would get the same keys.
 
-    `request` is Celery's request as a dictionary, `task_id` is the task's id in Orbit, and `step_ids` has Celery's ids
-    of its steps. `published` counts the messages so far by their id and queue. The count is part of the key, so a step
-    that one run publishes twice gets two keys, and another run of the task gets the same two.
+    `published` counts the messages so far by their id and queue. The count is part of the key, so a step that one run
+    publishes twice gets two keys, and another run of the task gets the same two.
     """
 
     request: Mapping[str, Any]
@@ -195,7 +193,6 @@ def is_successor(headers: Mapping[str, Any], request: Mapping[str, Any]) -> bool
 
 
 def _has_higher_count(header_name: str, headers: Mapping[str, Any], request: Mapping[str, Any]) -> bool:
-    """Whether a counter, such as `retries`, is higher in a new message than in the running request."""
     return (headers.get(header_name) or 0) > (request.get(header_name) or 0)
 
 
@@ -205,7 +202,6 @@ def task_ids_in(value: object) -> Iterator[str]:
 
 
 def _options_with_ids_in(value: object) -> Iterator[dict[str, Any]]:
-    """Like `task_ids_in`, but yield the options of these signatures."""
     if isinstance(value, dict):
         options = value.get("options")
         if isinstance(options, dict) and isinstance(options.get("task_id"), str):

@@ -36,7 +36,6 @@ class Block:
     """Whether the block began inside a function with `@once(session=...)`, which holds tasks back until its commit."""
     has_sent: bool = False
     has_committed: bool = False
-    """Whether a session has committed inside this block."""
     has_warned_of_eager: bool = False
     """Whether the warning was logged that an eager Celery task runs before the block's transaction has committed."""
     block_exit: BlockExit = field(default_factory=BlockExit)

@@ -73,7 +73,6 @@ class OutcomeCollector:
     has_succeeded: bool = False
     """Set by the backend when it has marked the success. A hook that marks a failure after that drops nothing."""
     has_failed: bool = False
-    """Set by `note_end` at the first failure, which drops what was collected."""
     error: BaseException | None = None
     is_over: bool = False
     """Whether the block of `collect_into` has ended. A thread that the task has started can outlive that block, and
@@ -88,8 +87,7 @@ class OutcomeCollector:
     """The ids of the chords whose callbacks this run has sent. The values of their members are not needed any more."""
     unsent_callback_ids: frozenset[str] = frozenset()
     """The task ids in the callback of a chord that has failed in this run. If the callback is a group, Celery revokes
-    these tasks, although they were never sent. The module `revoking` drops those revocations. Otherwise, they would
-    keep the callback from running after an operator has repaired the chord by retrying its failed member.
+    these tasks, although they were never sent. `revoking` drops those revocations.
     """
     began: float = field(default_factory=lease_clock.now)
 

@@ -54,8 +54,6 @@ _standard_log: Final = logging.getLogger("receiver.celery")  # a web process has
 
 @dataclass(slots=True)
 class _DeferredTask:
-    """The arguments of `send`, with the depths at which the task was sent and at which it was written."""
-
     row: dict[str, Any] | None
     before: Sequence[CompanionWrite]
     task: blocks.SentTask | None

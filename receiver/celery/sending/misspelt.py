@@ -54,7 +54,6 @@ def find_ignored_options(celery: Any, checked: Collection[str]) -> Iterator[Igno
 
 
 def _check_task(name: str, task: Any) -> Iterator[IgnoredSetting]:
-    """Yield the warnings for a task's options that are misspelt, or have a value of the wrong type."""
     attributes = _attributes_of(task)
     yield from _find_misspellings(f"task {name}", attributes, _TASK_OPTIONS)
     if type(attributes.get(ENCRYPTED)) in {str, int}:
@@ -65,7 +64,6 @@ def _check_task(name: str, task: Any) -> Iterator[IgnoredSetting]:
         )
     if warning := concurrency.check_option(task):
         yield warning
-    # An ordinary method or a property with this name belongs to the application, and does not count as the option.
     elif attributes.get(concurrency.OPTION) is not None and not concurrency.has_option(task):
         yield IgnoredSetting(
             f"task {name}: its attribute {concurrency.OPTION} is not used as a key",

@@ -33,5 +33,4 @@ def with_advice(problem: str, queue: str) -> str:
 
 
 def _belongs_to_celery(celery: Any, queue: str) -> bool:
-    """Whether this is one of the app's task queues, or a queue for Celery's monitoring events."""
     return queue in celery.amqp.queues or queue.startswith(celery.conf.event_queue_prefix)

@@ -99,7 +99,6 @@ def _bind_only_for_flushes(session: Session, statement: Any) -> Engine | Connect
 
 
 def _write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> Any:
-    """Write into the workers' outbox if all tenants share it, and otherwise into that of the current database."""
     shared = tenants.is_shared()  # None if the application has not said
     # A result function runs on the receiver's own connection, which is always in the workers' database.
     uses_current_database = shared is False or CURRENT_CALL.get() is not None

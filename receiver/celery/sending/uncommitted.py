@@ -45,8 +45,8 @@ def warn_of(tasks: Iterable[SentTask]) -> None:
     """Log the names of the tasks that `close()` has dropped.
 
     If an exception is being raised, or has ended the task's `joining` block, the application wants the rollback, so the
-    task is not named. That does not go for a task that `follows_commit`, which was sent after the session had already
-    committed in that block. It may belong to the rows of that commit, which stay, so it is always named.
+    task is not named. That does not go for a task that `follows_commit`. It may belong to the rows of that commit,
+    which stay, so it is always named.
     """
     is_raising = sys.exception() is not None
     names = set()

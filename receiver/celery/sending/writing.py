@@ -9,8 +9,7 @@ with the task's result; see `collecting`. For all others, `write_row` takes the 
 4. the transaction of a result function;
 5. a separate connection of our own, which commits at once.
 
-A task with the option `transactional=False` goes straight to the last of these. Whatever that option says, two context
-managers here can hold a task back: `defer_successors` until its block ends, and `capture_writes` for its caller.
+A task with the option `transactional=False` goes straight to the last of these.
 
 The modules that write are imported late: a sender with Django loads no SQLAlchemy, and one without it has no Django.
 """
@@ -49,7 +48,6 @@ _DEFERRED_SUCCESSORS: Final[ContextVar[tuple[Mapping[str, Any], list[Any]] | Non
 _CAPTURED_WRITES: Final[ContextVar[list[tuple[dict[str, Any] | None, Sequence[CompanionWrite]]] | None]] = ContextVar(
     "receiver_celery_kept", default=None
 )
-"""Inside `capture_writes`: the `row` and `before` of each write that was kept back."""
 _BLOCKS_LOOP_MESSAGE: Final = (
     "in an async result function, send a task with `await asyncio.to_thread(task.delay, ...)`, or use a plain def"
 )
@@ -131,7 +129,6 @@ def send(headers: Mapping[str, Any], task: Submission) -> None:
 
 
 def _successor_list_for(headers: Mapping[str, Any]) -> list[Submission] | None:
-    """Return the list of `defer_successors` if a message is the running task's retry or replacement, or else None."""
     running_headers, successors = _DEFERRED_SUCCESSORS.get() or (None, [])
     return successors if running_headers and is_successor(headers, running_headers) else None
 
@@ -163,8 +160,7 @@ def configured_queue() -> str:
 def build_rows(task: Submission, *, by_reference: bool = False) -> OutboxRows:
     """Return the task's row for the outbox, and the statements that store its message if that is large.
 
-    The row of a large task only refers to its message. `by_reference` does the same for a message of any size, for rows
-    that must fit into the limited size of a task's result.
+    `by_reference` also stores a message of any size, for rows that must fit into the limited size of a task's result.
     """
     make_row: Callable[..., dict[str, Any]] = build_row
     if blocks.current_block() is None and is_django_app_configured():
@@ -201,7 +197,6 @@ def write_row(
         block.has_sent = True
         deferred.send(find_session(), row, before, blocks.SentTask(name, block, block.has_committed) if name else None)
         return
-    # In a function with `@once(session=...)`, the task is kept, and written just before that function's COMMIT.
     if transactional and is_deferring_tasks():
         from receiver.celery.sending import sessions
 
