@@ -1,8 +1,8 @@
 """Runs the user's handler: the function that writes the user's own rows in the transaction that stores a result event.
 
-A result event is a task's result as Orbit delivers it. The handler gets it together with a `Transaction`, which offers
-SQLAlchemy's usual objects on that transaction, and can do everything with them but end it. `OnResult` is the type of a
-handler. Below, a *call* is one run of the handler.
+The handler gets the event together with a `Transaction`, which offers SQLAlchemy's usual objects on that transaction,
+and can do everything with them but end it. A *call* is one run of the handler, and a *batch function* gets several
+events in one call. An event's *type* is the name of its task, which is in the field `event.handler`.
 
 call               loads the handler, makes one call in an asyncio task, and turns its errors into HandlerFailed
 router             a handler that has a function for each type of task

@@ -1,10 +1,5 @@
 """Converts an object of another framework, such as a Celery app, into a handler for result events.
 
-A *handler* is the callable that the receiver calls for each result of a task, in the transaction that stores it. The
-user names it in RECEIVER_HANDLER or on the command line. It can be a function, or our own `App`, which passes each
-result on to the functions of its task. A Celery app can be named there too: its adapter returns the `App` that runs its
-tasks.
-
 The framework's integration registers its adapter here, so that this package need not import the framework.
 """
 

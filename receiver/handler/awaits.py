@@ -6,10 +6,6 @@ reachable may be awaited later. Python reports such a coroutine through a functi
 
 Python frees the coroutine at once, unless a reference cycle holds it, as the traceback of a caught error often does.
 For that case, `collect_unawaited_coroutines` runs the garbage collector after the handler and before the COMMIT.
-
-A *call* (`CallScope`) is one call of the user's handler for one result event. `call.dbapi` is its connection:
-`dbapi.ended` says that the handler has ended, and `dbapi.fail` keeps the event from being stored. The handler runs in
-the transaction that stores the event, and gets that as its argument `tx`, a `Transaction` or `SyncTransaction`.
 """
 
 from __future__ import annotations
@@ -64,9 +60,6 @@ def install_unawaited_hook() -> None:
         if call is None:
             warn(coroutine)
             return
-        # `misplaced` means that the handler has failed, and may be repeated elsewhere: on the event loop if it needed
-        # one in its thread, or in a thread if it is a wrapper that only looked async, as one that calls `asyncio.run`.
-        # No coroutine counts as harmless then.
         is_harmless = coroutine.__qualname__ in _HARMLESS and not call.misplaced
         # Only Python's usual warning is given if nothing is lost, or if the handler has ended and the coroutine has no
         # transaction among its arguments, so that nothing shows that it was meant to write.
@@ -75,8 +68,7 @@ def install_unawaited_hook() -> None:
         elif not call.dbapi.ended:
             call.dbapi.fail(NotAllowed(f"{coroutine.__qualname__}() was called without await"))
         elif call.succeeded:
-            # The handler has already succeeded, so it is too late to fail the event. Record the lost write as a
-            # `Mistake`, which is logged and shown to the operator.
+            # The handler has already succeeded, so it is too late to fail the event.
             code = coroutine.cr_code
             call.report(Mistake(MistakeKind.LATE_WRITE, f"{code.co_filename}:{code.co_firstlineno}"))
 

@@ -1,8 +1,7 @@
 """Tracks the work that the user's handler passes to a thread or to a thread pool.
 
-The handler is called for each task's result, and should only write in the transaction that stores it. The module
-`watch` detects a write through another connection, and so must know to which call of the handler a statement belongs.
-But threads and pools do not inherit context variables. So this module patches both, to set `BACKGROUND_WORK`.
+`watch` must know to which call a statement belongs, but threads and pools do not inherit context variables. So this
+module patches both, to set `BACKGROUND_WORK`.
 
 Only that one variable is passed on. With the whole context, a thread would also get the Django connection that uses the
 event's transaction, and the application's own variables, and so behave differently than it does outside of a handler.
@@ -46,7 +45,6 @@ class BackgroundWork:
         self.lines = stack_lines(sys._getframe())  # noqa: SLF001 - documented
 
     def run(self, function: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
-        """Call a function while `BACKGROUND_WORK` is set to this object."""
         token = BACKGROUND_WORK.set(self)
         try:
             return function(*arguments, **options)
@@ -96,8 +94,6 @@ def install_thread_hooks() -> None:
 
 def _active_call() -> CallScope | None:
     """Return the handler call to which the running code belongs, unless that call has ended."""
-    # CURRENT_CALL is set in the handler's own code, and BACKGROUND_WORK in what it has handed to a thread. `call.dbapi`
-    # is the call's access to the transaction, and is ended when the call is over.
     call = CURRENT_CALL.get()
     if call is None and (work := BACKGROUND_WORK.get()) is not None:
         call = work.call

@@ -15,9 +15,6 @@ and the event is delivered again later.
 
 The function may run several times before one of its transactions is committed. So it must not do anything outside of
 the database, such as sending an e-mail. Make that a task, with `receiver.outbox`.
-
-The handler can also be a *Router*, which has a function for each type of task. An *App* is a Router that also defines
-the tasks. A *batch function* gets several events in one call.
 """
 
 from __future__ import annotations
@@ -70,13 +67,9 @@ __all__ = ["HANDLER_VARIABLE", "Handler", "OnResult", "Transaction", "load_handl
 HANDLER_VARIABLE: Final = "RECEIVER_HANDLER"
 
 _MAX_MOVES: Final = 3
-"""How often `Handler.invoke` repeats a call at most in order to *move* a function between a thread and the event loop.
+"""How often a call is repeated at most in order to move a function; see `running`.
 
-An async function runs on the event loop, and any other in a thread. For a wrapper, that can be the wrong place, which
-only shows in how it fails. `lambda tx, e: gather(...)` raises in a thread, which has no running loop, so it moves to
-the loop. A wrapper that looks async but calls `asyncio.run` raises on the loop, so it moves to a thread.
-`running.run` recognises such failures, and names the function in `call.misplaced`. Each function moves only once.
-The limit is for a handler that builds a new router in each call, and so has new functions every time.
+Each function moves only once, but a handler that builds a new router in each call has new functions every time.
 """
 
 _LIBRARY_MODULES: Final = ("sqlalchemy.", "pymysql.", "aiomysql.", "django.db.", "receiver.handler.")
@@ -112,18 +105,13 @@ class Handler:
     One transaction can store several events. For each transaction, the inbox calls these methods in this order:
 
     1. `split` groups the events into calls of the user's functions.
-    2. `invoke` makes one of these calls. Its state is a `CallScope`, named `call` below.
+    2. `invoke` makes one of these calls.
     3. `conclude` writes what follows from the events, after all calls and before the COMMIT.
     4. `finish` runs the calls' callbacks, such as those of `on_commit`, after the COMMIT or the rollback.
     """
 
     def __init__(self, handler: OnResult, mistakes: Mistakes | None = None, reader: str = "") -> None:
-        """`mistakes` collects the handler's misuses that are only reported, and do not fail its event.
-
-        `reader` tells apart the consumers that get the same event, and is usually the id of the subscription. If the
-        handler submits a task without an idempotency key, one is derived from `reader` and the event's id, which make
-        up the call's `Origin`. So if the event is replayed after a restore, that task is not created a second time.
-        """
+        """`reader` becomes `Origin.reader`, and is usually the id of the subscription."""
         self._reader = reader
         self._target = handler if isinstance(handler, Router) else UserFunction(handler)
         self._mistakes = mistakes or Mistakes()
@@ -155,7 +143,7 @@ class Handler:
         """Call the user's function for the events. After any exception, the caller must roll the transaction back.
 
         Raises StatementFailed after an outage or a conflict with another transaction, even if the function has caught
-        that error. Raises NeedsSavepoint if the call must be repeated (see `_MAX_MOVES`) and has already sent SQL. The
+        that error. Raises NeedsSavepoint if the call must be repeated (see `running`) and has already sent SQL. The
         caller then starts the transaction again with `undoable`, so that a savepoint can undo the call. Raises
         HandlerFailed for everything else. Safe to cancel.
 
@@ -164,7 +152,6 @@ class Handler:
         """
         function = self.function_for(events[0])
         assert function is not None
-        # This records whether the call has seen decrypted data, because the tasks that it sends are then encrypted too.
         encryption = EncryptionScope()
         if isinstance(self._target, Router):
             try:
@@ -173,9 +160,6 @@ class Handler:
             except ValueError as error:  # the result is encrypted, and waits for a process that has its key
                 raise _to_handler_failed(function, events[0], error) from None
         install_hooks()  # they detect mistakes, such as a write through another connection or a forgotten `await`
-        # The keys are the functions that earlier rounds of this loop have moved; see `_MAX_MOVES`. The value is the
-        # error of the awaitable that the function returned before its move, or None if the function itself raised.
-        # If the move does not help, `running` reports that earlier error.
         moved: dict[UserFunction, Exception | None] = {}
         while True:
             call = await begin_call(transaction, events[0], self._mistakes)
@@ -185,14 +169,11 @@ class Handler:
             # is refused. A single function may intend it, as for a log of attempts, so there it is only reported.
             call.strict = isinstance(self._target, Router)
             call.moved = moved
-            # `dbapi` is the guarded connection that the function gets. It calls this if it is used after the call.
             call.dbapi.on_late = partial(report_late_write, call, function)
             call.dbapi.undoable = undoable
             raised, recorded_failure = await _run_in_own_task(call, function, events, waiting)
-            # `misplaced` is set if a function has failed because it ran in the wrong place; see `_MAX_MOVES`.
             if call.misplaced is None or transaction.failure is not None or len(moved) == _MAX_MOVES:
                 break
-            # Repeat the call with that function on the event loop if it ran in a thread, and in a thread otherwise.
             await call.dbapi.undo()  # raises NeedsSavepoint if the call has sent SQL, and is not `undoable`
             moved[call.misplaced.function] = call.misplaced.awaitable_error
         # A call can fail in three ways: the function has `raised`, we have recorded a failure that it may have caught,
@@ -210,7 +191,7 @@ class Handler:
     async def conclude(self, transaction: mysql.Transaction, events: Sequence[Event]) -> None:
         """Let an App write the rows that follow from these results, such as the next steps of a chain.
 
-        The store calls this after all calls of the transaction. Raises StatementFailed. Safe to cancel.
+        Raises StatementFailed. Safe to cancel.
         """
         if self._write_follow_ups is not None:
             await self._write_follow_ups(transaction, events, replayed=self._is_replay_of(events))
@@ -222,8 +203,7 @@ class Handler:
     async def finish(self, waiting: Sequence[CallScope], ending: TransactionOutcome | None) -> None:
         """Tell the calls of a transaction how it has ended, and let their threads end. Safe to cancel.
 
-        `ending` is None after a cancellation, and no callback runs then. `ending.committed` is False after a rollback,
-        and None if the COMMIT got no answer.
+        `ending` is None after a cancellation, and no callback runs then.
         """
         try:
             if ending is not None:
@@ -265,7 +245,6 @@ async def _run_in_own_task(
         CURRENT_CALL.set(call)
         ORIGIN.set(call.origin)
         try:
-            # With Django, such a hook makes the ORM use the event's transaction.
             for prepare in BEFORE_CALL_HOOKS:
                 await prepare(call, waiting)
             with tracing.within_storage(events[0]):

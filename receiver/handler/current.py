@@ -1,8 +1,7 @@
 """The context variable with the running call of the user's handler, and two sets of hooks for `receiver.django`.
 
-The handler is the application's function that runs in the transaction that stores a task's result, its *event*. These
-variables have a module of their own, which does not import SQLAlchemy. So a process that only submits tasks can check
-whether it is inside a handler without loading that library.
+This module does not import SQLAlchemy, so a process that only submits tasks can check whether it is inside a handler
+without loading that library.
 """
 
 from __future__ import annotations
@@ -22,9 +21,8 @@ BEFORE_CALL_HOOKS: Final[set[Callable[[CallScope, Sequence[CallScope]], Awaitabl
 """Awaited before the user's function. `receiver.django` adds a hook that makes Django's ORM use the event's
 transaction.
 
-A hook gets the new call, and those earlier calls of the same transaction that have callbacks for its outcome. One
-transaction can store many events, so those calls have ended, but are not committed yet. Django's hook needs them if all
-calls of a transaction must share one `atomic` block, as with a plugin that caches queries.
+A hook gets the new call, and those earlier calls of the same transaction that have callbacks for its outcome. Django's
+hook needs them if all calls of a transaction must share one `atomic` block, as with a plugin that caches queries.
 """
 
 BEFORE_SUBMIT_CHECKS: Final[set[Callable[[], object]]] = set()

@@ -1,20 +1,11 @@
 """The DB-API connection that SQLAlchemy and Django use for one call of the user's handler.
 
-It has no socket of its own, but runs statements in the transaction that stores the event. PyMySQL's cursor writes the
-values into a statement, and `send` passes the text to that transaction, from the event loop or from any thread. `send`
-first lets `StatementGuard` refuse a statement that could commit. So there is no way around the guard, whichever object
-made the statement.
-
-The *handler* is the function that the receiver calls for a task's result, an *event*. Several events can share one
-transaction, which only the receiver may commit. An async handler runs on the event loop, and a plain one in a thread.
+It has no socket of its own, but runs statements in the transaction that stores the event. They all go through `send`,
+so there is no way around `StatementGuard`, whichever object made the statement.
 
 The DB-API is blocking, but the receiver's connection is async. So `send` has two ways to wait for the coroutine
 `_send`. On the event loop, SQLAlchemy runs the blocking code in a greenlet, which `await_only` suspends. A thread asks
 the event loop to run the coroutine, and blocks until that is done.
-
-When the handler is over, the receiver calls `end`, and the connection refuses all further statements. If the call has
-succeeded, it then calls `clean_up`. If the call is to be repeated, it calls `undo`. After a failure, it rolls the whole
-transaction back.
 """
 
 from __future__ import annotations
@@ -103,10 +94,7 @@ class GuardedConnection(PoolProxiedConnection):
     - `failure` is the first error that keeps the event from being stored, even if the handler has caught that error.
     - `on_late` is called for each statement that comes after `end`, to report that mistake of the handler.
     - `is_used_by_thread` is set when a plain function, in its thread, uses its argument `transaction`.
-    - If `undoable` is true, a savepoint precedes the first statement, so that the call can be undone and repeated. That
-      is needed if the receiver has guessed wrong whether a function is async, as for a lambda that wraps another one.
-      It then repeats the call on the event loop if the function needed one in its thread, or in a thread if a wrapper
-      that looked async has raised on the loop, as one that calls `asyncio.run` does.
+    - If `undoable` is true, a savepoint precedes the first statement, so that the call can be undone and repeated.
     - `is_reporting_outcome` is true once the real transaction has ended, and SQLAlchemy and Django are being told so.
       `commit` is then accepted.
     """
@@ -150,8 +138,7 @@ class GuardedConnection(PoolProxiedConnection):
         """Return a value as an SQL literal.
 
         A literal has no zone, and MySQL reads it in the session's. So unless both zones are UTC, a datetime with a zone
-        gets a *marker*, an SQL comment with its UTC time. `_convert_timestamps` uses that if the value turns out to go
-        into a TIMESTAMP column, which must keep the instant.
+        gets a marker; see `timestamps`.
         """
         if isinstance(value, values.ExpandedList):
             return ", ".join(map(self.escape, value.values)) or values.EMPTY_LIST_SQL
@@ -238,7 +225,6 @@ class GuardedConnection(PoolProxiedConnection):
                 if self.undoable and not self._has_sent_sql:
                     await self.transaction.run_as_application(b"SAVEPOINT `before call`")
                 self._has_sent_sql = True
-                # `run_as_application` uses the session settings of the user's application instead of the receiver's.
                 return await self.transaction.run_as_application(data), savepoint
         finally:
             self._pending_statements -= 1
@@ -296,11 +282,7 @@ class GuardedConnection(PoolProxiedConnection):
             await asyncio.wait(self._thread_tasks)
 
     async def undo(self) -> None:
-        """Take back all that an ended call has sent. Safe to cancel.
-
-        Unless the call is `undoable`, this raises NeedsSavepoint, and the receiver repeats the whole transaction with
-        savepoints.
-        """
+        """Take back all that an ended call has sent. Raises NeedsSavepoint unless it is `undoable`. Safe to cancel."""
         if self._has_sent_sql:
             if not self.undoable:
                 raise NeedsSavepoint

@@ -1,9 +1,4 @@
-"""Tracks whether the running code acts for an encrypted task, so that the tasks which it sends are encrypted too.
-
-Each run of a task, and each call of a result function (the user's function that handles a task's result), has an
-`EncryptionScope` in a context variable. Code that decrypts data for it calls `note_decrypted`. Code that sends or
-stores its data asks `has_decrypted`.
-"""
+"""Tracks whether the running code acts for an encrypted task, so that the tasks which it sends are encrypted too."""
 
 from __future__ import annotations
 

@@ -1,13 +1,7 @@
 """Runs the callbacks that wait for the outcome of the transaction in which handlers have run.
 
-A handler is the application's function for a task's result, and runs in the transaction that stores this result. A
-`CallScope` is the state of one call of it: its connection, its thread, and the callbacks that it has registered.
-
 The receiver commits that transaction itself, unseen by SQLAlchemy and Django. These callbacks tell both libraries
 afterwards whether it has committed, so that their listeners, their plugins and Django's `on_commit` callbacks run.
-`Handler.finish` calls this after the COMMIT or the rollback.
-
-`outcome.committed` is True or False, or None if the COMMIT got no answer, so that it may or may not have happened.
 """
 
 from __future__ import annotations
@@ -49,8 +43,7 @@ async def run_outcome_callbacks(calls: Sequence[CallScope], outcome: Transaction
     calls_left = len(calls)
     try:
         for call in calls:
-            # The call's connection normally refuses `commit()`. From now on it accepts it, because the callbacks call
-            # it to let the libraries' listeners run.
+            # The callbacks call `commit()` to let the libraries' listeners run, so the connection must now accept it.
             call.dbapi.is_reporting_outcome = True
             for callback, in_thread in call.outcome_callbacks:
                 await _run_callback(
@@ -68,11 +61,7 @@ async def run_outcome_callbacks(calls: Sequence[CallScope], outcome: Transaction
 async def _run_callback(
     call: CallScope, callback: Callable[[], None], outcome: TransactionOutcome, *, in_thread: bool
 ) -> None:
-    """Run one callback within its time limit, with the context variables of its handler call.
-
-    With `in_thread`, it runs in the thread that has run the call's blocking code, such as Django's ORM. Otherwise, it
-    runs on the event loop, in a greenlet, which is how SQLAlchemy runs plain functions for its async sessions.
-    """
+    """Run one callback within its time limit, with the context variables of its handler call."""
     context = call.context.copy()
     try:
         async with asyncio.timeout(IN_DOUBT_TIMEOUT_S if outcome.committed is None else CALLBACK_TIMEOUT_S):

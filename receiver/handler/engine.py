@@ -28,8 +28,6 @@ def create_engine(dbapi: GuardedConnection, database: str | None) -> AsyncEngine
     dialect = _Dialect(dbapi=MySQLDialect_aiomysql.import_dbapi())
     engine = Engine(NullPool(refuse_connection), dialect, URL.create("mysql+aiomysql", database=database))
     dialect.initialize(Connection(engine, dbapi))
-    # This `event` is SQLAlchemy's module for listeners. `on_error` gives each DBAPIError the further base class
-    # StatementFailed, which handlers that were written for an earlier release catch.
     event.listen(engine, "handle_error", on_error)
     return AsyncEngine(engine)
 
@@ -68,11 +66,7 @@ class _Dialect(MySQLDialect_aiomysql):
 
 
 def _only_async(name: str) -> property:
-    """Return a property that raises OnlyAsync, by which `running.py` recognizes a function that needs the event loop.
-
-    A wrapper that does not look async, such as a lambda, runs in a thread, and so gets the blocking session. If the
-    async code behind it then asks for a member such as `run_sync`, that shows that it expects the async one.
-    """
+    """Return a property that raises OnlyAsync, by which `running` recognizes a function that needs the event loop."""
 
     def refuse(self: _RefusesToEnd) -> NoReturn:
         error = OnlyAsync(f"only the session or connection of an async handler has {name}")
@@ -128,16 +122,12 @@ class _Session(_RefusesToEnd, Session):
     def unflushed(self) -> frozenset[int] | None:
         """Return the ids of the objects with unwritten changes, or None while `begin` sets its savepoint.
 
-        The session does not know of a savepoint that the handler sets by other means, such as the SQL `SAVEPOINT a`. A
-        rollback to it would not undo the session's unwritten changes. So `dbapi.guard`, which checks each statement,
-        refuses that rollback if these ids have changed since the SAVEPOINT. None turns that check off, because the
-        session undoes its own savepoints.
+        With these ids, `guard` refuses a rollback that the session does not know of.
         """
         return None if self._beginning else frozenset(map(id, (*self.new, *self.dirty, *self.deleted)))
 
     def add(self, instance: object, *arguments: Any, **options: Any) -> None:
         if self.dbapi.ended:
-            # The handler has ended, so nothing will flush this object. `on_late` reports this as a mistake of the
-            # handler, as it does for a statement that is sent after the end.
+            # The handler has ended, so nothing will flush this object.
             self.dbapi.on_late()
         super().add(instance, *arguments, **options)

@@ -1,8 +1,7 @@
 """Make the error of a handler's failed statement both SQLAlchemy's DBAPIError and a StatementFailed.
 
-A handler is the user's function that runs in the transaction of a result event. One release of the receiver raised only
-Orbit's StatementFailed (with `errno`, `kind` and `reason`) in it, and another only SQLAlchemy's error. The `except`
-clauses of handlers that were written for either release must keep working.
+One release raised only StatementFailed (with `errno`, `kind` and `reason`), and another only SQLAlchemy's error. The
+`except` clauses of handlers that were written for either release must keep working.
 """
 
 from __future__ import annotations

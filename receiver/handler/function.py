@@ -1,7 +1,6 @@
 """Inspects a user's function: whether it can be a handler for result events, and whether it is async.
 
-A handler is called as `handler(transaction, event)` in the transaction that stores a task's result. It is checked when
-it is loaded or registered, so that a wrong one is refused before the first event arrives.
+A handler is checked when it is loaded or registered, so that a wrong one is refused before the first event arrives.
 """
 
 from __future__ import annotations

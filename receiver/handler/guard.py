@@ -1,8 +1,6 @@
 """Decides whether a statement of the user's handler may be sent to MySQL. No I/O.
 
-The handler runs inside the transaction that stores its event, and other events share that transaction and connection.
-An event is a task's result. The module `dbapi`, which is the handler's connection, passes each statement here, with its
-parameters filled in, before it sends it.
+Other events share the handler's transaction and connection. A statement arrives here with its parameters filled in.
 
 Only statements that are known not to commit pass. DDL, CALL, LOCK TABLES, SET and many others can commit (MySQL manual,
 "Statements That Cause an Implicit Commit"), and the event would then be stored without the rest of the handler's rows.
@@ -91,10 +89,9 @@ class Savepoint:
 class StatementGuard:
     """Checks the statements of one call of a handler. The connection's `sql_mode` decides how strings are quoted.
 
-    `unflushed` is a function that returns the ids of the objects which the handler's SQLAlchemy session has yet to
-    write. It returns None while that session itself sets a savepoint, as in `begin_nested()`. A rollback to such a
-    savepoint needs no comparison, because the session knows of it. Until the handler uses a session, the function
-    returns an empty set; the module `transaction` then replaces it.
+    `unflushed` returns the ids of the objects which the handler's SQLAlchemy session has yet to write. It returns None
+    while that session itself sets a savepoint, as in `begin_nested()`. A rollback to such a savepoint needs no
+    comparison, because the session knows of it.
     """
 
     def __init__(self, sql_mode: str) -> None:
@@ -173,7 +170,7 @@ class StatementGuard:
 
 
 def is_write(sql: str) -> bool:
-    """Whether a statement can change rows. The module `watch` asks this about statements on other connections."""
+    """Whether a statement can change rows."""
     return _is_write_code(_quoted_or_comment_regex(backslashes=True, ansi=False).sub(" ", sql).upper())
 
 

@@ -61,7 +61,6 @@ def awaits_body(task_id: str, result: str | None) -> bool:
     """
     if result is None or not is_handed_back(task_id, result):
         return False
-    # HANDED_BACK is the text with which such a result begins, up to the task's id.
     return not result.startswith(HANDED_BACK + task_id + WITH_END)
 
 

@@ -1,9 +1,7 @@
 """Mistakes of the user's handler that are only reported, while its event is still stored.
 
-The handler is the function that the receiver calls for each task's result (an *event*), in the transaction that stores
-it. Most mistakes are writes that do not commit together with the event, and so can be doubled or lost. `Mistakes`
-collects and logs them in the process. `receiver.observe.mistakes` takes them from there and stores them, so that an
-operator sees them.
+Most are writes that do not commit together with the event, and so can be doubled or lost. `receiver.observe.mistakes`
+stores them, so that an operator sees them.
 """
 
 from __future__ import annotations
@@ -91,8 +89,8 @@ class Mistake(NamedTuple):
 class Mistakes:
     """Collects the mistakes of one process. It needs no bound, because each kind is kept only once for each line.
 
-    `accept_outside_writes` is the setting ACCEPT_VARIABLE, by which the user says that writes through other connections
-    are intended. This class only holds it for the code that detects them. `count` includes repeated mistakes.
+    With `accept_outside_writes`, the user says that writes through other connections are intended. `count` includes
+    repeated mistakes.
     """
 
     def __init__(self, *, accept_outside_writes: bool = False) -> None:

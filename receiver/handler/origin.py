@@ -1,11 +1,8 @@
-"""Identifies a call of a result function, which is the user's handler for a task's result.
+"""Identifies a call of a result function.
 
-A result function can submit tasks without giving them a key (an idempotency key). After a restore of the database, a
-replay calls the function again for the same event, and must not create those tasks a second time. So
-`receiver.outbox.keys` derives their keys from the call's `Origin`, which is the same in the replay.
-
-A *replay* fetches the events that the restored database has lost from Orbit again. A *batch function* is a result
-function that gets a list of events in one call.
+A result function can submit tasks without giving them a key. After a restore of the database, a replay calls the
+function again for the same event, and must not create those tasks a second time. So `receiver.outbox.keys` derives
+their keys from the call's `Origin`, which is the same in the replay.
 """
 
 from __future__ import annotations

@@ -1,8 +1,5 @@
 """`Router`, a handler that passes each result event to the user's function for its type of task and its state.
 
-A *handler* is what the receiver calls for a task's result (an *event*), inside the transaction that stores the event.
-The field `event.handler` means something else: it is Orbit's word for the task's name, here called its *type*.
-
 An event reaches its function in one of two ways:
 
 - The router is the configured handler. The receiver then does not call the router. It looks the function up with
@@ -10,9 +7,7 @@ An event reaches its function in one of two ways:
 - The user's own handler wraps the router, and calls it. `Router.__call__` then looks up and runs the function for one
   event, and calls `_schedule_follow_ups` instead of using a `FollowUpWriter`.
 
-`App`, the class with which users define tasks, is a subclass, and overrides the methods that do nothing here. It needs
-them for *follow-up rows*, which commit with a result: a Celery task's result can carry the state for Celery's result
-backend and the next tasks of its chain, and other tasks can be waiting for a result.
+`App` is a subclass, and overrides the methods that do nothing here.
 
 The functions at the end of this module give the receiver access to the private members, which are hidden from users.
 """
@@ -41,8 +36,7 @@ STATES: Final = tuple(sorted(STATE_OF[name] for name in RESULT_EVENT_TYPES))
 class FollowUpWriter(Protocol):
     """Writes the rows that follow from results, such as the next tasks of a chain, at the end of their transaction.
 
-    `replayed` is true if one of the events was stored once before, was lost when the database was restored from a
-    backup, and is now being stored again.
+    `replayed` is true if one of the events was stored once before, and was lost in a restore.
     """
 
     async def __call__(self, transaction: mysql.Transaction, events: Sequence[Event], *, replayed: bool) -> None:
@@ -104,9 +98,6 @@ class Router:
         from receiver.handler.running import run
         from receiver.handler.transaction import call_of
 
-        # `call` has the state of the wrapping handler's current call, and `call.dbapi.transaction` is the MySQL
-        # transaction that stores the event. A write through another connection would not commit or roll back with that.
-        # For a plain handler, such a write is only reported. In a `strict` call, it is refused.
         call = call_of(transaction)
         call.strict = True
         self.discover()

@@ -1,13 +1,8 @@
 """Runs a function of the user's handler: an async one on the event loop, and any other in a thread.
 
-The handler is the application's code that runs in the transaction that stores a result event. `call` has the state of
-one such call. An async function gets `call.transaction`, and a plain one gets `call.sync_transaction`, which adapts to
-where it is used: in a thread it blocks, and on the event loop it acts as the async one. Both use the connection
-`call.dbapi`, whose `failure` is the first error that keeps the event from being stored, even if the handler caught it.
-
-For a wrapper, such as a decorator or a lambda, the place can be wrong, which only shows when it fails. `run` then
-records it in `call.misplaced`. The caller, `Handler`, undoes the call's writes, adds the function to `call.moved`, and
-repeats the call with the function in the other place. A function is moved only once, and only in these cases:
+For a wrapper, such as a decorator or a lambda, that place can be wrong, which only shows when it fails. The function is
+then *misplaced*. `Handler.invoke` undoes the call's writes, and repeats the call with the function *moved* to the other
+place. A function is moved only once, and only in these cases:
 
 1. To a thread: a plain wrapper of an async function counts as async, but raises an exception instead of returning a
    coroutine. It may have called `asyncio.run`, which fails on the event loop.
@@ -41,12 +36,10 @@ if TYPE_CHECKING:
 async def run(function: UserFunction, call: CallScope, events: list[Event]) -> None:
     """Call the function, await its result, and flush the ORM session. Its exceptions pass on. Safe to cancel.
 
-    There are two phases. First the function is called, in a thread or on the event loop. If it returns an awaitable,
-    that is then awaited, always on the loop. `has_returned` tells in which phase an error was raised.
+    Wherever the function is called, an awaitable that it returns is awaited on the event loop.
     """
     argument = events if function.batch else events[0]
     was_moved = function in call.moved
-    # `is_async` is true for an `async def`, and also for a plain wrapper that `functools.wraps` has put around one.
     belongs_in_thread = not function.is_async
     in_thread = not belongs_in_thread if was_moved else belongs_in_thread
     has_returned = awaitable_may_block = False
@@ -60,7 +53,6 @@ async def run(function: UserFunction, call: CallScope, events: list[Event]) -> N
         awaitable_may_block = in_thread and call.dbapi.is_used_by_thread and functions.is_awaitable(result)
         has_returned = True
         # Await repeatedly, because an async function that has forgotten an `await` returns another coroutine.
-        # `is_pending` is true for any awaitable but a coroutine that has already been started.
         while result is not None and functions.is_pending(result):
             result = await result
         if awaitable_may_block and call.dbapi.failure is not None:
@@ -76,7 +68,7 @@ async def run(function: UserFunction, call: CallScope, events: list[Event]) -> N
             call.misplaced = Misplaced(function, awaitable_error=error if has_returned else None)
             traceback.clear_frames(error.__traceback__)  # frees unawaited coroutines before the next call
         raise
-    # The code of a generator or a lazy iterator has not run, so its rows are not written. `refuse` raises NotAllowed.
+    # The code of a generator or a lazy iterator has not run, so its rows are not written.
     if type(result) in {GeneratorType, AsyncGeneratorType, map, filter}:
         call.dbapi.refuse("the handler returned an iterator, which nobody runs")
     if call.must_flush:
@@ -115,8 +107,6 @@ async def _call_in_thread(function: UserFunction, call: CallScope, argument: obj
             if not functions.is_awaitable(results[0]):
                 call.flush()
         finally:
-            # SQLAlchemy's listeners, such as those of `after_commit`, run later, and may need this thread's
-            # thread-local values. So if there are any, keep the thread alive for them.
             call.keep_thread_for_listeners()
         return copy_context()
 
@@ -128,7 +118,6 @@ async def _call_in_thread(function: UserFunction, call: CallScope, argument: obj
 def _needs_event_loop(error: Exception) -> bool:
     """Whether a function has failed in its thread because no event loop runs there. Where it was raised tells that."""
     if type(error) not in {RuntimeError, TypeError}:
-        # OnlyAsync means that the function has asked a blocking session for a member that only the async one has.
         return type(error) is OnlyAsync
     innermost: Any = error.__traceback__
     while innermost.tb_next is not None:

@@ -67,11 +67,7 @@ as the server, the database and the SQL mode.
 
 
 def count_gc_promotions() -> int:
-    """Return how often the garbage collector has moved objects into its oldest generation.
-
-    After each call, the module `awaits` searches for coroutines that the handler has forgotten to await. If this number
-    has not changed during the call, it can skip that large generation.
-    """
+    """Return how often the garbage collector has moved objects into its oldest generation."""
     return sum(generation["collections"] for generation in gc.get_stats()[1:])
 
 
@@ -94,18 +90,14 @@ class CallScope:
     the handler has used its session.
 
     - `task` is the asyncio task that runs the handler, and is None before and afterwards.
-    - `strict` decides what happens if the handler writes to our database through another connection, which would not
-      commit with the event. That is refused if `strict` is set, and otherwise only reported. It is set for calls
-      through a `Router` or an `App`.
+    - `strict` is set for calls through a `Router` or an `App`, and refuses a write to our database through another
+      connection; see `watch`.
     - `end_callbacks` run when the handler has ended, and can fail the event.
     - `outcome_callbacks` run in a copy of `context` when the transaction has ended. Each is paired with a flag: true
       for the call's thread, false for the event loop.
     - `misplaced` is the function that has failed in this call, and is to be moved before the call is repeated. `moved`
       has the functions that were misplaced in earlier calls for this event, each with its `Misplaced.awaitable_error`.
     - `returned` says that the handler has raised no exception, and `succeeded` that nothing else has failed the event.
-    - `mistakes` collects faults of the handler that are only reported, such as a write after it has ended.
-    - `origin` identifies the call, so that the tasks that it submits get the same idempotency keys if the event is
-      handled again, as after a restore of the database.
     - Only `receiver.django` uses `django_state`.
     """
 

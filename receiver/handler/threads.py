@@ -1,7 +1,6 @@
 """The thread in which the blocking code of one call of the user's handler runs.
 
-The handler is the function that applies a result event inside the receiver's transaction. Each call has its own thread
-instead of one from a pool, so that no thread-local value reaches another event.
+Each call has its own thread instead of one from a pool, so that no thread-local value reaches another event.
 
 Plugins of Django and SQLAlchemy keep what they know about a transaction in thread-local values. So with `keep_alive`, a
 thread lasts until the transaction's outcome is known. It then runs all blocking work of its call: the function,
@@ -31,9 +30,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 THREAD_NAME: Final = "receiver-handler"
-"""When a handler starts a thread of its own, the module `background_work` notes to which call that thread belongs. It
-skips threads with this name, because their jobs already run in a copy of the call's context variables.
-"""
+"""`background_work` skips threads with this name, because their jobs already run in a copy of the call's context."""
 
 MAX_THREADS: Final = 512
 """How many threads may run functions at once. Python cannot kill a thread, so the threads of hung calls add up."""
@@ -44,14 +41,8 @@ _thread_slots: Final = threading.BoundedSemaphore(MAX_THREADS)
 class HandlerThread(Executor):
     """Runs jobs in order. The thread starts with a job, and ends with the last one unless `keep_alive` is set.
 
-    With `keep_alive`, it waits for more jobs until `close`. Our integrations of Django and SQLAlchemy set that flag,
-    and the call closes the thread after its callbacks have run. There are three ways to give it a job:
-
-    - The receiver awaits `run`, for a plain (not async) handler or a callback.
-    - Django's async methods, such as `asave`, call `submit` through asgiref, the library that runs their blocking part.
-    - `add`, on which both are built, queues a job without waiting for it.
-
-    If the new job could deadlock behind a running one, `run` and `submit` pass it to a second, *spare* HandlerThread.
+    With `keep_alive`, it waits for more jobs until `close`. If a new job could deadlock behind a running one, `run` and
+    `submit` pass it to a second, *spare* HandlerThread.
     """
 
     def __init__(self) -> None:

@@ -3,8 +3,8 @@
 The driver drops the zone, and MySQL reads the remaining digits in the session's zone. In a TIMESTAMP, that gives
 another instant. A DATETIME has no zone and must keep the digits that it is given, so no literal suits both types.
 
-The module `dbapi`, through which the handler's SQL goes, does not know the column when it formats a parameter. So it
-appends a *marker* to the literal, a comment with the UTC time. 12:00 at +02:00 becomes
+`dbapi` does not know the column when it formats a parameter. So it appends a *marker* to the literal, a comment with
+the UTC time. 12:00 at +02:00 becomes
 
     '2026-05-01 12:00:00'/*UTC 2026-05-01 10:00:00*/
 
@@ -12,13 +12,7 @@ When the statement is complete, `MarkedStatement` finds the column of each marke
 literal with a CONVERT_TZ of the UTC time. It does not parse the SQL fully, but works on the list of its words.
 
 A *word* is a name, keyword or number, a whole string or comment, or one of `( ) , . =`, in lower case. Other operators
-are left out. For `UPDATE orders SET paid_at = '...'/*UTC ...*/ WHERE id = 7`, the steps are:
-
-1. `dbapi` runs COLUMNS with the statement's `names`, and passes the column types of `orders` to `text`.
-2. `_column_types` finds that the word `paid_at` names a TIMESTAMP column.
-3. `_split_into_parts` gives `UPDATE orders`, `SET paid_at = ...` and `WHERE id = 7`, of which the second assigns to
-   that column.
-4. `_marker_types` gives the marker in that part the type `timestamp`, and `text` replaces its literal.
+are left out.
 """
 
 from __future__ import annotations
@@ -101,8 +95,6 @@ def _marker_types(words: Sequence[str], tables: Tables) -> Iterator[tuple[int, s
     """
     column_types = _column_types(words, tables)
     for part in _split_into_parts(words, column_types, _inserted_types(words, tables)):
-        # Start with the assigned column, or else with the part's first date or time column. Then walk through the part,
-        # and let each such column that it passes take over.
         types_in_part = (column_types[index] for index in part.word_indexes if column_types[index])
         nearest_type = part.assigned_type or next(types_in_part, None)
         for index in part.word_indexes:

@@ -1,8 +1,7 @@
-"""Converts the parameters of the SQL that the user's result handler runs while a task's result is stored. No I/O.
+"""Converts the parameters of a handler's SQL. No I/O.
 
-`adapt_parameter` prepares a parameter of `Transaction.execute` or `fetch` before SQLAlchemy gets it. `encoders` has the
-functions with which `dbapi`, our connection under SQLAlchemy, then writes each value as an SQL literal. That module
-also writes an `ExpandedList`, and uses EMPTY_LIST_SQL. Any other connection needs `expand_lists`.
+`adapt_parameter` prepares a parameter before SQLAlchemy gets it, and `encoders` then write it as an SQL literal. Only
+`GuardedConnection` can write an `ExpandedList`, so any other connection needs `expand_lists`.
 """
 
 from __future__ import annotations

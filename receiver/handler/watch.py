@@ -1,18 +1,7 @@
 """Detects that the user's handler writes through another connection than that of its event's transaction.
 
-The *handler* is the function that the receiver calls for a task's result, an *event*. Such a write does not commit with
-the event, so it can be doubled or lost. Hooks in SQLAlchemy and Django therefore see each statement. `install_hooks`
-also installs those of `awaits`, which detects a forgotten `await`, and of `background_work`, which traces the work of
-other threads back to the handler's call that started it. All are installed once for the process, and do nothing for
-code that does not belong to a call of a handler.
-
-A `CallScope` holds the state of one call of the handler:
-
-    call.dbapi               the connection that the handler is meant to use; its cursors are of our class `Cursor`
-    call.dbapi.application   describes that connection's MySQL session, with its server and database
-    call.dbapi.fail          keeps the event from being stored; `refuse` does the same, and also raises NotAllowed
-    call.dbapi.ended         the call is over, and the connection accepts no more statements
-    call.succeeded           the call is over without a failure, so its event may already be stored
+Such a write does not commit with the event, so it can be doubled or lost. Hooks in SQLAlchemy and Django therefore see
+each statement. All hooks are installed once for the process, and do nothing for code that does not belong to a call.
 """
 
 from __future__ import annotations
@@ -57,10 +46,7 @@ def install_hooks() -> None:
 
 
 def report_late_write(call: CallScope, function: UserFunction) -> None:
-    """Report a use of the transaction after the handler has returned. A failed call needs no such report.
-
-    `call.dbapi` calls this for each statement that comes too late. `function.line` is where the handler is defined.
-    """
+    """Report a use of the transaction after the handler has returned. A failed call needs no such report."""
     if call.succeeded:
         line = _find_user_line(call)
         # In the thread of Django's async methods, the stack has no user code, so name the handler's definition.
@@ -97,14 +83,10 @@ def _install_django_hook() -> None:
 def _check_outside_write(cursor: Any, sql: str) -> None:
     """Report a mistake if a handler is about to write to the receiver's database through another connection.
 
-    A reported `Mistake` is logged and shown by `receiver status`, but the write and the event go ahead. The user can
-    switch these reports off with RECEIVER_ACCEPT_OUTSIDE_WRITES.
-
-    A call is `strict` if it goes through a Router (a table of functions by task type) or an App, also one that the
-    user's own handler calls. The write then raises NotAllowed and fails the event, whatever that setting says, unless
-    it is too late to keep the event from being stored.
+    The write and the event go ahead, and RECEIVER_ACCEPT_OUTSIDE_WRITES switches the report off. But in a `strict`
+    call, the write raises NotAllowed and fails the event, whatever that setting says, unless it is too late to keep the
+    event from being stored.
     """
-    # `work` stays None in the handler's own context. It is set in a thread to which the handler has passed work.
     call, work = CURRENT_CALL.get(), None
     if call is None and (work := BACKGROUND_WORK.get()) is not None:
         call = work.call
