@@ -1,7 +1,8 @@
 """Stores each result event from Orbit exactly once in the application's database.
 
-One transaction writes two tables and calls the user's handler. The inbox has a row for each event, whose key detects a
-duplicate. The view has a row for each task, with its latest state. A group is a batch of events in one transaction.
+One transaction writes the inbox and the views for a group of events, and calls the user's handler. That is one *try*
+for each of these events, and an attempt of a delivery can have several. An event is *in doubt* once a COMMIT for it got
+no answer. Its *type* is the name of its task, which is in the field `event.handler`.
 
 store             the transaction, and what a duplicate key (error 1062) means in it
 statements        its SQL

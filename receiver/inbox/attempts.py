@@ -1,10 +1,7 @@
 """Lets a function that runs in the inbox's transaction have its own rules for retries, as a Celery task has.
 
-The inbox's transaction is the one that stores a task's result, an *event* that Orbit (the task queue) has delivered.
-The function in it is usually that of a task with the option `exactly_once`: a worker only returns such a task's
-arguments as its result, and the receiver calls the function while it stores that result, so that its writes commit
-exactly once. The code around the function reads the number of the attempt with `attempt_of`, and raises `Retrying` or
-`GivingUp` to tell the inbox what follows a failure.
+That function is usually the body of an `exactly_once` task. The code around it reads the number of the attempt with
+`attempt_of`, and raises `Retrying` or `GivingUp` to tell the inbox what follows a failure.
 
 A retry creates no new task: Orbit delivers the same event again. So however many tries it took, there is only one
 event. When events are replayed after a restore of the database, the function is therefore called only once for it.
@@ -17,13 +14,10 @@ from contextvars import ContextVar
 from typing import Final
 
 ATTEMPTS: Final[ContextVar[Mapping[str, int] | None]] = ContextVar("receiver_attempts", default=None)
-"""For each event that the running transaction stores, by its id: which attempt at delivering it this is.
-
-`receiver.inbox.queue` sets this before it stores a group of events.
-"""
+"""For each event that the running transaction stores, by its id: which attempt at delivering it this is."""
 
 RETRYING: Final = "retry"
-"""Orbit keeps a text, the *cause*, with each delivery that was not stored. This is the cause after `Retrying`.
+"""The cause that Orbit keeps with a delivery after `Retrying`.
 
 It marks the delivery as waiting on purpose. So status reports do not count it as a failure. And when the receiver has
 Orbit send failed deliveries again early, as after a fix, this one still waits for its delay.

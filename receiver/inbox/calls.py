@@ -1,20 +1,9 @@
 """Runs the calls of the user's handler in one transaction of the inbox, and enforces their time limit.
 
-The inbox stores each task's result (an *event*), and calls the user's *handler* for it in the same transaction.
-`HandlerCalls` times the calls for a group, which is the batch of events that share the transaction. The handler itself
-is behind `Dispatcher`. An event's *type* is the name of its task, which is in the field `event.handler`, and has
-nothing to do with the user's handler.
-A *lane* is a MySQL connection that runs transactions.
-
-After a call was stuck, as on a locked row, the events behind it may be stuck too. So the module `queue` first gives
-each a *short try*, in which its call is interrupted as soon as it takes unusually long. The transaction is then rolled
-back, and `queue` normally hands the event back to Orbit, which delivers it again later.
-
 When the time is up, the running statement is cancelled, but that only drops its connection. MySQL goes on with it and
 keeps the transaction's locks, so the session is killed. An account may kill its own sessions. But an id only means the
 same session on the same run of the same server, and some proxies have ids of their own. In any doubt, nothing is
-killed. OceanBase, a server that is compatible with MySQL, needs no KILL, because it ends the statement of a lost
-connection by itself.
+killed. OceanBase needs no KILL, because it ends the statement of a lost connection by itself.
 """
 
 from __future__ import annotations
@@ -74,10 +63,8 @@ class TransactionOutcome(NamedTuple):
 class NeedsSavepoint(Exception):
     """A call of the handler must be repeated, but has already written, and there is no savepoint to undo that.
 
-    An async function is called on the event loop, and any other in a thread. For a wrapper, that can be wrong:
-    `lambda tx, event: asyncio.gather(...)` is not async, but fails in a thread. The dispatcher undoes the call, and
-    repeats it in the other place. This is too rare to begin every call with a savepoint. So if there is SQL to undo,
-    the dispatcher raises this, and `HandlerCalls.transact` runs the whole transaction again, now with savepoints.
+    A call is only repeated to move its function (see `receiver.handler.running`), which is too rare to begin every call
+    with a savepoint. So `HandlerCalls.transact` runs the whole transaction again, now with savepoints.
     """
 
 
@@ -111,7 +98,7 @@ class Dispatcher(Protocol):
     async def conclude(self, transaction: Transaction, events: Sequence[Event]) -> None:
         """Write the rows that follow from the events, such as a chain's next steps, after all the handler's calls.
 
-        The module `store` calls this after `HandlerCalls.handle`. `events` includes those that needed no call.
+        `events` includes those that needed no call.
         """
 
     async def finish(self, waiting: Sequence[Any], outcome: TransactionOutcome | None) -> None:
@@ -142,12 +129,8 @@ def unknown_type_failure(on_result: Dispatcher | None, event: Event) -> HandlerF
 class HandlerCalls:
     """Runs one transaction with calls of the handler, until `deadline` on the loop's clock.
 
-    The caller passes its function `work` to `transact`, which begins the transaction. `work` runs the caller's own
-    statements, and calls `handle` for the events that the handler must get. `transact` then commits, and tells the
-    calls that have asked for it how the transaction has ended.
-
-    `grouped` says that the transaction has several events. In a short try, `short_s` gives the time that the handler
-    has for an event. `handled_events` counts what has succeeded, and `took_s` is the time for that.
+    `grouped` says that the transaction has several events. In a short try (see `queue`), `short_s` gives the time that
+    the handler has for an event. `handled_events` counts what has succeeded, and `took_s` is the time for that.
     `current` has the events of the call that is running or has failed.
     """
 
@@ -194,7 +177,6 @@ class HandlerCalls:
         """
         with suppress(NeedsSavepoint):
             return await self._try_transaction(lane, work, wait_sql)
-        # The first try was rolled back. In the second, each call begins with a savepoint, so that it can be undone.
         self._undoable, self._transaction, self.current = True, None, ()
         return await self._try_transaction(lane, work, wait_sql)
 
@@ -242,7 +224,7 @@ class HandlerCalls:
                     # The handler itself may have cancelled one of its statements, which MySQL then still runs.
                     await self._kill_abandoned_session(lane)
                 raise
-        # Only a call that has run out of time gets here. WORKING says that the transaction had begun.
+        # Only a call that has run out of time gets here.
         was_database_answering = await self._kill_abandoned_session(lane)
         if not was_database_answering:
             raise NotCommitted(errno=None, kind=Kind.RECONNECT, stage=Stage.WORKING, reason="no answer in time")

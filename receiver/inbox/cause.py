@@ -4,9 +4,6 @@ The format is `OUTCOME`, the receiver's verdict such as `version_conflict`. If t
 exception, it is `handler_failed: CLASS[ with MySQL error NUMBER] at FILE:LINE`. Receivers of other releases read it,
 and users' scripts pass it to the option `--cause` of `receiver quarantine`, to select failed events. So it must stay as
 it is, and is not a message that can be reworded.
-
-A *delivery* is Orbit's record of sending one event (a task's result) to the receiver. When that fails, the consumer
-joins the outcome and the `signature`, as in `handler_failed: KeyError at shop/results.py:12`.
 """
 
 from __future__ import annotations
@@ -30,7 +27,6 @@ class Cause(NamedTuple):
 class HasSubject(Exception):
     """The base of our exceptions that a cause names with a detail, as in `KeyMissing(<the id of the key>)`.
 
-    `HandlerFailed.signature` appends `subject` to the class's name, before it passes that to `signature` below.
     The parentheses also keep an application's class of the same name from being taken for ours.
     """
 

@@ -1,25 +1,7 @@
 """Decides what becomes of an event after a try to store it: acknowledge it, try again, release it, or pause.
 
-An *event* is a task's result, which Orbit, the task server, has delivered. It waits for its transaction in the *queue*,
-the receiver's in-memory `InboxQueue`. That calls `decide` for each event of a *group*, which is the batch of events
-that shared a transaction. The *handler* is the user's function that runs for each event inside that transaction. There
-is no I/O and no clock here.
-
-A *try* is one transaction. An *attempt* is one of the limited deliveries that Orbit counts for an event, and can have
-several tries. Once an event has used all its attempts, Orbit stops delivering it, unless more are granted.
-
-An event is only tried again within its lease, the time for which Orbit gives it to no other consumer. Whatever takes
-longer is released: it goes back to Orbit and waits there, where it takes no room from other events.
-
-A try can fail in three ways. With `EventRefused`, such as `HandlerFailed`, the event or the handler is at fault. With
-`CommitUnconfirmed`, whose `kind` is UNCONFIRMED, the COMMIT got no answer, so the event is *in doubt*: it may be
-stored. `NotCommitted` is any other failure of the database. Its `stage` is OPENING before the transaction's statements,
-and WORKING during them. Its `kind` is one of these:
-
-- RETRY: another transaction was in the way, as in a deadlock.
-- RECONNECT: the connection is lost, or its server takes no more writes.
-- DATA: the database will always refuse these values.
-- BACK_OFF, DEFECT, CONFIGURATION: the server lacks a resource, or the tables or settings are wrong.
+There is no I/O and no clock here. An event is only tried again within its lease. Whatever takes longer is released: it
+goes back to Orbit and waits there, where it takes no room from other events.
 
 An example: eight events share a transaction, and the handler raises an exception for the third. All eight are rolled
 back, and each gets TryAgain: the third alone, and the others in a group. The seven commit, and get Acknowledge. The
@@ -70,10 +52,8 @@ class QueueTimeout(NotCommitted):
 class TryResult(NamedTuple):
     """How a try has ended for one event.
 
-    `verdict` is `Applied` if the event is committed, and otherwise the exception.
-
     If a whole transaction has failed, `group_size` is the number of its events. `suspect` says what the handler was
-    doing at that moment. One call of a batch handler is for several events.
+    doing at that moment:
 
     - None: no call was running;
     - 0: a call was running for other events;
@@ -116,7 +96,7 @@ class RetryState:
     epoch: int = 0
     """Orbit sends both numbers with a delivery. `epoch` grows with every lease of the event, but `attempt` does not
     grow after a release that has used no attempt. Both are 0 for an event without a lease, as when an operator retries
-    it from the dead-letter table. Such an event cannot wait in Orbit."""
+    it from the quarantine. Such an event cannot wait in Orbit."""
     tries: int = 0
     started: bool = False
     """Whether any try has reached the database."""
@@ -124,8 +104,7 @@ class RetryState:
     """Whether any COMMIT got no answer. Later failures do not change this, because that COMMIT may have succeeded."""
     largest_group: int = LARGEST_GROUP
     short_try: bool = False
-    """Whether the handler's call for this event is interrupted as soon as it takes unusually long. The queue sets this
-    after a call for another event was stuck, because this one may get stuck too."""
+    """Whether the handler's call for this event is interrupted as soon as it takes unusually long; see `queue`."""
 
     def count_failure(self, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
         """Count a try that ended with a database failure, and return the failure.
@@ -175,9 +154,8 @@ class TryAgain(NamedTuple):
 class Release(NamedTuple):
     """Do not acknowledge the event. Orbit delivers it again after `delay_s`, or with None at the end of its lease.
 
-    `outcome` and `error` say why. The outcome is UNCONFIRMED for an event in doubt, INVALID if the database refuses its
-    values, UNAVAILABLE if the database could not be used, or else that of the `EventRefused`. `uses_attempt` says
-    whether this delivery counts against the event's limited attempts.
+    The outcome is UNCONFIRMED for an event in doubt, INVALID if the database refuses its values, UNAVAILABLE if the
+    database could not be used, or else that of the `EventRefused`.
     """
 
     outcome: Outcome
@@ -240,7 +218,7 @@ def _is_blocked(state: RetryState, result: TryResult) -> bool:
     # blocked by its own earlier COMMIT. And if a later event of the task waits, a release would let it overtake.
     if not state.epoch or state.in_doubt or result.has_later_event:
         return False
-    # BUDGET_SPENT means that the time limit was reached. A short try normally ends so, before any lock timeout.
+    # A short try normally reaches its time limit before any lock timeout.
     short_try_timed_out = state.short_try and failure.reason == BUDGET_SPENT
     return failure.errno in {LOCK_WAIT_TIMEOUT, _LOCK_NOWAIT} or short_try_timed_out
 
@@ -248,8 +226,7 @@ def _is_blocked(state: RetryState, result: TryResult) -> bool:
 def _smaller_group(state: RetryState, result: TryResult) -> int:
     """Return the largest group for the next try, so that the event that has made a group fail ends up alone."""
     if result.suspect is not None:
-        # A call of the handler has failed. If this event was in it, `suspect` is the number of that call's events, and
-        # they are split in half. If not, `suspect` is 0, and the event keeps its group size.
+        # The events of the call that has failed are split in half. The others keep their group size.
         return (result.suspect + 1) // 2 if result.suspect else state.largest_group
     failure = result.verdict
     # No call was running, so any event can be the cause. After refused values or a deadlock, halve the whole group.

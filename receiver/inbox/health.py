@@ -1,18 +1,13 @@
 """Tracks whether the application's database works, like a circuit breaker for the consumer of result events.
 
-The module `queue`, which stores the events, reports each failure and success here. In an outage, the consumer pauses,
-and a probe finds out when the database works again. The pause matters, because Orbit delivers an event only a limited
-number of times, and a delivery that fails in the database can cost the event one of these attempts.
-
-An event is in doubt while it is unknown whether its COMMIT, which got no answer, has succeeded.
+In an outage, the consumer pauses, and a probe finds out when the database works again. The pause matters, because a
+delivery that fails in the database can cost its event one of a limited number of attempts.
 
     AVAILABLE ──a COMMIT gets no answer──▶ DOUBTFUL ──an event is stored──▶ AVAILABLE
         │                                     │ three times in a row
         └──the database cannot be used──▶  OUTAGE  ──the probe passes──▶ AVAILABLE
 
-No attribute has these names. OUTAGE is `outage`, and DOUBTFUL means that `_unconfirmed_in_a_row` is above 0. One loop
-in `receiver.consume.run` follows the state: it awaits `until_outage`, pauses the consumer, awaits `until_available`,
-and resumes the consumer.
+OUTAGE is `outage`, and DOUBTFUL means that `_unconfirmed_in_a_row` is above 0.
 
 Unanswered COMMITs are counted separately, because a server whose COMMITs wait for a replica, a quorum or its disk still
 answers all other statements.
@@ -113,11 +108,7 @@ class Health:
         self.record_settled(event_ids)
 
     def record_settled(self, event_ids: Iterable[str]) -> None:
-        """Record that these events are no longer in doubt, and nothing about the database.
-
-        The queue calls this directly when a later try has refused an event, as after an error of the user's handler.
-        The monitor calls it for the events that it finds in the inbox.
-        """
+        """Record that these events are no longer in doubt, and nothing about the database."""
         for event_id in event_ids if self.in_doubt else ():
             self.in_doubt.pop(event_id, None)
 

@@ -1,15 +1,6 @@
 """The possible outcomes of storing a result event, and the exceptions for an event that was not stored.
 
-Logs, metrics and the documentation use the values of `Outcome` too. The inbox is the table with a row for each stored
-event, and the view is the row with a task's latest state.
-
-EventRefused           the event was not stored, and trying again at once would not help; it is logged each time
-├── InvalidEvent       it is not a result event for this receiver
-├── EventConflict      the inbox has the same event id with other content
-├── VersionConflict    the view has the same task version from another event
-├── HandlerFailed      your own function raised an exception
-└── Discarded          an operator has decided that it is not needed
-Undecided              the database has not stored the event in time, or has not confirmed it
+Logs, metrics and the documentation use the values of `Outcome` too.
 """
 
 from __future__ import annotations
@@ -75,13 +66,16 @@ class Applied:
 
 
 class EventRefused(Exception):
-    """This event was not applied. The exception has ids and digests, but no content."""
+    """This event was not applied, and trying again at once would not help. It is logged each time.
+
+    The exception has ids and digests, but no content.
+    """
 
     outcome: ClassVar[Outcome]
 
 
 class Discarded(EventRefused):
-    """An operator has discarded this event in the quarantine (the dead-letter table), but Orbit still delivers it."""
+    """An operator has discarded this event in the quarantine, but Orbit still delivers it."""
 
     outcome = Outcome.INVALID
 
@@ -128,7 +122,7 @@ FIX_HANDLER_ADVICE: Final = "repair your task or handler; if you change its code
 
 
 class NoRoute(LookupError):
-    """The `Router`, which picks a function by the task's type, has none for this type, and does not ignore it."""
+    """The `Router` has no function for this type of task, and does not ignore it."""
 
     def __str__(self) -> str:
         return "the router has no function for this type of task: add one with on(), or ignore() the type"
@@ -168,7 +162,6 @@ class HandlerFailed(EventRefused):
     @property
     def signature(self) -> str:
         """What was raised, and where. It is the same for all events that fail in the same way."""
-        # Some exceptions of ours have a `subject` that says what they are about. It is shown as `Class(subject)`.
         subject = f"({cast('HasSubject', self.error).subject})" if issubclass(type(self.error), HasSubject) else ""
         return signature(self.exception + subject, self.errno, self.line)
 

@@ -1,46 +1,27 @@
 """The in-memory queue that batches result events into transactions, and tries them again after a failure.
 
-The consumer receives an *event*, a task's result, from Orbit, the task server, and puts it here. It has a *lease* on
-the event: for that time, Orbit gives it to no other consumer. The *store* writes a *group* of events to the database in
-one transaction, in which it calls the application's *handler* for each. That is one *try* for each of these events.
-
-`put` adds an `Entry` for each event to `_waiting`, and `_start_transactions` moves a group from there to `_running`.
-The try gives each event a *verdict*: `Applied`, or an exception. `decide` turns that into one of four decisions. All
-but the first are final, and `put` yields them to its caller:
-
-- `TryAgain`: the entry returns to the front of `_waiting`, possibly for a smaller group or with a delay.
-- `Acknowledge`: the event is committed.
-- `Release`: the event is given back to Orbit, for a later delivery.
-- `Pause`: it is released too, and the consumer takes no more deliveries until the database works again.
-
-For example, if the handler raises for one of ten events, all ten are rolled back and get `TryAgain`. The other nine
-then commit together. The failing one runs alone, fails again, and gets `Release`.
+A try gives each event a *verdict*, `Applied` or an exception, which `decide` turns into a decision. After `TryAgain`,
+the event returns to the front of the queue. The other decisions are final, and `put` yields them to its caller.
 
 The rules for groups are:
 
 1. Events that arrive during a transaction go together. With a handler, the size of groups follows its speed.
 2. The events of one task are stored one after the other, in the order in which they arrived.
-3. An event has a low priority if it was delivered before, must run alone, or is of a task whose name (its *type*) the
-   handler does not know. Such events share no transaction with the others, and get at most half of the transactions.
+3. An event has a low priority if it was delivered before, must run alone, or has a type that the handler does not know.
+   Such events share no transaction with the others, and get at most half of the transactions.
 4. After a deadlock, all groups are smaller, and grow slowly; see `sizing`.
 5. A queue that is `in_order` runs one transaction at a time, and no event overtakes another that is still undecided.
 
 A handler can get stuck, as on a row that a batch job has locked. Its event is then *blocked*: when the lock's timeout
 ends the try, the event is released, so that it waits in Orbit and holds up nothing here. Other events may need locked
 rows too, and each would wait for that timeout. So those in the queue at that moment get a *short try*: their calls are
-interrupted as soon as they take unusually long, and they count as blocked too. A blocked event only stays in the queue
-if it has no lease, may be stored already, or would be overtaken by a later event of its task.
+interrupted as soon as they take unusually long, and they count as blocked too. `decision` says which blocked events
+must stay in the queue all the same.
 
-A failed try has one of these exceptions as its verdict:
+A try that was cancelled before its COMMIT, or never began, gets a `NotCommitted` with `Kind.RETRY` and `Stage.OPENING`,
+so that no event is blamed.
 
-- `EventRefused`: the event itself is the cause, and gets `Release`. The handler has raised for it, it conflicts with a
-  stored event, or an operator has discarded it (`Discarded`).
-- `CommitUnconfirmed`: the COMMIT got no answer. The event is then *in doubt*: it may or may not be stored.
-- `NotCommitted`: any other failure of the database. This try has certainly not stored the event. The queue also
-  creates one for a try that was cancelled before its COMMIT or never began, with `Kind.RETRY` (temporary) and
-  `Stage.OPENING` (before the first statement), so that no event is blamed.
-
-Times are those of `lease_clock`, a monotonic clock that also runs while the machine is suspended.
+Times are those of `lease_clock`, except for a transaction's deadline, which is on the loop's clock.
 """
 
 from __future__ import annotations
@@ -109,18 +90,7 @@ class _Caller:
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class Entry(RetryState):
-    """An event in the queue. The queue ignores `position`: the caller uses it to find the event's delivery.
-
-    These fields of `RetryState` matter here:
-
-    - `deadline` is the end of the lease.
-    - `epoch` counts all deliveries of the event. It is 0 for an event without a lease, as in `InboxQueue.apply`.
-    - `attempt` only counts those that Orbit charges to the event's limit. A blocked event is not charged, so after two
-      such releases, it arrives with epoch 3 and attempt 1.
-    - `tries` counts the event's own database failures since it was put into this queue.
-    - `largest_group` limits the size of its next group, where 1 means alone.
-    - `short_try` and `in_doubt` are explained in the module's docstring.
-    """
+    """An event in the queue. The queue ignores `position`: the caller uses it to find the event's delivery."""
 
     event: Event
     position: int = 0
@@ -167,15 +137,9 @@ class Observer(Protocol):
 class InboxQueue:
     """Stores events with up to `transactions` at a time. Its callers limit how many wait. Use it with `async with`.
 
-    `batch_size` is the user's limit for the events in a transaction.
-
-    `budget_s` is the time limit of one transaction. When `draining` is set, as at shutdown, running transactions
-    finish, and events that wait are released. `find_discarded` returns those of some event ids that an operator has
-    given up (*discarded*) in the dead-letter table. Orbit may still deliver these, but they are not stored.
-
-    `health` is the circuit breaker: during an outage of the database, it makes the consumer pause. The pause exists
-    because Orbit only delivers an event a limited number of times, and failures would use these up. So only events with
-    a lease from Orbit can begin an outage. `tally` counts the groups and their sizes.
+    `batch_size` is the user's limit for the events in a transaction, and `budget_s` is a transaction's time limit. When
+    `draining` is set, running transactions finish, and events that wait are released. `find_discarded` returns those of
+    some event ids that an operator has discarded. Orbit may still deliver these, but they are not stored.
     """
 
     def __init__(
@@ -201,8 +165,7 @@ class InboxQueue:
         self._find_discarded = find_discarded
         self._batch_size = min(batch_size or LARGEST_GROUP, LARGEST_GROUP)
         self._deadlock_limit = DeadlockLimit(self._batch_size)
-        # A sizer adapts the size of groups to the handler's speed (rule 1). There is one for each value of
-        # `low_priority`, so that failing events do not shrink the groups of new ones.
+        # There is one sizer for each priority, so that failing events do not shrink the groups of new ones.
         mean_times = CallTimes()
         self._sizers = {is_low: GroupSizer(self._deadlock_limit, mean_times) for is_low in (False, True)}
         self._waiting: deque[Entry] = deque()
@@ -366,17 +329,13 @@ class InboxQueue:
         return group
 
     def _create_calls(self, group: list[Entry], deadline: float) -> HandlerCalls | None:
-        """Return the object that calls the handler for this group and times the calls, or None without a handler."""
         if self._store.on_result is None:
             return None
-        # `short_try_s` returns the time after which an event's call is unusually long. It comes from the sizer for the
-        # normal priority.
         short_s = self._sizers[False].short_try_s if all(entry.short_try for entry in group) else None
         return HandlerCalls(self._store.on_result, deadline, grouped=len(group) > 1, short_s=short_s)
 
     async def _store_group(self, group: list[Entry], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
-        # This lets the handler read the number of its attempt. The context variable needs no reset, because this
-        # coroutine has an asyncio task of its own.
+        # The context variable needs no reset, because this coroutine has an asyncio task of its own.
         ATTEMPTS.set({entry.event.event_id: entry.attempt for entry in group})
         await self._mark_discarded(group)
         discarded = {entry for entry in group if entry.is_discarded}
@@ -483,8 +442,7 @@ class InboxQueue:
             entry.largest_group = decision.largest_group
             if decision.largest_group == 1:
                 entry.low_priority, entry.short_try = True, False
-            # Without a failure of its own, the entry only repeats because its group has failed, and needs no delay. The
-            # tally counts how many such entries have to run alone.
+            # Without a failure of its own, the entry only repeats because its group has failed, and needs no delay.
             if failure is None:
                 self.tally.alone_after_group += int(decision.largest_group == 1)
             else:
@@ -497,8 +455,7 @@ class InboxQueue:
             to_retry.sort(key=lambda entry: entry.largest_group)
         self._waiting.extendleft(reversed(to_retry))
         for (caller, decision), decided in final.items():
-            # `record_failed` begins an outage, which only an event with a lease may do. `record_stored` tells `health`
-            # that the database works, and that these events are not in doubt.
+            # Only an event with a lease may begin an outage, because the pause exists to save deliveries' attempts.
             if isinstance(decision, Pause) and decided[0].epoch:
                 self.health.record_failed(decision.error)
             elif isinstance(decision, Acknowledge):
@@ -508,8 +465,7 @@ class InboxQueue:
     def _record_failure(self, entry: Entry, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
         """Let the entry count a failure of the database, and tell `health` whether its event is in doubt.
 
-        Return the failure if the entry has counted it. Return None for a refusal of the event, for a timeout in the
-        queue, and for a group's failure that any of its events may have caused (`is_group_failure`).
+        Return the failure if the entry has counted it.
         """
         failure = entry.count_failure(result)
         # `health` begins an outage after several unconfirmed COMMITs in a row. Once an event is in doubt, each further
@@ -518,18 +474,13 @@ class InboxQueue:
         if entry.in_doubt and entry.epoch and isinstance(result.verdict, CommitUnconfirmed | NotCommitted):
             self.health.record_unconfirmed(entry.event, result.verdict)
         elif isinstance(result.verdict, EventRefused) and not result.is_group_failure:
-            # This event itself was refused, so its outcome is known, and `health` stops listing it as in doubt.
+            # This event itself was refused, so its outcome is known.
             self.health.record_settled([entry.event.event_id])
         return failure
 
 
 def _count_fellow_suspects(entry: Entry, suspects: set[str]) -> int | None:
-    """Return among how many events the cause of a failure is to be sought, as far as this entry is concerned.
-
-    `decide` uses it to shrink the next groups until the failing event is alone. If the handler was called for events 1
-    to 4 of a group of ten, these get 4, and are tried in pairs. The other six get 0: they are innocent, and stay
-    together. If no call was running, all ten get None, because any of them can be the cause.
-    """
+    """Return the entry's `TryResult.suspect`."""
     if not suspects:
         return None
     return len(suspects) if entry.event.event_id in suspects else 0

@@ -1,7 +1,4 @@
-"""Converts a result event into the column values of the two rows that `store` writes for it. No I/O.
-
-The inbox has one row for each event. The view has one row for each task, with the state and result of its latest event.
-"""
+"""Converts a result event into the column values of the two rows that `store` writes for it. No I/O."""
 
 from __future__ import annotations
 

@@ -1,15 +1,11 @@
 """The SQL statements with which `receiver.inbox.store` stores result events, compiled once.
 
-The inbox (`receiver_inbox`) has a row for each result event. A view (in `receiver_task_views`) is the row with a task's
-latest state and version. An event is stale if its task's view already has a higher version. Some statements are for the
-*probe*, which tests at the start and during an outage whether the database can commit.
+Some are for the *probe*, which tests at the start and during an outage whether the database can commit.
 
 The store must know whether an event has updated its view. It cannot use the row count or LAST_INSERT_ID for that,
 because triggers on the tables can change both: an AFTER trigger resets LAST_INSERT_ID, and with a BEFORE UPDATE trigger
 that fills a column, an unchanged row counts as changed. Instead, the statement that updates the view fails on purpose
 if the event is not newer than the view.
-
-`bound` makes a parameter for each named column, and `same` compares each named column with such a parameter.
 """
 
 from __future__ import annotations

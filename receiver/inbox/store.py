@@ -1,7 +1,4 @@
-"""The transaction that stores a group (a batch) of result events exactly once. One event is a group too.
-
-It inserts each event into the inbox table, whose primary key detects a duplicate. It then updates the task's view, the
-row with its latest state, unless the event is stale: older than the view. Finally, it calls the user's handler.
+"""The transaction that stores a group of result events exactly once. One event is a group too.
 
 After an unconfirmed COMMIT, call `apply` again with the same event. A SELECT is not enough, because the old session may
 still commit. The INSERT waits for the row lock of that session. Then it either finds the row, which was committed, or
@@ -74,15 +71,10 @@ class Store:
 
     With a lane, which is one MySQL connection, it allows one call at a time. With a pool, it allows many.
 
-    `on_result` is the user's handler, wrapped in a `Dispatcher`, which chooses the user's function for each event. The
-    methods' parameter `calls` is a `HandlerCalls`, which calls that same dispatcher for one transaction, with a time
-    limit. Both are None if the user has no handler.
-
-    The handler is called for each event that updates its task's view, after the update. Its rows are committed or
-    rolled back together with the event. It is not called for an event that was applied under one of the
-    `earlier_names`, which this consumer (the receiver) had before an operator renamed it. Nor is it called if the view
-    had a success: only an Orbit that was restored to an older state ends such a task again, and the success has already
-    taken effect.
+    The handler, `on_result`, is called for each event that updates its task's view, after the update. Its rows are
+    committed or rolled back together with the event. It is not called for an event that was applied under one of the
+    `earlier_names`, which the receiver had before an operator renamed it. Nor is it called if the view had a success:
+    only an Orbit that was restored to an older state ends such a task again, and the success has already taken effect.
 
     `admit` is the check of `receiver.setup.admission` that storing is still safe. It runs at the end of each
     transaction. It can refuse the whole transaction with NotCommitted, as while a backup is being restored. It can also
@@ -210,10 +202,7 @@ class Store:
                 lookup, compare = False, True
 
     def _wait_sql(self, record: Record) -> str:
-        """Return a query that blocks until the transaction that inserts this event has committed or rolled back.
-
-        After an unconfirmed COMMIT, the handler's callbacks can use it to wait for the outcome.
-        """
+        """Return a query that blocks until the transaction that inserts this event has committed or rolled back."""
         return WAIT_FOR_INSERT.sql({**self.scope, "event_id": record.event_id}).decode()
 
     async def _find_stored(self, records: Sequence[Record], deadline: float) -> dict[str, Verdict]:
@@ -257,7 +246,6 @@ class Store:
         if reads_views:  # otherwise, the INSERT is sent together with the views' statement, which saves a round trip
             await transaction.execute(insert_events, report_duplicate=True)
 
-        # Find the events that are not newer than their views, and the tasks that have already succeeded.
         not_newer: dict[str, Verdict] = {}
         succeeded_tasks: set[str] = set()
         if compare:
@@ -270,7 +258,7 @@ class Store:
             self._groups_to_compare = max(self._groups_to_compare, min(len(records) - 1, LOOKAHEAD_GROUPS))
         newer = sorted((record for record in records if record.event_id not in not_newer), key=attrgetter("task_id"))
 
-        # Do the same with the views under the receiver's earlier names.
+        # Also compare with the views under the receiver's earlier names.
         handled_earlier: dict[str, Verdict] = {}
         if newer and earlier_names:
             earlier_scope = {"names": earlier_names, "queue_id": self.scope["queue_id"]}
@@ -280,9 +268,8 @@ class Store:
             succeeded_tasks |= succeeded_earlier
             newer = [record for record in newer if handled_earlier.get(record.event_id) is not _STALE]
 
-        # Update the views. ADVANCE_MANY fails with NOT_NEWER unless each event is newer than its view. For events that
-        # the handler is to get, ADVANCE_UNLESS_SUCCEEDED also fails if a view has a success. The next round then finds
-        # that task in `succeeded_tasks`, and updates its view without calling the handler.
+        # If a view has a success, ADVANCE_UNLESS_SUCCEEDED fails. The next round then finds that task in
+        # `succeeded_tasks`, and updates its view without calling the handler.
         writes = [] if reads_views else [insert_events]
         if views := [record.view for record in newer if record.task_id not in succeeded_tasks]:
             writes.append((ADVANCE_MANY if calls is None else ADVANCE_UNLESS_SUCCEEDED).of(views))
@@ -353,7 +340,6 @@ class Store:
             tables = await self._lane.read(lambda tx: read_tables(tx, SHAPES), budget_s=self._seconds_left(deadline))
         except NotCommitted:
             return failure
-        # Compare the real tables with their definitions, and keep the differences that make storing go wrong.
         problems = judge_shape(SHAPES, tables).breaking
         if not problems:
             return failure
