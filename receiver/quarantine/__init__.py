@@ -1,6 +1,7 @@
 """The quarantine, which is the receiver's dead-letter table.
 
 It keeps the events that the receiver has refused, so that an operator can inspect them, fix the cause and retry them.
+An event is *refused* if it is invalid, conflicts with a stored one, or makes the handler fail.
 
 refusal         what is kept about a refused event (no I/O)
 rows            adds, lists, reads and discards entries, and records requests for a retry

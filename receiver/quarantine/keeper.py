@@ -1,8 +1,4 @@
-"""Write refused events to the quarantine (the dead-letter table) in a background task.
-
-An *event* is a task's result, and a *delivery* is Orbit's record of sending it to this receiver. The receiver *refuses*
-an event that is invalid, that conflicts with a stored one, or for which the user's result handler has failed. Such an
-event is neither stored nor acknowledged. The quarantine keeps a copy with the reason, for an operator to look at.
+"""Write refused events to the quarantine in a background task.
 
 Refusing an event must not depend on this write. So the code that handles a delivery only queues the event and goes on.
 A failed write is logged, and is tried again if Orbit delivers the event again and it is refused again.
@@ -61,11 +57,7 @@ class QuarantineWriter:
         self.failed = 0
 
     def keep(self, delivery_id: str, event: Event | UnparsedEvent, outcome: Outcome, error: Exception) -> None:
-        """Queue an event that was not stored, if it was refused. This never waits.
-
-        `outcome` is how the attempt to store it has ended. QUARANTINED_OUTCOMES are the refusals, and do not include a
-        failure of the database. An `UnparsedEvent` is the text of an event that is too invalid to be parsed.
-        """
+        """Queue an event that was not stored, if it was refused. This never waits."""
         if outcome not in QUARANTINED_OUTCOMES:
             return
         refused = RefusedEvent.from_error(delivery_id, event, outcome, error)

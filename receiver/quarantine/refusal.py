@@ -1,16 +1,6 @@
-"""Describe an event that the receiver has refused, for its row in the quarantine (the dead-letter table). No I/O.
+"""Describe an event that the receiver has refused, for its row in the quarantine. No I/O.
 
-An event is a task's result, and the inbox is the table of stored events. A task can have several events, which Orbit
-numbers by `task_version`. In an *event conflict*, the inbox has a different event with the same id. In a *version
-conflict*, it has a different event of the same task with the same number. An event's *canonical text* is its JSON in
-the normal form from which its digest is computed.
-
-A task with the option `exactly_once` is not run by its worker, which only *hands back* the payload as the result. The
-task's function, its *body*, runs in the transaction that stores this event, so that its writes commit exactly once.
-
-"Handler" has two meanings. An event's field `handler` is Orbit's word for the task's name, beside `key`, the task's
-idempotency key. HandlerFailed and HANDLER_FAILED mean that the user's code for the result has failed in that
-transaction: the result handler, or a body.
+An event's *canonical text* is its JSON in the normal form from which its digest is computed.
 """
 
 from __future__ import annotations
@@ -35,7 +25,7 @@ if TYPE_CHECKING:
 QUARANTINED_OUTCOMES: Final = frozenset(
     {Outcome.EVENT_CONFLICT, Outcome.VERSION_CONFLICT, Outcome.INVALID, Outcome.HANDLER_FAILED}
 )
-"""The outcomes of an attempt to store an event that put it into the quarantine."""
+"""The outcomes that put an event into the quarantine. An unavailable database is no refusal."""
 
 DETAIL_LENGTH: Final = 500
 GIVEN_UP_SUFFIX: Final = "the task has given up"
@@ -57,8 +47,6 @@ class UnparsedEvent:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RefusedEvent:
     """A refused event. `text` is the canonical text of the event as it arrived.
-
-    `delivery_id` names the *delivery*, Orbit's record of sending the event to this receiver.
 
     `event_id` and `task_id` are None if the event has no valid ones. After an event conflict, `recorded_sha256` is the
     digest of the stored event with the same id. After a version conflict it is None, and `Quarantine.keep` reads the
@@ -119,9 +107,7 @@ def split_detail(stored: str) -> tuple[str, str | None]:
 def delivery_cause(reason: Outcome, detail: str) -> str:
     """Return the cause of a refusal in the form that Orbit records for a delivery; see `receiver.inbox.cause`.
 
-    That is the outcome alone, such as `version_conflict`. After a failure of the user's code, the *signature* follows,
-    which says what was raised and where: `handler_failed: KeyError at shop/results.py:14`. In `detail`, the signature
-    can be followed by ": " and an explanation, which is left out.
+    In `detail`, the signature can be followed by ": " and an explanation, which is left out.
     """
     if reason is not Outcome.HANDLER_FAILED:
         return reason.value
@@ -142,13 +128,9 @@ def _exception_message(event: Event, error: Exception) -> str | None:
 
     Other tasks get none, because Orbit also keeps exception messages only for Celery's tasks.
     """
-    # `error.error` is the original exception. With `unknown_type`, this process has no function for the task, so that
-    # exception is ours.
+    # With `unknown_type`, this process has no function for the task, so the exception is ours.
     if not isinstance(error, HandlerFailed) or error.error is None or error.unknown_type:
         return None
-    # A result that was handed back says which body to call. For a task of our own API, it does so by the versions of
-    # the task's function and payload, hence the name "versions". A Celery task has one of the fixed tags CELERY_BODIES
-    # in their place, and its payload is a Celery message.
     if handed_back_versions(event) not in CELERY_BODIES:
         return None
     if msgspec.json.decode(handed_back_payload(event), type=_CeleryMessage).encrypted is not None:

@@ -1,10 +1,8 @@
-"""Read and change the quarantine, which is the dead-letter table for events that the receiver has refused.
+"""Read and change the quarantine.
 
 Each entry belongs to one delivery. It is *open* while it waits for an operator, *stored* once its event is in the
-inbox, or *discarded*. An operator can also request a retry, which a worker then carries out.
-`receiver.records.quarantine` has the details and the SQL. No column says "stored": an entry counts as stored when the
-inbox has its event with the same digest. `if_migrated` and `fetch_if_migrated` tolerate a table that is missing, or
-that the account may not use.
+inbox, or *discarded*. No column says "stored": an entry counts as stored when the inbox has its event with the same
+digest. `receiver.records.quarantine` has the details and the SQL.
 
 A retry goes through these methods: `request_retry` marks the entry, a worker finds it with `requested_retries`, and
 claims it with `take_request`. The request ends with `end_request`, or with `keep` if the event is refused again.
