@@ -48,11 +48,7 @@ class RetryRules(Protocol):
 
 
 class DeliveryHandler:
-    """The consumer's callback for a batch of deliveries. Any number of calls can run at once.
-
-    `keep` is called for each event that was not stored, and writes it to the quarantine (the dead-letter table) if it
-    belongs there.
-    """
+    """The consumer's callback for a batch of deliveries. Any number of calls can run at once."""
 
     def __init__(
         self,

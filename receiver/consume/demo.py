@@ -60,8 +60,7 @@ class Demo:
         self._interrupted = interrupted
         self._deadline = lease_clock.now() + TIMEOUT_S
         self._task_id = ""
-        # `_handle` sets this to the event's id once it has stored it twice. `_fail` sets an error. Either ends
-        # `_consume`.
+        # The event's id once it was stored twice, or an error. Either ends `_consume`.
         self._handled: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._second_result: Applied | None = None
 
@@ -72,9 +71,8 @@ class Demo:
         s. Everything stays for inspection.
         """
         await check_at_start(self._lane)
-        # A handler is the application's function for results. The demo stores its event without calling one, so it
-        # refuses a receiver that uses one. Orbit only records that for a subscription that a receiver has used, and the
-        # demo's is new, so ask the database.
+        # The demo stores its event without calling a handler, so it refuses a receiver that uses one. Orbit only
+        # records that for a subscription that a receiver has used, and the demo's is new, so ask the database.
         if (await read_database_identity(self._lane, self._settings)).handler:
             raise DemoFailed(
                 f"the receiver {self._settings.consumer_name} uses a handler, which the demo does not call;"
@@ -155,7 +153,6 @@ class Demo:
         _log.info(
             "stored twice", event_id=event.event_id, first=str(first.outcome), then=str(self._second_result.outcome)
         )
-        # `applied`: the event has updated the task's row. `duplicate`: the inbox already had the event.
         if not first.applied or not self._second_result.duplicate:
             raise DemoFailed(f"the event was {first.outcome}, then {self._second_result.outcome}")
         return event.event_id
@@ -175,7 +172,7 @@ class Demo:
             self._handled.exception()
 
     async def _read_view(self, event_id: str) -> tuple[str, int]:
-        """Check the task's view, the row with its latest state. Return the state and its count of applied events."""
+        """Check the task's view. Return the state and its count of applied events."""
         view = await Queries(self._lane, **self._settings.scope, budget_s=CALL_TIMEOUT_S).view(self._task_id)
         if view is None:
             raise DemoFailed("the task has no view")

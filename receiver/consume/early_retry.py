@@ -1,6 +1,6 @@
 """Retry failed events as soon as their cause may be fixed, so that they need not wait out hours of exponential backoff.
 
-`receiver.consume.run` runs an `EarlyRetry` beside the consumer. It has four mechanisms:
+There are four mechanisms:
 
 1. A restart may bring new code, so at the start, all failed deliveries are made due, except those with the cause
    RETRYING. This uses no attempt.
@@ -10,20 +10,14 @@
 
 3. Taking over. During a deploy, a process of the older release refuses results of a new task type, and Orbit may send
    them to it again and again. So a process that knows the type does not wait for a delivery: it finds them in the
-   quarantine (the dead-letter table) and stores them. Whoever gets the delivery later acknowledges a duplicate.
+   quarantine and stores them. Whoever gets the delivery later acknowledges a duplicate.
 
 4. Requests. An operator can request a retry; see `receiver.repair.results`. A worker takes a lease on the request, so
    that no other runs the same failing function. If it dies, another takes the request later. That an event is stored
    only once does not depend on this lease, but on the inbox table.
 
-A *delivery* is Orbit's record of sending one event to this receiver, and has a limited number of attempts. To make it
-*due* is to end its backoff, so that Orbit sends it now. Its *cause* is a text by which Orbit groups failures, such as
-an exception's class and line. Two causes are not failures that a fix would end: RETRYING (the task has itself asked for
-a later retry) and DISCARDED (it was given up).
-
-Every try goes through the `InboxQueue`, which stores events in this process and calls the *handler*, the user's
-function for a result. The queue answers with `Acknowledge` if the event is committed. Any other decision has an
-`error`. That is an `EventRefused` if the event or the handler is at fault, and otherwise a failure of the database.
+To make a delivery *due* is to end its backoff, so that Orbit sends it now. Two causes are not failures that a fix would
+end: RETRYING (the task has itself asked for a later retry) and DISCARDED (it was given up).
 """
 
 from __future__ import annotations
@@ -85,9 +79,6 @@ class EarlyRetry:
 
     The tries use the receiver's own queue, so its limit on concurrency holds. An older Orbit refuses to list failed
     deliveries or to make them due. No harm is done, because it does not delay them either.
-
-    `tally` has the process's counters for the metrics. `admission` checks whether this process may still store events,
-    which it may not while a backup is being restored, for example.
     """
 
     def __init__(
@@ -136,7 +127,7 @@ class EarlyRetry:
     async def follow_requests(self, draining: asyncio.Event) -> Never:
         """Carry out requested retries one by one, until cancelled. Safe to cancel.
 
-        `draining` is set when the process begins to shut down. No further retry is started then.
+        No further retry is started once `draining` is set.
         """
         while True:
             await asyncio.sleep(REQUEST_POLL_INTERVAL_S)
@@ -233,10 +224,7 @@ class EarlyRetry:
     async def _try_to_store(
         self, events: list[Event], largest_group: int = TAKE_OVER_BATCH_SIZE
     ) -> dict[str, FinalDecision]:
-        """Store events without their deliveries. Return the decisions by the events' ids.
-
-        At most `largest_group` events share one transaction.
-        """
+        """Store events without their deliveries. Return the decisions by the events' ids."""
         started_at, deadline = time.monotonic(), lease_clock.now() + PROBE_INTERVAL_S
         entries = [
             QueueEntry(event=event, deadline=deadline, low_priority=True, largest_group=largest_group)
@@ -327,8 +315,7 @@ class EarlyRetry:
         A discarded event stays discarded, and its failure is not reported to Celery a second time.
         """
         refused = RefusedEvent.from_error(entry.delivery_id, event, outcome, error)
-        # `has_given_up` means that an `exactly_once` task has failed and will not retry itself. The suffix of the
-        # entry's `detail` is the only record of that, so the new detail must keep it.
+        # The suffix is the only record that the task has given up, so the new detail must keep it.
         if entry.has_given_up:
             refused = dataclasses.replace(refused, detail=f"{refused.detail}: {GIVEN_UP_SUFFIX}")
         raised = error.error if isinstance(error, HandlerFailed) else None

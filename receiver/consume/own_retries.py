@@ -1,14 +1,7 @@
 """Carry out the retry decisions of functions that have their own retry rules, such as `exactly_once` Celery tasks.
 
-The function of an `exactly_once` task runs in the transaction that stores the task's event (its result). So a retry
-needs no new task: Orbit, the task server, delivers the same event again.
-
-When the function fails, it raises `Retrying` or `GivingUp` (see `receiver.inbox.attempts`), and the consumer's
-`DeliveryHandler` passes that to `OwnRetries`. For a retry, the delivery is released with the function's own delay. If
-it gives up, the failure is recorded in the quarantine (the dead-letter table), and the delivery is discarded in Orbit.
-
-A *delivery* is Orbit's record of sending one event to this receiver. To *release* it is to give it back, so that Orbit
-sends it again after a delay. To *discard* it is to end it for good.
+After `Retrying`, the delivery is released with the function's own delay. After `GivingUp`, the failure is recorded in
+the quarantine, and the delivery is discarded in Orbit. See `receiver.inbox.attempts`.
 """
 
 from __future__ import annotations
@@ -76,9 +69,7 @@ class OwnRetries:
     async def _prepare_release(self, delivery: Delivery, decision: Retrying | GivingUp) -> NeverAtOnce:
         """Prepare the release of a delivery, and return the exception that tells the SDK to release it.
 
-        `NeverAtOnce` is a kind of the SDK's `RetryLater`: "deliver this again, but only after a delay". It carries the
-        delay and a `cause`, by which Orbit groups released deliveries. The cause RETRYING marks a retry that the
-        function has asked for, and DISCARDED one that `finish` will discard.
+        The cause RETRYING marks a retry that the function has asked for, and DISCARDED one that `finish` will discard.
         """
         event, error = delivery.event, decision.error
         # The reason says "the task has given up". A retry only logs `failure.signature`, which is the exception's class
@@ -99,8 +90,7 @@ class OwnRetries:
         try:
             refused = RefusedEvent.from_error(delivery.delivery_id, event, Outcome.HANDLER_FAILED, failure)
             await self._quarantine.keep(refused, even_if_full=True)
-            # This marks the quarantine's new entry as discarded, and sends an internal task that runs Celery's failure
-            # hooks. `decision.end` is the serialised exception for that task.
+            # This marks the new entry as discarded, and sends the task that runs Celery's failure hooks.
             await give_up(self._quarantine, delivery.delivery_id, event, decision.end)
         except DatabaseError as problem:
             # Nothing may be discarded without that record, so the delivery comes again like any that has failed.

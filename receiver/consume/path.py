@@ -30,7 +30,7 @@ MAX_IN_FLIGHT: Final = 768
 """The most deliveries that a receiver holds: a batch that arrives, one in a transaction, and one being acknowledged."""
 MAX_IN_FLIGHT_UNBATCHED: Final = 256
 """The limit instead of MAX_IN_FLIGHT if the handler is called once for each event. That is slower, so the rest of the
-subscription's window (Orbit's limit on unacknowledged deliveries) is left to other receivers."""
+subscription's window is left to other receivers."""
 MAX_IN_FLIGHT_BYTES: Final = 16 * 1024 * 1024
 """The most bytes of events that a receiver holds: enough for 64 results of the largest size."""
 

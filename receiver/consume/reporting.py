@@ -115,8 +115,7 @@ class FailureReporter:
     def _is_outage_already_logged(self, outcome: Outcome) -> bool:
         """Whether to keep an UNAVAILABLE event out of the log, because this outage has already logged one.
 
-        `health.outage` says whether the database is unavailable now, and `health.outages` counts the outages so far.
-        The first call in an outage returns false, and remembers that count as the outage's number.
+        The first call in an outage returns false, and remembers the outage's number.
         """
         if outcome is not Outcome.UNAVAILABLE or not self._health.outage:
             return False
@@ -150,7 +149,6 @@ def _error_log_fields(error: Exception) -> dict[str, Any]:
     if isinstance(error, CommitUnconfirmed | NotCommitted):
         return failure_log_fields(error)
     if isinstance(error, EventConflict):
-        # Two events have the same id: these are the digests of the stored one and of the one that has just arrived.
         return {"recorded_sha256": error.recorded_sha256, "given_sha256": error.given_sha256}
     if isinstance(error, HandlerFailed) and error.unknown_type:
         return {"reason": str(error), "todo": _AFTER_DEPLOY}

@@ -124,8 +124,7 @@ async def _run_startup_checks(
 ) -> None:
     """Check the subscription and the database, and bind them to each other, before any delivery is taken.
 
-    The binding is Orbit's record of which receiver and database the subscription belongs to. It keeps a process with
-    the wrong database from acknowledging these events.
+    The binding keeps a process with the wrong database from acknowledging these events.
     """
     probe, admission = database.probe, database.admission
     subscription = await retry_while_unavailable(partial(find_subscription, client, settings))

@@ -148,7 +148,6 @@ async def _pause_in_outages(
     """Pause the consumer whenever the database is unavailable, and resume it when a probe succeeds."""
 
     async def is_outage_over(in_doubt: Event | None, probes: int) -> bool:
-        # `in_doubt` is the last event whose COMMIT got no answer, and `probes` counts the probes so far.
         # Raise the fence first, because that is how it notices that the database was dropped for a restore, or that an
         # operator has ended the restore with a replay. An error is left to the probe, which logs what is wrong.
         with suppress(DatabaseError):
