@@ -1,6 +1,6 @@
 """Turn an error of the database or of Orbit into a message for an operator, with the setting to check.
 
-The commands and the dashboard print these messages. Nothing here does I/O.
+Nothing here does I/O.
 """
 
 from __future__ import annotations
@@ -42,14 +42,13 @@ def explain_error(error: Exception, variable: str = DSN_VARIABLE) -> str:
                 " right database. To create tables, run `receiver init`, or after an upgrade `receiver migrate`"
             )
         return f"{error} (the database in {variable})"
-    # This process uses an Orbit inside its own database, so there is no URL or credential to check.
+    # An embedded Orbit has no URL or credential to check.
     if advice.embedded and isinstance(error, HTTPError | SessionRefused | TransportError):
         return f"{error} (the embedded Orbit)"
     return _explain_orbit_error(error)
 
 
 def _explain_orbit_error(error: Exception) -> str:
-    """Return the error's message. If it comes from a separate Orbit server, add which setting to check."""
     if isinstance(error, HTTPError | SessionRefused) and error.code is not None:
         if isinstance(error, HTTPError) and error.permission is not None:
             return f"{error}; create one that has it with `orbit-admin credentials create`"

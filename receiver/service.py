@@ -1,9 +1,9 @@
 """`Receiver`, which runs a receiver as a library inside an asyncio program.
 
-It does the work of `receiver consume` in a background task: it takes the results of tasks from Orbit, and stores them
-in MySQL. Unlike that command, it leaves signal handling, the logging configuration and systemd to the program.
+It does the work of `receiver consume` in a background task. Unlike that command, it leaves signal handling, the logging
+configuration and systemd to the program.
 
-Two attributes tell a `Receiver`'s state. `_task` is the background task, and `_monitor` runs the health checks.
+Two attributes tell a `Receiver`'s state:
 
 not started    `_task` is None
 starting       `_task` runs, and `_monitor` is None; `__aenter__` waits for the start-up checks
@@ -65,7 +65,6 @@ class Receiver:
     ) -> None:
         """Read what is left out from `variables`, as `receiver consume` does. Raises InvalidConfiguration."""
         try:
-            # In a Django project, its settings supply the variables that are not set.
             variables = {**variables, **from_running_django(variables, dsn, needs_handler=handler is None)}
         except SETTINGS_ERRORS as error:
             raise InvalidConfiguration(str(error)) from None
@@ -115,7 +114,7 @@ class Receiver:
         """Start. While Orbit answers that it is not available yet, wait. If this is cancelled, nothing stays open."""
         if self._task is not None and not self._task.done():
             raise RuntimeError("this receiver is already running; create one for each subscription")
-        separate_loops()  # only under gevent: keep our event loop from being visible to other greenlets
+        separate_loops()
         enable_loggers()  # by default, the program's `dictConfig` disables all loggers that exist before it
         warn_of_weak_tls(self._settings.dsn)
         warn_of_missing_app(self._settings.handler, self._settings.dsn, self._settings.mistakes)
@@ -134,7 +133,7 @@ class Receiver:
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """Drain. If this is cancelled, stop at once: deliveries that were not acknowledged come again."""
         assert self._task is not None
-        self._shutdown.drain.set()  # tells `consume` to finish the running transactions, and to return
+        self._shutdown.drain.set()
         await _wait_or_cancel(self._task)
         error = None if self._task.cancelled() else self._task.exception()
         # An exception of the block takes precedence. The receiver's error has been logged.
@@ -144,7 +143,6 @@ class Receiver:
     async def _run(self, started: asyncio.Future[Monitor]) -> None:
         """Consume until the shutdown. `started` gets the receiver's monitor once its start-up checks have passed."""
 
-        # `consume` calls this when it is ready, and enters the context that it returns.
         def report_ready(monitor: Monitor) -> nullcontext[None]:
             started.set_result(monitor)
             return nullcontext()

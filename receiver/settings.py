@@ -1,18 +1,7 @@
 """Read and validate the receiver's settings, before any connection is opened.
 
 The settings are environment variables, which docs/reference/receiver.md lists. Each loader takes them as the mapping
-`variables`, so that a caller can add values from Django or Celery first. Orbit is either separate (a server at
-ORBIT_URL) or embedded (its tables are in the receiver's database, and its server, the "node", is a child process).
-
-The *handler* is the application's function that runs in the transaction which stores a task's result event. To *replay*
-events is to fetch them from Orbit and store them again, after a restore from a backup has lost them.
-
-There are three main loaders:
-
-- `load_settings` reads only what leads to the database and to Orbit, as `Settings`.
-- `load_consume_settings` also reads what is needed to store results, as `ConsumeSettings`.
-- `settings_from_arguments` does the same for `Receiver`, the class that runs a receiver inside the user's own program.
-  Its arguments take precedence over the variables.
+`variables`, so that a caller can add values from Django or Celery first.
 
 The functions raise SettingsError, InvalidDSN or InvalidConfiguration. The messages name the variable, but not its
 value.
@@ -79,8 +68,8 @@ MAX_TRANSACTIONS: Final = 4
 DEFAULT_EMBEDDED_CONNECTIONS: Final = 9 + NODE_CONNECTIONS
 """The default connection limit with an embedded Orbit: nine for the receiver, and the rest for the node.
 
-The relay, which submits the outbox's tasks to Orbit, uses a spare connection to wait for the application's commits.
-With fewer than nine, there would be none to spare.
+The relay uses a spare connection to wait for the application's commits. With fewer than nine, there would be none to
+spare.
 """
 MIN_CONNECTIONS: Final = 2
 """A receiver needs one connection to write and one to read, and so does an embedded node."""
@@ -102,7 +91,6 @@ class Settings:
     url: str
     credentials: Credentials
     embedded: bool = False
-    """Whether Orbit's tables are in the same database, and its node is a child of this process."""
 
     @property
     def scope(self) -> dict[str, str]:
@@ -115,27 +103,24 @@ class ConsumeSettings(Settings):
     """The settings of a receiver that stores results, as `receiver consume` and `receiver work` do."""
 
     subscription_id: str
-    """The subscription through which Orbit delivers a queue's results to this receiver. If it is not configured, it is
-    empty until `subscribe.with_subscription` has asked Orbit."""
+    """If this is not configured, it is empty until `subscribe.with_subscription` has asked Orbit."""
     handler: OnResult | None = None
-    """The user's function, Router or App that is called in the transaction that stores a result."""
     handler_name: str = ""
     """`package.module:name` of the handler, or UNNAMED_HANDLER. It is empty without a handler."""
     auto_replay: bool | None = None
-    """RECEIVER_AUTO_REPLAY, or None if it is not set. `replays_automatically` applies the default."""
+    """RECEIVER_AUTO_REPLAY, or None if it is not set."""
     batch_size: int | None = None
     """The most results in a transaction, or None if the user has set no limit."""
     chosen_retention: Retention | Literal["off"] | None = None
-    """What the user has set, or None. `retention` applies the default."""
+    """What the user has set, or None."""
     chosen_message_retention: timedelta | Literal["off"] | None = None
-    """What the user has set, or None. `message_retention` applies the default."""
+    """What the user has set, or None."""
     max_concurrent_calls: int | None = None
     """The most calls of the handler at once. It is the App's concurrency if that has `exactly_once` tasks, because the
     function of such a task runs as a call of the handler."""
     slots: int = 0
     """How many tasks this process runs at once. Each may open a connection. Only `receiver work` sets this."""
     mistakes: Mistakes = field(default_factory=Mistakes, compare=False, repr=False)
-    """Collects misuse that is detected in the handler, such as a write outside of the event's transaction."""
     allowance: Allowance = field(default_factory=Allowance, compare=False, repr=False)
     """The connection limit that a running receiver shares between storing events, its web page and replays.
     `allowance.most` is the number, which excludes the connections of an embedded node."""
@@ -190,7 +175,6 @@ def load_prune_dsn(variables: Mapping[str, str]) -> DSN | None:
     """Read the DSN of the account that may delete rows, or return None if there is none."""
     name, environment = PRUNE_DSN_VARIABLE, Environment(variables)
     text = environment.optional_secret(name)
-    # `again` lets the DSN read the secret anew later, as after a change of the password.
     return None if text is None else DSN.parse(text, source=name, again=environment.again(name))
 
 
@@ -380,7 +364,7 @@ def describe_weak_tls(dsn: DSN, variable: str = DSN_VARIABLE) -> str | None:
 
 
 def warn_of_weak_tls(dsn: DSN, variable: str = DSN_VARIABLE) -> None:
-    """Log a warning if the connection to the database is not protected. `variable` is where the DSN comes from."""
+    """Log a warning if the connection to the database is not protected."""
     reason = describe_weak_tls(dsn, variable)
     if reason is not None:
         _log.warning("database connection exposed", reason=reason)
@@ -439,7 +423,6 @@ def _load_message_retention(variables: Mapping[str, str]) -> timedelta | Literal
 
 
 def _load_flag(variables: Mapping[str, str], name: str) -> bool | None:
-    """Read a variable that must be 0 or 1. Return None if it is not set."""
     value = Environment(variables).optional(name)
     if value not in {None, "0", "1"}:
         raise SettingsError(name, "must be 0 or 1")

@@ -1,8 +1,4 @@
-"""A click command that imports its implementation only after its arguments have been accepted.
-
-The implementations in `receiver.commands` load database drivers and the SDK. Without this class, `--help`, shell
-completion and a mistyped option would all have to wait for those imports.
-"""
+"""A click command that imports its implementation only after its arguments have been accepted."""
 
 from __future__ import annotations
 
@@ -33,17 +29,13 @@ class LazyCommand(click.Command):
 
     def invoke(self, ctx: click.Context) -> Any:
         """Import the implementation, prepare the process, and call it. Raises MissingExtra."""
-        # "receiver" is the extra that the user is told to install if the import fails for lack of a library.
         implementation = load(self.work, "receiver")
         from receiver.commands.run import prepare_process
 
-        # `prepare_process` configures logging, and copies the application's settings, such as Django's, into the
-        # environment. What it does depends on the command, which it knows by the names of its module and function.
         module = implementation.__module__.rpartition(".")[2]
         prepare_process(module, implementation.__name__, ctx.params.get("log_level"))
         with self._parse_again(ctx) as fresh_context:
             # The command `receiver work` loads Django's settings later than the others, so it must parse a third time.
-            # Its `current_options` calls this function.
             fresh_context.obj = lambda: self._parse_again(ctx).params
             fresh_context.params.pop("log_level", None)
             return fresh_context.invoke(implementation, **fresh_context.params)

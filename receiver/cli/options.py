@@ -26,7 +26,7 @@ http_option: Final = partial(click.option, "--http", type=AddressOption(), envva
 
 
 def keep_last_value(context: click.Context, option: click.Parameter, values: tuple[Any, ...]) -> Any:
-    """Return the last value of a repeated option, and warn if the values differ. `single_option` uses this callback.
+    """Return the last value of a repeated option, and warn if the values differ.
 
     Such an option selects what a command changes. Earlier releases silently took the last value. An existing script
     must neither start to fail nor change more than before, so repeating it is only a warning.

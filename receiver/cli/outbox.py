@@ -1,18 +1,4 @@
-"""The options and help texts of `receiver outbox`. `receiver.commands.outbox` implements the commands.
-
-The outbox is the table into which an application commits its tasks, and from which a receiver submits them to Orbit. A
-KEY is a task's idempotency key. These commands are for an operator, when a task does not get through:
-
-- A `refused` task was set aside, for example because Orbit rejects it. `retry` sends it again, and `discard` drops it.
-- A *replay* calls the application's handler again after a restore from a backup. A task that the handler submits then
-  is also refused if Orbit does not have it, because the same work may have been sent under another key before.
-- A `blocked` task waits for other tasks: those whose keys are in its option `after`, or the header of its Celery chord.
-  If a task in `after` fails or is discarded, the waiting task is *held* until an operator acts. With the option
-  `after_any_end`, it starts however they have ended.
-
-The docstrings below are the help texts. The functions have no bodies, because `LazyCommand` imports and calls the
-function that `work` names instead.
-"""
+"""The options and help texts of `receiver outbox`."""
 
 from __future__ import annotations
 

@@ -1,18 +1,4 @@
-"""The options and help texts of `receiver quarantine`, which manages the dead-letter table of refused events.
-
-The functions here have no bodies, because `LazyCommand` calls the function that `work` names instead.
-
-Their docstrings are the help texts. An *event* is a task's result, and a *delivery* is Orbit's record of sending it to
-this receiver. A delivery becomes EXPIRED when its attempts are used up. The subcommands act on either side:
-
-- `list` and `show` read the receiver's table.
-- `retry` stores events from the copies in that table, without waiting for Orbit to send them again.
-- `resubmit` is for `exactly_once` tasks, whose function (the "body") runs when the result is stored. After a deploy has
-  removed that option, no code runs the body of a result that still waits, so this sends it as an ordinary task.
-- `expired` lists Orbit's EXPIRED deliveries, and `grant` gives them more attempts.
-- `redeliver` does that too, and also has Orbit send at once the failed deliveries that wait for their next attempt.
-- `discard` gives events up on both sides.
-"""
+"""The options and help texts of `receiver quarantine`."""
 
 from __future__ import annotations
 

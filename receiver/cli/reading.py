@@ -1,30 +1,4 @@
-"""The options and help texts of the read-only commands: doctor, status, tasks, show, tail and verify.
-
-The commands here have no bodies, because `LazyCommand` calls the function that `work` names instead. Their docstrings
-are what `--help` prints.
-
-doctor   checks the settings, the database and Orbit (the task queue), and says how to fix each problem
-status   reports the backlog and the problems of a receiver that is in use
-tasks    lists the tasks that wait for an operator, or those in a given state
-show     prints one stored task, event or message
-tail     follows the events as they are stored
-verify   checks that the stored events and views are undamaged, and agree with each other
-
-The help texts use these terms:
-
-- An *event* is a result of a task. Orbit sends it in a *delivery*, which is *pending* until a receiver takes (*leases*)
-  it. The receiver stores the event in its *inbox* table, and then acknowledges the delivery.
-- A task's *view* is the row with its latest state. Its *operation key* is its idempotency key.
-- The *quarantine* is the dead-letter table, with the events that the receiver has *refused* to store.
-- The *outbox* is the table of tasks that the application has committed, from where they are submitted to Orbit.
-- A *flow* is a Celery chord, or a task that waits for others by its option `after`. Such a task is *held* if one of
-  those has not succeeded or is missing. A chord is *lost* if members of it have finished, but it was never written
-  itself. A flow of either kind is *stalled* if no *live* task, one that can still run, would report to it.
-- An *internal task* is one that we run on Celery's behalf, for example to send a chord's callback.
-- A task *needs a review* if it is unknown what it has done, as after a crash of its worker.
-- A task with `exactly_once` runs in the receiver's transaction. If it fails for good, its event is refused.
-- `tasks:read` is a permission of the credential for Orbit. In `--platform`, the word "platform" means Orbit.
-"""
+"""The options and help texts of the read-only commands: doctor, status, tasks, show, tail and verify."""
 
 from __future__ import annotations
 
@@ -214,7 +188,6 @@ def tail() -> None:
     """
 
 
-# The problem `two_ends` is a further result for a task that had ended, after Orbit's own database was restored.
 @click.command(
     "verify",
     cls=LazyCommand,

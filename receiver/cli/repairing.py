@@ -1,23 +1,4 @@
-"""The options and help texts of the commands that repair or remove what is stored.
-
-The functions here have no bodies, because `LazyCommand` calls the function that `work` names instead.
-
-Their docstrings are the help texts. An *event* is a task's result, the *inbox* is the table of stored events, and a
-task's *view* is the row with its newest result. The *handler* is the user's function that is called for each event.
-A *subscription* is what Orbit, the task server, delivers a receiver's events through. The *quarantine* is the table of
-events that were refused, and the *outbox* that of the tasks which the application has sent.
-
-- `bind`: Orbit remembers which receiver name, database and handler use a subscription, and a receiver with other
-  settings refuses to start. This command confirms a deliberate change.
-- `dismiss`: `receiver status` keeps reporting past problems that no command can repair. An operator clears these
-  reports after dealing with them. A "mistake" is a misuse of a handler that can double or lose rows, such as a write
-  outside of its event's transaction. A "chord" is Celery's group of tasks with a callback.
-- `prune` frees space. By default, old inbox rows only lose their results. With `--tasks`, they are deleted.
-  `--messages` deletes the records by which the function `first_time` recognises a repeated webhook or broker message.
-- `rebuild-view` computes the views again from the inbox.
-- `replay` fetches events that the inbox lacks from Orbit, as after a restore from a backup.
-- `reprocess` calls a function for events that the inbox already has. A "run" is one named pass over them.
-"""
+"""The options and help texts of the commands that repair or remove what is stored."""
 
 from __future__ import annotations
 

@@ -1,21 +1,4 @@
-"""The options and help texts of the commands that set a receiver up and run it.
-
-The docstring of each command is its help text. Most commands have no other body: `LazyCommand` imports the function
-that its argument `work` names, and calls that instead, so that `--help` need not import the whole receiver. That
-argument has nothing to do with the command `receiver work`.
-
-Orbit is the task queue. It is either a separate service, or *embedded*: its tables are in the application's database,
-and its server is a child process of the command. `consume` only stores the results that Orbit delivers through a
-subscription. `work` does that too, and also runs the tasks. `demo` submits a task and cancels it, which gives a result
-without any worker.
-
-The help texts use these terms:
-
-- An *App* is this package's own registry of tasks, the counterpart of a Celery app. It is also a handler for their
-  results, which is why `work` can find it in RECEIVER_HANDLER, the setting that names the result handler.
-- An *event* is a task's result, as Orbit delivers it.
-- `serving_options` adds --http, the address for metrics and health checks, and --page, that of the web dashboard.
-"""
+"""The options and help texts of the commands that set a receiver up and run it."""
 
 from __future__ import annotations
 
@@ -170,7 +153,6 @@ class WorkCommand(LazyCommand):
         except click.NoSuchOption as error:
             for names, advice in _ADVICE_FOR_CELERY_OPTIONS.items():
                 if error.option_name in names.split():
-                    # `as_typed` rewrites a command in the advice as this user must type it, such as with `manage.py`.
                     raise click.UsageError(
                         f"{error.option_name} is an option of `celery worker`; {as_typed(advice)}", ctx
                     ) from None

@@ -1,11 +1,7 @@
 """Import the App or Celery app that a command names, and export its settings as environment variables.
 
-This serves `receiver work MODULE:APP` and the option --app (-A). The rest of a command reads its settings only from the
-environment, so the app's name and its database are put there first.
-
-The name goes into RECEIVER_HANDLER, the variable that names the *result handler*: what the receiver calls for each
-result, in the transaction that stores it. That works because an `App`, which defines tasks, is also the handler of
-their results. A Celery app is not, so `as_handler` wraps it in an App, which has it as `app.celery`.
+The rest of a command reads its settings only from the environment. The app's name goes into RECEIVER_HANDLER, because
+an App is also the handler of its tasks' results.
 """
 
 from __future__ import annotations
@@ -55,9 +51,8 @@ def use_app(name: str) -> None:
         except Exception as error:  # noqa: BLE001 - the application's modules can do anything
             raise SettingsError("Celery's settings", str(not_imported(error))) from None
         os.environ.update(celery_variables := dsn_variable_from_celery(os.environ))
-    # Our messages suggest commands to run, and `advice.program` is how those begin. Django may have set it already.
-    # Otherwise, `name_app` makes it `receiver -A NAME` in two cases: if the database comes from Celery's settings, so
-    # that a command cannot find it without the app, or if the user has given --app, whose value `named_app()` returns.
+    # The commands that our messages suggest need `-A NAME` if they cannot find the database without the app. Django may
+    # have set `advice.program` already.
     if advice.program is None and (celery_variables or named_app()):
         advice.name_app(name)
 
@@ -65,7 +60,6 @@ def use_app(name: str) -> None:
 def _import_app(name: str, handler_name: str | None) -> App:
     """Import the app, and check that `handler_name`, the value of RECEIVER_HANDLER, does not name something else."""
     try:
-        # `load_in_project` imports the object, and also sets Django up if the environment names its settings.
         app = as_handler(load_in_project(name))
     except NotFound as error:
         raise SettingsError(name, str(error)) from None

@@ -1,15 +1,4 @@
-"""`receiver bind`: tie a subscription to the current receiver name, database and handler.
-
-A *subscription* is how Orbit, the task queue, delivers a queue's results (*events*) to a receiver. The *handler* is the
-user's function that the receiver calls for each result, in the transaction that stores it.
-
-Orbit remembers this binding, and a receiver whose settings do not match it refuses to start. An operator runs this
-command to confirm a deliberate change: a new name, another database, or the removal of the handler.
-
-A binding has the receiver's `name`, and whether it uses a `handler`. It identifies the database in two ways:
-`database_id` is a random id that the database stores for each receiver name, and `location` is a digest of its server
-and name. Another database does not have the events that were stored so far, so their duplicates look new to it.
-"""
+"""`receiver bind`: tie a subscription to the current receiver name, database and handler."""
 
 from __future__ import annotations
 
@@ -37,7 +26,7 @@ async def bind(settings: ConsumeSettings) -> None:
     configure_logging("WARNING")
     async with connect_orbit_and_database(settings, "receiver-bind") as (client, lane):
         subscription = await find_subscription(client, settings)
-        await check_at_start(lane)  # checks MySQL's settings and our tables; `lane` is the connection to MySQL
+        await check_at_start(lane)
         other_senders = await read_other_senders(lane, settings)
         updated = await rebind(client, lane, settings, subscription)
     if other_senders:
@@ -48,7 +37,7 @@ async def bind(settings: ConsumeSettings) -> None:
     if updated is None or updated.binding is UNSET:  # Orbit is too old to have bindings
         print_stderr(f"{NODE_CANNOT_BIND}; the database has only recorded whether there is a handler")
         return
-    old, new = subscription.binding, updated.binding  # `old` is UNSET if the subscription had no binding
+    old, new = subscription.binding, updated.binding
     write_lines(_format_binding(new))
     if old is not UNSET and old != new:
         print_stderr(f"before: {_format_binding(old)}")

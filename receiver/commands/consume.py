@@ -1,7 +1,6 @@
 """`receiver consume`: store the results of a subscription until SIGTERM or SIGINT arrives.
 
-This module is the process around the loop in `receiver.consume.run`: settings, signals, systemd and the exit code. The
-first signal starts a drain, in which running transactions may finish. A second one stops the process at once.
+The first signal starts a drain, in which running transactions may finish. A second one stops the process at once.
 """
 
 from __future__ import annotations
@@ -32,11 +31,7 @@ _log: Final = get_logger(__name__)
 
 
 def consume_command(http: Address | None, page: Address | None, *, wait: bool) -> None:
-    """Consume with the settings of the environment.
-
-    `http` is the address for health checks and metrics, and `page` that for the diagnostic web pages. With `wait`, the
-    command first waits until MySQL and Orbit are available.
-    """
+    """Consume with the settings of the environment."""
     serve_page = make_page_server(page)
     if wait:
         wait_for_services(http)
@@ -59,16 +54,14 @@ def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page:
     async def consume_until_signal() -> bool:
         with shutdown_signals(DRAIN_S, _report_incomplete_drain) as shutdown:
             try:
-                # Look the subscription up unless it is configured. `unless` returns false if a signal comes first.
                 if settings.subscription_id or await shutdown.unless(find_subscription()):
-                    # While the loop is ready, `watched` tells systemd so, and sends the messages for its watchdog.
                     await consume(
                         settings, shutdown, http=http, page=page, while_ready=lambda _: systemd.watched(shutdown.drain)
                     )
             except Exception as error:
                 log_fatal_error(error, settings.subscription_id)
                 raise
-            return shutdown.hard.is_set()  # whether a second signal has arrived
+            return shutdown.hard.is_set()
 
     if run_or_exit(consume_until_signal()):
         fail("stopped by a second signal before the drain was complete", EXIT_FAILURE)

@@ -1,7 +1,4 @@
-"""`receiver demo`: cancel a task, and show how its result is stored.
-
-The demo itself is in `receiver.consume.demo`. This module reads its settings, handles signals and prints its output.
-"""
+"""`receiver demo`: cancel a task, and show how its result is stored."""
 
 from __future__ import annotations
 
@@ -17,7 +14,6 @@ if TYPE_CHECKING:
     from receiver.settings import Settings
 
 STOP_TIMEOUT_S: Final = 5.0
-"""How long the demo may take to stop after a signal."""
 
 
 def demo_command() -> None:
@@ -36,7 +32,6 @@ def run_demo(settings: Settings) -> None:
         write_lines(*await demo(settings, shutdown.drain))
 
     async def run_until_signal() -> bool:
-        """Run the demo, and cancel it if a signal comes first. Return whether it has finished."""
         with shutdown_signals(STOP_TIMEOUT_S, _report_interruption) as shutdown:
             return await shutdown.unless(run_and_print(shutdown))
 

@@ -1,14 +1,6 @@
 """`receiver dismiss`: clear the reports of past problems that no command can repair.
 
-`receiver status` keeps reporting such a problem until an operator has dealt with it and runs this command. It dismisses
-all reports of these five kinds:
-
-- Results that a restore of the database has lost, and that Orbit has deleted too.
-- *Mistakes* of the user's result handler, such as a write that did not commit together with the result.
-- Tasks that a *replay* (which passes old results to that handler again) has submitted with other arguments than the
-  first time. They did not run again, so their results are for the first arguments.
-- Celery chords whose callbacks will never run, because the chord was lost or its internal task was cancelled.
-- A schedule of periodic tasks that workers have run with `--beat`, but that none runs now.
+`receiver status` keeps reporting such a problem until an operator has dealt with it and runs this command.
 """
 
 from __future__ import annotations
@@ -35,17 +27,14 @@ if TYPE_CHECKING:
 
 @with_settings(load_consume_settings)
 async def dismiss(settings: ConsumeSettings) -> None:
-    """Dismiss the reports, and print each."""
     configure_logging("WARNING")
     async with connect_orbit_and_database(settings, "receiver-dismiss") as (client, lane):
-        # `client` talks to Orbit, and `lane` is a MySQL connection. `settings.scope` selects this receiver's rows.
         lost_results = await PermanentLosses(client, lane, settings.scope, settings.subscription_id).dismiss()
         handler_mistakes = await mistakes.dismiss(lane, settings)
         changed_keys = await Outbox(lane, settings.credentials.queue_id).dismiss_changed()
-        # Two kinds of chord are dismissed, both by closing the chord's *join*, the row that counts its finished
-        # members. First, members have finished, but the chord itself was never written.
+        # Members of these chords have finished, but the chord itself was never written.
         lost_chords = await dismiss_lost(lane, settings.credentials.queue_id)
-        # Second, the join has released the internal task that sends the callback, but that task was cancelled in Orbit.
+        # For these, the internal task that sends the callback was cancelled in Orbit.
         cancelled = await find_cancelled_chords(client, lane, settings.subscription_id)
         lost_chords += await dismiss_chords(lane, [chord.join for chord in cancelled], JoinState.RELEASED)
         had_leaderless_schedule = await BeatStore(lane, settings.scope, budget_s=CALL_TIMEOUT_S).dismiss()

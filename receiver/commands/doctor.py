@@ -1,11 +1,6 @@
 """`receiver doctor`: run the checks that `receiver consume` runs at its start, and give advice for each problem.
 
-The order is settings, subscription and database. If those allow a start, the retention and the problems of `receiver
-status` follow. In a project that shows no sign of using Orbit, the command only checks what `first_time` (message
-deduplication) needs.
-
-Orbit is the task queue. It is either a separate service, or *embedded* in the project's database. The *subscription* is
-what makes Orbit deliver task results (events) to this receiver. The *retention* says how long finished tasks are kept.
+In a project that shows no sign of using Orbit, the command only checks what `first_time` needs.
 """
 
 from __future__ import annotations
@@ -74,7 +69,6 @@ def _project_uses_orbit(*, as_json: bool) -> bool:
 
 def _prepare_orbit_variables(*, as_json: bool) -> Mapping[str, str]:
     """Return the environment with Orbit's address and token. Exit if an embedded Orbit cannot be started."""
-    # A Django project names its result handler in its settings. Copy that into the environment, as `consume` does.
     export_django_handler()
     try:
         return get_orbit_variables()
@@ -82,7 +76,7 @@ def _prepare_orbit_variables(*, as_json: bool) -> Mapping[str, str]:
         _print_check(Check(CheckState.FAILED, "embedded Orbit", explain_error(error)), as_json=as_json)
         raise SystemExit(EXIT_FAILURE) from None
     except SETTINGS_ERRORS as error:
-        if has_embedded_app():  # Django has "receiver.django.embedded" in INSTALLED_APPS
+        if has_embedded_app():
             _print_check(Check(CheckState.FAILED, "settings", str(error)), as_json=as_json)
             raise SystemExit(EXIT_FAILURE) from None
         # Go on with the plain environment, so that `diagnose` reports this wrong setting together with all others.
@@ -99,7 +93,6 @@ async def _print_checks(checks: AsyncIterator[Check], *, as_json: bool) -> bool:
 
 
 def _print_check(check: Check, *, as_json: bool) -> None:
-    # `as_typed` rewrites the suggested commands into the form that works in this project, as with `manage.py`.
     detail = check.detail and as_typed(check.detail)
     remedy = check.advice and as_typed(check.advice)
     printed = Check(check.state, check.check, detail, remedy)
@@ -115,7 +108,6 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
         yield Check(CheckState.FAILED, "settings", problem, remedy)
     settings = None if problems else load_consume_settings(variables)
     subscribed = False
-    # These are warnings about settings that have no effect, or else the line which says that the settings are OK.
     for check in check_ignored_settings(settings):
         yield check
     if settings is not None:
@@ -145,14 +137,13 @@ def _checks_from_survey(survey: Survey) -> Iterator[Check]:
     """Turn what `receiver status` finds into checks. None of them fails, because none prevents a start."""
     for reason in survey.unanswered:
         yield Check(CheckState.WARNING, "events", f"not checked: {reason}")
-    # The survey looks for lost events by comparing the database with Orbit. Orbit has deleted the events up to
-    # `not_compared_until`, but keeps the ids of the last ones. `gone_at_least` is set if the database lacks some.
+    # Orbit has deleted the events up to `not_compared_until`, but keeps the ids of the last ones. `gone_at_least` is
+    # set if the database lacks some.
     if until := survey.fields.get("not_compared_until"):
         detail = f"Orbit has removed those up to {until}, so only the last of them were compared"
         has_lost_events = "gone_at_least" in survey.fields
         yield Check(CheckState.WARNING if has_lost_events else CheckState.OK, "events", detail)
     for problem in (*survey.problems, *survey.warnings):
-        # `source` is the part that has the problem ("beat" is Celery's scheduler). It decides the name of the check.
         name = {"Orbit": "subscription", "outbox": "outbox", "beat": "beat"}.get(problem.source, "events")
         yield Check(CheckState.WARNING, name, problem.title, problem.todo)
 

@@ -1,14 +1,4 @@
-"""Warn of settings that probably do not do what their author meant.
-
-There are two kinds of warning, and `receiver doctor` prints both:
-
-- A setting or a task option has no effect, for example because it is misspelt. Every receiver logs these at its start.
-- RECEIVER_RETENTION, which says how long finished tasks are kept, can be read in two ways. For example, "6m" means six
-  minutes, but its author may have meant months. `receiver work` logs this at its start.
-
-`handler` is the object to which the receiver passes each result, or None. It can be an `App`, which also has the
-definitions of tasks. Only then are there task options to check.
-"""
+"""Warn of settings that have no effect, or that can be read in two ways, such as a retention of "6m"."""
 
 from __future__ import annotations
 
@@ -43,10 +33,7 @@ def warn_of_ignored_settings(handler: object) -> None:
 
 
 def describe_ambiguous_retention(variables: Mapping[str, str], retention: Retention | None) -> str | None:
-    """Return a warning if RECEIVER_RETENTION is ambiguous, or None. `retention` is how it was understood.
-
-    The warning says when tasks will be removed, and how to write the setting clearly.
-    """
+    """Return a warning if RECEIVER_RETENTION is ambiguous, or None. `retention` is how it was understood."""
     if retention is None:
         return None
     finished, failed = map(spelled_out, retention)

@@ -1,13 +1,4 @@
-"""`receiver init`: create the receiver's tables.
-
-Orbit, the task server, either runs as a *separate* service, or is *embedded*, with its tables in the receiver's own
-database. The options are:
-
-- --subscribe also creates the subscription through which a separate Orbit delivers results to this receiver.
-- --embedded also installs Orbit's tables. If the database has used a separate Orbit so far, the user must confirm that
-  with --switch.
-- --separate creates nothing. It only records that the embedded Orbit is not used any more, and leaves its tables.
-"""
+"""`receiver init`: create the receiver's tables."""
 
 from __future__ import annotations
 
@@ -63,7 +54,6 @@ def _advise(text: str) -> None:
 
 
 def _init_embedded(*, switch: bool) -> None:
-    # This exits with an error if the environment names a separate Orbit.
     read_settings(install.refuse_separate_url)
     dsn = read_settings(load_dsn)
     warn_of_weak_tls(dsn)
@@ -82,7 +72,6 @@ async def _create_or_migrate(dsn: DSN) -> None:
 
 
 async def _create_tables(dsn: DSN, *, exist_ok: bool = False) -> None:
-    """Create the tables and print the result. With `exist_ok`, existing tables are no error."""
     warn_of_weak_tls(dsn)
     try:
         foreign_keys = await init(dsn)
@@ -96,12 +85,10 @@ async def _create_tables(dsn: DSN, *, exist_ok: bool = False) -> None:
 
 
 def _subscribe(settings: Settings) -> None:
-    """Create or find the subscription, print its id, and tell the user what to do next."""
     subscription = run_or_exit(subscribe(settings))
     write_lines(f"subscription_id={subscription.subscription_id}")
     if not subscription.enabled:
         print_stderr(f"the subscription is paused; to resume it, run: orbit sub resume {subscription.subscription_id}")
-    # The window limits how many results Orbit has in delivery at a time. The advice is to widen a small one.
     if advice := window_advice(subscription):
         print_stderr(advice)
     if not os.environ.get(HANDLER_VARIABLE, "").strip():

@@ -1,13 +1,7 @@
 """Shared helpers of the commands that inspect stored events: `show`, `tail`, `quarantine` and others.
 
-An *event* is a task's result, and the *inbox* is the table of stored events. The *quarantine* is the dead-letter table
-for events that the receiver has refused. A *delivery* is Orbit's record of sending an event to this receiver. An
-operator can *discard* it, which means to give the event up, either in the quarantine or directly in Orbit.
-
-The helpers open the receiver's tables, resolve the task id that a user has typed, and format an event for printing. The
-commands must also work while Orbit is unavailable, so what only Orbit knows is added if possible (`try_orbit_request`).
-
-Output is a mapping of field names to JSON values (`Members`), and `word` turns a text into such a value.
+The commands must also work while Orbit is unavailable, so what only Orbit knows is added if possible
+(`try_orbit_request`).
 """
 
 from __future__ import annotations
@@ -59,10 +53,7 @@ LEADING_EVENT_FIELDS: Final = (
     "key",
     "handler",
 )
-"""The fields of an event that are printed first, in this order.
-
-`key` is the task's idempotency key, and `handler` is Orbit's word for the task's name.
-"""
+"""The fields of an event that are printed first, in this order."""
 
 ID_IN_TEXT_FIELD: Final = "event_id_in_text"
 """The field for the event id in the stored text. It is only shown if it differs from the row's id, because somebody has
@@ -73,10 +64,7 @@ T = TypeVar("T")
 
 @asynccontextmanager
 async def open_tables(settings: Settings) -> AsyncIterator[tuple[Queries, Quarantine]]:
-    """Connect to the database. Yield the queries of the inbox, and the quarantine.
-
-    Both share one `Lane`, a managed MySQL connection. `settings.scope` limits them to this receiver's name and queue.
-    """
+    """Connect to the database. Yield the queries of the inbox, and the quarantine."""
     async with Lane(settings.dsn, name="receiver-queries") as lane:
         yield Queries(lane, **settings.scope, budget_s=CALL_TIMEOUT_S), Quarantine(lane, **settings.scope)
 
@@ -84,8 +72,8 @@ async def open_tables(settings: Settings) -> AsyncIterator[tuple[Queries, Quaran
 async def try_orbit_request(request: Callable[[OrbitClient, str], Awaitable[T]], failure_message: str) -> T | None:
     """Call `request` with a client and the id of this receiver's subscription in Orbit, and return its result.
 
-    If Orbit is not configured or the call fails, print `failure_message` with the reason, and return None. The same
-    holds if Orbit is embedded in the receiver's database, and cannot be started for this command (EmbeddedFailed).
+    If Orbit is not configured or cannot be started, or the call fails, print `failure_message` with the reason, and
+    return None.
     """
     try:
         # Leave out RECEIVER_HANDLER, because loading the settings would import the user's result handler that it names.
@@ -161,10 +149,7 @@ async def resolve_task_id(id_text: str) -> str:
 
 
 def event_fields(stored: StoredEvent) -> Members:
-    """Return the fields to print for a stored event. `event_id` comes from the row, not from the text.
-
-    The `outcome` is "applied" if the event has updated its task's stored state, and "stale" if that was newer already.
-    """
+    """Return the fields to print for a stored event. `event_id` comes from the row, not from the text."""
     event_id = word(stored.event_id)
     row_fields = {
         "event_id": event_id,
@@ -176,8 +161,7 @@ def event_fields(stored: StoredEvent) -> Members:
     event = msgspec.json.decode(stored.event, type=dict[str, msgspec.Raw])
     id_in_text = event.get("event_id", msgspec.Raw(b"null"))
     # After an attempt with an unknown effect, a worker can only report Celery's retry to Orbit as a success, although
-    # the task has neither succeeded nor failed. For such a result, `continuation_in` returns the code that it stands
-    # for, such as CELERY_RETRY, and that is shown as `cause`.
+    # the task has neither succeeded nor failed. `cause` shows what such a result stands for.
     if cause := continuation_in(bytes(event.get("result", b"")).decode()):
         row_fields["cause"] = word(cause)
     return event | ({} if bytes(id_in_text) == bytes(event_id) else {ID_IN_TEXT_FIELD: id_in_text}) | row_fields
@@ -197,5 +181,4 @@ def damage_field(name: str, text: str, *, is_object: bool = False) -> Members:
         reason = "it is not an object"
     except InvalidJSON as error:
         reason = f"{error.reason} at byte {error.offset} of {len(data)}"
-    # `as_typed` rewrites the command as this user must type it, such as `python manage.py receiver verify`.
     return {"damage": word(as_typed(f"the stored {name} is cut off or changed: {reason}; run: receiver verify"))}

@@ -19,8 +19,6 @@ def migrate(*, check: bool) -> None:
     steps = run_or_exit(run_steps(dsn, check=check))
     for step in steps:
         print_stderr(f"{'missing' if check else 'done'}: {step.effect}")
-    # An embedded Orbit is the task queue with its tables in this database. Upgrade or check it too, unless --check has
-    # already found missing steps, and so fails below anyway.
     if not (check and steps):
         with exit_on_error():
             if embedded.read_embedded_queue_id(os.environ) is not None:

@@ -1,8 +1,7 @@
 """Give a command the address and the token of Orbit, and start an embedded Orbit for it if necessary.
 
-With a separate Orbit, the environment already has both. An embedded Orbit keeps its tables in the receiver's database
-and has no permanent server. So each command that needs it starts its own server process (a "node") at the first use,
-and stops it when the command ends.
+An embedded Orbit has no permanent server. So each command that needs it starts its own node at the first use, and stops
+it when the command ends.
 """
 
 from __future__ import annotations
@@ -62,7 +61,6 @@ def _start_embedded_node(context: click.Context) -> tuple[EmbeddedNode, str] | N
 
     Each command has one `context`, so the cache makes this happen once for each command.
     """
-    # A Django project asks for an embedded Orbit with "receiver.django.embedded" in INSTALLED_APPS.
     if not is_embedded(os.environ, asked_for=has_embedded_app()):
         return None
     # From now on, error messages do not send the user to Orbit's URL, credential or operator, because there is none.
@@ -73,7 +71,7 @@ def _start_embedded_node(context: click.Context) -> tuple[EmbeddedNode, str] | N
     node = EmbeddedNode(os.environ, background=is_long_running, log_level=level, connections=_node_connection_limit())
     context.find_root().call_on_close(node.stop)
     try:
-        return node, node.start(give_up=received)  # `received` tells whether a signal to stop has arrived
+        return node, node.start(give_up=received)
     except GivenUp:
         raise SystemExit(0) from None  # a signal has stopped the command while the node was starting
 

@@ -1,12 +1,6 @@
 """`receiver outbox`: list the tasks that have not been submitted to Orbit yet, and retry or discard them.
 
-The application commits tasks as rows of the outbox table, and a running receiver submits them. Each row has an
-idempotency key. A row is "open" while it is waiting to be submitted or was refused. It is "blocked" while its task
-waits for other tasks, as the callback of a Celery chord or a task with `after` does. A `Flow` describes such a wait,
-and its `join` is the row that tracks it.
-
-A row is "refused" if it was set aside until an operator decides about it; its `reason` says why. A *lane* is one MySQL
-connection.
+A row is "open" while it is waiting to be submitted or was refused.
 """
 
 from __future__ import annotations
@@ -61,7 +55,6 @@ async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -
                 unseen = [row for row in page if (row.key, row.queue_id) not in seen_blocked]
                 seen_blocked.update((row.key, row.queue_id) for row in unseen if row.state == RowState.BLOCKED)
                 for entry in await add_flow_progress(flows, unseen):
-                    # A reason can name a command. `as_typed` rewrites that as it is typed here, as with manage.py.
                     printer.members(outbox_fields(entry._replace(reason=entry.reason and as_typed(entry.reason))))
 
 
@@ -108,10 +101,7 @@ async def resubmit(settings: Settings) -> None:
 
 
 def outbox_fields(entry: OutboxEntry) -> Members:
-    """Return the fields that are printed for a row of the outbox, as the `Members` of a JSON object.
-
-    `word` turns each into a JSON value.
-    """
+    """Return the fields that are printed for a row of the outbox."""
     values = entry._asdict() | {"created_at": format_time(entry.created_at), "queue_id": entry.queue}
     del values["due_at"], values["chosen_queue_id"]
     return {name: word(value) for name, value in values.items() if value}
@@ -135,7 +125,6 @@ def _require_keys_or_all(keys: Sequence[str], *, everything: bool) -> None:
 
 
 async def _find_blocked_flows(settings: Settings, lane: Lane, outbox: Outbox, keys: Sequence[str]) -> list[Flow]:
-    """Return the flows of this queue's blocked rows with these keys."""
     rows = await outbox.without_other_queues(await outbox.find_by_keys(*keys))
     blocked = {(row.key, row.queue_id) for row in rows if row.state == RowState.BLOCKED}
     flows = await FlowReader(lane, settings.credentials.queue_id).of_keys([key for key, _ in blocked])

@@ -1,8 +1,6 @@
 """Handle the option --page, with which a running receiver serves web pages.
 
-`receiver consume` serves diagnostic pages, and `receiver work` serves the dashboard with the tasks. The functions here
-check the access rules and the optional web dependencies at the start. They return a `ServePage`, which the receiver
-calls later to start the server.
+The functions here check the access rules and the optional web dependencies at the start.
 """
 
 from __future__ import annotations

@@ -1,19 +1,11 @@
 """`receiver prune`: delete old data from the receiver's tables, but never what Orbit can still deliver.
 
-The inbox recognises a duplicate by its stored event, so that must stay while Orbit could send it again. This module
-runs the steps in the right order and reports on them; `receiver.repair.prune` decides which rows can go.
+The inbox recognises a duplicate by its stored event, so that must stay while Orbit could send it again.
 
 Two accounts can be involved. `settings.dsn` is the receiver's usual one, which may lack DELETE. `dsn` is the one that
-deletes: ORBIT_RECEIVER_PRUNE_DSN if that is set, and otherwise the same. `variable` names its source, for messages. A
-`Lane` is a MySQL connection that runs one transaction at a time.
+deletes: ORBIT_RECEIVER_PRUNE_DSN if that is set, and otherwise the same. `variable` names its source, for messages.
 
-An *event* is Orbit's JSON message that reports a task's outcome, and its *result* is the task's return value in it. By
-default, the command cuts the results out of old events in the inbox, and keeps the rest of each event. With --tasks
-(`whole_tasks`), it deletes old tasks entirely: their events, and their *views*, the rows with their latest state. Both
-also delete old rows of the outbox and of the auxiliary tables. With --messages, it only deletes the records by which
-`first_time` recognises a duplicate message.
-
-A dry run only counts what would go from the outbox and the inbox, or the messages. It skips the auxiliary tables.
+A dry run only counts what would go from the outbox and the inbox, or the messages. It skips the other tables.
 """
 
 from __future__ import annotations
@@ -151,7 +143,6 @@ def _require_orbit() -> None:
 
 
 def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> None:
-    """Prune all tables that belong to tasks, and print the numbers."""
     _require_orbit()
     settings = read_settings(load_settings)
     dsn = read_settings(load_prune_dsn)
@@ -186,16 +177,15 @@ def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> 
 async def _prune_inbox(
     settings: Settings, dsn: DSN, variable: str, older_than: timedelta, *, dry_run: bool, whole_tasks: bool
 ) -> PruneCounts:
-    """Remove the results from old events, or with `whole_tasks` all events and views of old tasks."""
     async with OrbitClient(settings.url, settings.credentials) as client:
-        horizon = await read_horizon(client)  # which events Orbit can still deliver
+        horizon = await read_horizon(client)
         if whole_tasks and not dry_run:
             await _record_losses(client, settings)
     async with TableReader(dsn) as reader:
         row_count = await reader.estimate_rows()
     with progress("pruning", row_count) as advance:
-        # `scope` is the receiver's name and queue. The pruner also writes to `receiver_state`, with the usual account,
-        # because the one that deletes need not have INSERT.
+        # The pruner also writes to `receiver_state`, with the usual account, because the one that deletes need not have
+        # INSERT.
         async with Pruner(dsn, **settings.scope, progress=advance, state_dsn=settings.dsn) as pruner:
             # Whole events can only go if they are older than every delivery that Orbit still has. Removing only results
             # is limited by the oldest delivery that is still pending.
@@ -213,7 +203,7 @@ async def _prune_inbox(
                 )
             if not dry_run:
                 async with Lane(dsn, name="receiver-prune-check") as lane:
-                    await check_essentials(lane)  # raises if the server's settings or the tables are unsafe for events
+                    await check_essentials(lane)
             if whole_tasks:
                 return await pruner.prune_tasks(cutoff, dry_run=dry_run)
             # Events that a receiver is processing now, or that an operator can have sent again, keep their results.
@@ -273,7 +263,6 @@ async def _cleanup_session(
 
 
 async def _prune_receipts(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
-    """Delete old receipts, which are the rows by which `once` remembers that a step of a task has committed."""
     advice = {
         "if_mysql_denies": f"old rows of receiver_receipts stay; {_ACCOUNT_ADVICE} SELECT and DELETE",
         "if_orbit_denies": "old rows of receiver_receipts stay; asking whether Orbit still needs them takes tasks:read",
@@ -293,10 +282,6 @@ async def _prune_receipts(dsn: DSN, settings: Settings, older_than: timedelta) -
 
 
 async def _prune_flows(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
-    """Delete expired Celery results and old joins, which are the rows that track a task's wait for other tasks.
-
-    The tasks that are waited for are the join's *members*. Each of Celery's chords has such a join.
-    """
     advice = {
         "if_mysql_denies": (
             f"old joins and expired results stay; {_ACCOUNT_ADVICE} SELECT, UPDATE and DELETE on the tables"
@@ -306,9 +291,7 @@ async def _prune_flows(dsn: DSN, settings: Settings, older_than: timedelta) -> N
     async with _cleanup_session(dsn, settings, older_than, **advice) as (client, lane, commit, cutoff):
         joins = JoinCleanup(client, lane, commit)
         await remove_expired(lane, commit)
-        # A message that is too large for the outbox is stored separately, as a *body*. If that was written before its
-        # task, it has a time far in the future, so that it is not deleted. This call resets that time for the bodies
-        # whose tasks it finds in the outbox, so it must come before the outbox is pruned.
+        # This looks for each body's task in the outbox, so it must come before the outbox is pruned.
         await LeftoverCleanup(client, lane, commit).start_aging_bodies()
         if await joins.exist():
             await joins.remove_finished(Cutoffs(finished=cutoff, failed=cutoff))
@@ -321,7 +304,6 @@ async def _prune_flows(dsn: DSN, settings: Settings, older_than: timedelta) -> N
 
 
 async def _prune_leftovers(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
-    """Delete old remote control messages, revocations, and the stored bodies of large messages."""
     advice = {
         "if_mysql_denies": (
             f"old rows of receiver_revocations or receiver_bodies stay; {_ACCOUNT_ADVICE} SELECT and DELETE on both"
@@ -342,6 +324,5 @@ async def _record_losses(client: OrbitClient, settings: Settings) -> None:
     """
     async with Lane(settings.dsn, name="receiver-prune-check") as lane:
         for subscription in (await client.list_subscriptions()).subscriptions:
-            # A subscription's binding names the receiver whose database gets its events.
             if subscription.binding is not UNSET and subscription.binding.name == settings.consumer_name:
                 await PermanentLosses(client, lane, settings.scope, subscription.subscription_id).record()

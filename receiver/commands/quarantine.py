@@ -1,25 +1,10 @@
 """`receiver quarantine`: list refused events, and have them stored, delivered again or discarded.
 
-The quarantine is the receiver's dead-letter table. It keeps each event (a task's result) that could not be stored,
-under the id of its delivery, which is the record in which Orbit, the task server, tracks the sending of that event. A
-row is OPEN until the event is STORED after all, or DISCARDED by an operator. Meanwhile Orbit keeps sending the
-unacknowledged delivery until its attempts are used up and it is EXPIRED. So most commands here change both the table
-and the delivery in Orbit.
-
-There are four ways to try again:
-
-- `retry` stores events here and now, from their copies in the quarantine, and calls the user's handler for them.
-- `resubmit` does so for tasks that no longer have the option `exactly_once`, and sends their work as new tasks.
-- `redeliver` has Orbit send all failed deliveries to the running receiver at once, also the expired ones.
-- `grant` only gives expired deliveries more attempts.
-
-A *cause* is the short text with which Orbit remembers why a delivery has failed, as `receiver status` prints it.
-`everything` is the option --all. Output is a mapping of field names to JSON values (`Members`), which `printer.members`
-prints as one record, and `word` turns a text into such a value.
+Orbit keeps sending the delivery of a refused event until it is EXPIRED. So most commands here change both the table and
+the delivery in Orbit.
 
 A delivery can also be discarded directly in Orbit, which the table only learns from a running receiver. So the commands
-ask Orbit, with `find_orbit_discards` or `apply_orbit_discards`, and treat such rows as DISCARDED. `try_orbit_request`
-is for requests that a command can do without: if one fails, it prints the given message and returns None.
+ask Orbit, and treat such rows as DISCARDED.
 """
 
 from __future__ import annotations
@@ -98,7 +83,7 @@ _DISCARD_RETRY_S: Final = 5
 @with_settings(load_settings)
 async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -> None:
     """Print the open rows, or all."""
-    printer = Printer(as_json, ("delivery_id", "key", "reason", "handler"))  # the first columns of a table
+    printer = Printer(as_json, ("delivery_id", "key", "reason", "handler"))
     async with open_tables(settings) as (_, quarantine):
         entries = await apply_orbit_discards(await quarantine.list_entries())
     with printer.table(nothing="there are no refused events"):
@@ -115,11 +100,9 @@ async def show(settings: Settings, delivery_id: str, *, show_event: bool, as_jso
             fail(_unknown_delivery_message(delivery_id), EXIT_FAILURE)
         entry, text = row
         fields = _entry_fields(*await apply_orbit_discards([entry]))
-        # If the event was refused for a conflict, this is the id of the stored event that it contradicts.
         if entry.recorded_event_id is not None:
             stored = await queries.event(entry.recorded_event_id)
             if stored is not None:
-                # If one of the two texts is damaged, say so instead of comparing them.
                 fields |= (
                     damage_field("event", stored.event, is_object=True)
                     or damage_field("refused event", text, is_object=True)
@@ -171,7 +154,6 @@ async def _store_events(
     async with Lane(settings.dsn, name="receiver-retry") as lane:
         await check_at_start(lane)
         subscription = await _check_binding(lane, settings)
-        # `names.others` are the names under which this receiver has stored events earlier.
         names = await read_names(lane, settings.scope, subscription)
         quarantine = Quarantine(lane, **settings.scope)
         store = Store(lane, **settings.store_arguments, earlier_names=lambda: names.others)
@@ -246,8 +228,6 @@ async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | 
         await check_essentials(lane)
         quarantine = Quarantine(lane, **settings.scope)
         await discard_events(quarantine, *delivery_ids)  # first, so that it takes effect even if Orbit fails
-        # `known_ids` collects the deliveries to discard in Orbit: first the given ones that have a row, and then the
-        # failed ones that Orbit finds. A given id that neither of them knows is reported as an error at the end.
         known_ids = set(await quarantine.read_states(delivery_ids))
         # Only Orbit can select by cause. It also knows the deliveries that have no row, as when the quarantine was
         # full.
@@ -320,8 +300,7 @@ async def grant(settings: ConsumeSettings, delivery_ids: Sequence[str], attempts
 async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription | None:
     """Check that the subscription is bound to this receiver, and return it. Return None if Orbit is unavailable.
 
-    The binding is Orbit's record of which receiver name and database take the subscription's events, and of whether
-    they need a handler. The check keeps a command with other settings from storing them.
+    The check keeps a command with other settings from storing the subscription's events.
     """
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
@@ -365,7 +344,6 @@ async def _discard_in_orbit(settings: Settings, quarantine: Quarantine, delivery
         async with OrbitClient(settings.url, settings.credentials) as client:
             for attempt in range(1 + _DISCARD_RETRY_S):
                 await asyncio.sleep(1 if attempt else 0)
-                # The call returns the deliveries that a consumer still has, and only those are tried again.
                 if not (delivery_ids := await results.discard_in_orbit(client, quarantine, delivery_ids)):
                     return None
     except OrbitError as error:

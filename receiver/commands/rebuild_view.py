@@ -1,7 +1,5 @@
 """`receiver rebuild-view`: repair views from the events in the inbox.
 
-The inbox is the table of stored events, which are the results of tasks. A view is the row with the latest state of one
-task. A scope is one pair of receiver name and queue, and a `Lane` is a managed MySQL connection.
 `receiver.repair.verify.rebuild` does the work, and explains why that is safe while receivers are running.
 """
 
@@ -27,9 +25,8 @@ if TYPE_CHECKING:
 async def rebuild_view(dsn: DSN, task_id: str | None, *, dry_run: bool, include_refused: bool) -> None:
     """Rebuild the views of all scopes. Exit with 1 if problems remain or tasks had to be skipped.
 
-    With `task_id`, only that task is rebuilt. A task is skipped while a conflicting or invalid event of it waits for an
-    operator in the quarantine (the dead-letter table), because its stored events may be the wrong ones.
-    `include_refused` rebuilds such tasks too.
+    A task is skipped while a conflicting or invalid event of it waits in the quarantine, because its stored events may
+    be the wrong ones. `include_refused` rebuilds such tasks too.
     """
     warn_of_weak_tls(dsn)
     if task_id is not None:
@@ -38,7 +35,7 @@ async def rebuild_view(dsn: DSN, task_id: str | None, *, dry_run: bool, include_
     skipped_tasks: set[str] = set()
     async with TableReader(dsn, task_id=task_id) as reader, Lane(dsn, name="receiver-rebuild") as lane:
         if not dry_run:
-            await check_essentials(lane)  # raises if the server's settings or the tables make writing unsafe
+            await check_essentials(lane)
         with progress("rebuilding", await reader.estimate_rows()) as reader.progress:
             scopes = await reader.scopes()
             for scope in scopes:

@@ -1,10 +1,8 @@
 """`receiver work --reload`: run the worker in a child process, and restart it when a Python file changes.
 
-Django's own reloader would end the child without a drain, in which running tasks may finish. The parent does not ask
-for the drain with a signal either: a terminal sends Ctrl-C to both processes, so the child would get two, and stop at
-once. The parent closes a pipe instead, which also happens if it is killed.
-
-`run_with_reload` runs in the parent. `take_reload_pipe` and `drain_when_pipe_closes` run in the child.
+Django's own reloader would end the child without a drain. The parent does not ask for the drain with a signal either: a
+terminal sends Ctrl-C to both processes, so the child would get two, and stop at once. The parent closes a pipe instead,
+which also happens if it is killed.
 """
 
 from __future__ import annotations
@@ -51,7 +49,6 @@ class _WorkerProcess:
         """Ask for the drain, and return the exit code. Call it only once."""
         os.close(self._write_fd)
         try:
-            # HARD_S, the few seconds that a process may take to stop after a second signal, serves as a margin.
             return self._process.wait(timeout_s + HARD_S)
         except subprocess.TimeoutExpired:  # the child enforces its own timeout, unless it hangs in an import
             self._process.kill()

@@ -1,16 +1,7 @@
 """`receiver replay`: fetch results from Orbit that the inbox lacks, as after a restore, and store them.
 
-`receiver.restore.replay` does the fetching and storing. This module selects the results, runs the checks that a
-receiver runs at its start, warns of a handler that may be the wrong one, and reports the numbers.
-
-A selection has one of three sources: ACKNOWLEDGED (deliveries that the receiver has confirmed), SUBSCRIBED (all events
-of the subscription) and EARLIER (results from before the subscription existed).
-
 Running this command without `--dry-run` also declares that a restore of the database is over, so that receivers which
 have paused for it go on.
-
-The *handler* is the application's function that writes its own rows for each result. A `Lane` is a MySQL connection. A
-subscription's *binding* is Orbit's record of the receiver name and the database to which it belongs.
 """
 
 from __future__ import annotations
@@ -56,11 +47,7 @@ if TYPE_CHECKING:
 
 
 def replay(since: datetime | None, task_id: str | None, *, missing: bool, everything: bool, dry_run: bool) -> None:
-    """Replay the chosen results, and print the numbers.
-
-    `missing` selects the results that this receiver has acknowledged. `since`, `task_id` and `everything` select from
-    all results of the queue. In each case, those that the inbox already has count as duplicates, and are skipped.
-    """
+    """Replay the chosen results, and print the numbers."""
     if [missing, everything, since is not None, task_id is not None].count(True) != 1:
         raise click.UsageError("give exactly one of --missing, --since, --task and --all")
     settings = read_subscribed_settings()
@@ -90,8 +77,6 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
         print_stderr("skipped events that are no newer than those that `receiver prune --tasks` has removed")
     if counts.gone:
         print_stderr(f"events that Orbit removed or discarded during the replay: {counts.gone}")
-    # A handler can submit tasks, and does so again in a replay. `held_tasks` counts those that wait for an operator
-    # instead of being sent, and `changed_tasks` those whose arguments differ from the task that Orbit already has.
     if counts.held_tasks:
         print_stderr(
             f"tasks that the replay has made, and that wait for a person: {counts.held_tasks}; see: receiver status"
@@ -103,12 +88,11 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
             "not all events were stored; see `receiver quarantine list`, remove the cause, and replay again",
             EXIT_FAILURE,
         )
-    if task_id is not None and not counts.listed:  # `listed` counts all results that Orbit has for the selection
+    if task_id is not None and not counts.listed:
         fail(f"Orbit has no result of task {task_id} for this subscription and credential", EXIT_FAILURE)
 
 
 async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], *, dry_run: bool) -> ReplayCounts:
-    """Check the database, replay each selection, and return the counts."""
     async with (
         OrbitClient(settings.url, settings.credentials) as client,
         Lane(settings.dsn, name="receiver-replay-check", allowance=settings.allowance) as lane,
@@ -116,7 +100,7 @@ async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], 
     ):
         subscription = await find_subscription(client, settings)
         await _check_database(client, lane, settings, subscription, dry_run=dry_run)
-        fence = Fence(settings)  # detects a restore of the database, and pauses the storing
+        fence = Fence(settings)
         admission = Admission(settings, fence.require, fence.check_server)
         await admission.prepare(lane, subscription, subscription.binding or None)
         if not dry_run:
@@ -142,7 +126,6 @@ async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], 
                     print_stderr(
                         "this Orbit cannot record results from before the subscription: replay again after a restore"
                     )
-            # A result is lost for good if a restore has removed it from the inbox, and Orbit has deleted it too.
             if await PermanentLosses(client, lane, settings.scope, settings.subscription_id).record():
                 print_stderr(
                     "some lost results cannot be replayed, because Orbit has removed them; see: receiver status"
@@ -154,12 +137,11 @@ async def _replay(settings: ConsumeSettings, selections: list[ReplaySelection], 
 def _report_removed_results(selection: ReplaySelection, subscription: Subscription, counts: ReplayCounts) -> None:
     """Tell the user if Orbit's retention may have removed results that the selection asks for."""
     since = selection.since
-    # `since` is where the selection begins, or None if it has no limit. `--missing` begins with the subscription.
     if selection.source is ReplaySource.ACKNOWLEDGED:
         since = parse_time(subscription.created_at, "created_at")
     removed_until = counts.removed_until
     has_found_task = selection.task_id and counts.listed
-    if removed_until is None or has_found_task:  # Orbit has removed nothing, or still has the task of `--task`
+    if removed_until is None or has_found_task:
         return
     if since is None or since <= removed_until:
         print_stderr(
@@ -175,7 +157,6 @@ async def _check_database(
     probe = Probe(lane, **settings.store_arguments)
     for check in probe.checks().values():
         await check()
-    # UNSET means that Orbit has reported no binding for the subscription.
     if subscription.binding is UNSET and (other_names := await probe.other_names()):
         # The inbox only has events under other receiver names, so the user may have forgotten to set RECEIVER_NAME.
         # Without a binding, nothing else would notice that, and the handler would get every result again.

@@ -1,16 +1,6 @@
 """`receiver reprocess`: call a function for each stored event, for example to fill a new table.
 
-An *event* is a task's result, and the *inbox* is the table in which the receiver has stored them. The function comes
-from the option --handler, and is written like a result handler. "The receiver's handler" is the one in
-RECEIVER_HANDLER, which has got each event when it was stored.
-
 A run has a name, under which its position is stored, so repeating the command continues an interrupted run.
-`receiver.repair.reprocess` does the work. This module loads the function, shows progress and reports the numbers:
-
-- `processed`: the events that the function has got.
-- `stale`: those that were skipped, because a newer event of their task, or of a manual retry, has superseded them.
-- `pruned`: those that were skipped, because `receiver prune` has removed their results.
-- `twice`: the processed events that were stored during the run. This number is only printed as a warning.
 """
 
 from __future__ import annotations
@@ -90,20 +80,12 @@ async def _reprocess(
     *,
     show_traceback: bool,
 ) -> Position:
-    """Run the function over the events. Return the final position, which also has the counts.
-
-    `settings.scope` limits the run to the events of this receiver's name and queue.
-
-    `mistakes` collects faults of the function that are only reported, such as a write outside of its transaction.
-    """
+    """Run the function over the events. Return the final position, which also has the counts."""
     try:
-        # A `Lane` is one managed connection to MySQL. Each of its statements may take up to BUDGET_S here.
         async with Lane(settings.dsn, LaneTimes(statement_s=BUDGET_S), name="receiver-reprocess") as lane:
             await check_essentials(lane)
-            # The position is kept in `receiver_state`, the receiver's key-value table.
             if reason := await state.why_unusable(lane):
                 raise RepairRefused(f"the position of a run cannot be stored: {reason}; see `receiver migrate`")
-            # A receiver stores the name of its handler when it starts. Compare the function with that name.
             if is_handler_named(function, await read_configured_handler(lane, settings) or ""):
                 print_stderr(
                     "warning: this is the receiver's own handler, which has had these results before; if it inserts"
@@ -111,10 +93,9 @@ async def _reprocess(
                 )
             async with TableReader(settings.dsn) as reader:
                 row_count = await reader.estimate_rows()
-            # The index is a temporary SQLite file that puts the events in order, with those of one task key together.
             with closing(SubjectIndex()) as index:
-                # `Handler` makes the calls of the function. Its last argument goes into the idempotency keys of the
-                # tasks that the function submits, so that they differ from those of the receiver and of other runs.
+                # The last argument goes into the keys of the tasks that the function submits, so that they differ from
+                # those of the receiver and of other runs.
                 handler = Handler(function, mistakes, f"reprocess {settings.consumer_name} {name}")
                 return await _run_to_completion(
                     ReprocessRun(lane, index, settings.scope, name, handler, batch_size=batch_size), index, row_count
@@ -129,14 +110,12 @@ async def _reprocess(
 
 
 async def _run_to_completion(job: ReprocessRun, index: SubjectIndex, row_count: int) -> Position:
-    """Read the inbox into the temporary index, and then process the events step by step, with progress bars."""
     position = await job.begin()
     if position.finished:
         print_stderr("this run had already finished; to start again, give --run another name")
         return position
     with progress("reading", row_count) as advance:
         await job.read_inbox(position, advance)
-    # `position.after` is the place in the index up to which the run is done, and `position.events` counts those events.
     with progress("reprocessing", index.count(position.after)) as advance:
         while True:
             previous, position = position, await job.step()

@@ -1,15 +1,6 @@
 """The runtime that all commands of `receiver` share.
 
-It prepares the process, reads the settings, runs a command's coroutine, and turns errors into a message on stderr and
-an exit code. Commands read their settings only from the environment, so those of Django and Celery are exported into it
-first.
-
-Orbit is the task server. An *embedded* one keeps its tables in the application's database, and a command that needs it
-starts it as a child process (a *node*). The *handler* is the user's function for each result.
-
-A typical command passes through three functions. `LazyCommand`, our subclass of click's command, imports its
-implementation and calls `prepare_process`. The implementation then calls `read_settings` and `run_or_exit`, either
-itself or through the decorator `with_settings`.
+Commands read their settings only from the environment, so those of Django and Celery are exported into it first.
 """
 
 from __future__ import annotations
@@ -60,7 +51,7 @@ _log: Final = get_logger(__name__)
 
 
 def prepare_process(command: str, function: str, log_level: str | None) -> None:
-    """Export the app's settings into the environment, and configure logging. `LazyCommand` calls this first.
+    """Export the app's settings into the environment, and configure logging.
 
     `command` and `function` name the command's implementation: a module of this package, and a function in it.
     `log_level` is the value of --log-level, or None if the command has no such option.
@@ -74,7 +65,6 @@ def prepare_process(command: str, function: str, log_level: str | None) -> None:
         stores_results = command in _STORING_COMMANDS or f"{command}.{function}" in _STORING_COMMANDS
         _export_app_settings(stores_results=stores_results)
     if log_level is not None or command in _COMMAND_GROUPS:
-        # `prints_data` also keeps our log records from the application's log handlers that write to stdout.
         configure_logging(log_level or "WARNING", prints_data=command not in LONG_RUNNING_COMMANDS)
 
 
@@ -84,21 +74,21 @@ def _export_app_settings(*, stores_results: bool) -> None:
     With `stores_results`, a Django project without a handler is an error, because results would be stored without the
     user's rows. With --app, that app becomes the handler, so there is no such error.
     """
-    app_option = named_app()  # the value of --app, if it was given
+    app_option = named_app()
     os.environ.update(
         read_settings(partial(set_up_django_and_read_variables, stores_results=stores_results and not app_option))
     )
     if app_option:
         from receiver.commands.application import resolve_app_option, use_app  # only needed with --app
 
-        # `use_app` imports the app and exports its settings itself. `read_settings` only supplies the error handling.
+        # `read_settings` only supplies the error handling.
         read_settings(lambda _: use_app(resolve_app_option(app_option)))
 
 
 def export_django_handler() -> None:
     """Export the handler of a Django project, as `prepare_process` does for a command that stores results.
 
-    `receiver doctor` calls this. Exits if the project seems to have forgotten its handler.
+    Exits if the project seems to have forgotten its handler.
     """
     if not named_app():
         os.environ.update(read_settings(partial(set_up_django_and_read_variables, stores_results=True)))
@@ -109,7 +99,6 @@ def current_options() -> Mapping[str, Any]:
 
     `receiver work` needs this, because it loads Django's settings late, and those can set an option's variable.
     """
-    # `LazyCommand` has put a function that does this into the context's `obj`.
     options: Mapping[str, Any] = click.get_current_context().obj()
     return options
 
@@ -133,7 +122,7 @@ def get_orbit_variables_or_exit() -> Mapping[str, str]:
 
 
 def orbit_command_variables(*, starts_node: bool) -> Mapping[str, str]:
-    """Return the environment for the other program, `orbit`, with the app's settings added. `orbit.launch` calls this.
+    """Return the environment for the other program, `orbit`, with the app's settings added.
 
     With `starts_node`, an embedded Orbit is started if the database has one, and the variables lead to it.
     """
@@ -172,12 +161,12 @@ def run_or_exit(coroutine: Coroutine[Any, Any, T], variable: str = DSN_VARIABLE)
     `variable` names the environment variable with the DSN that the coroutine uses, for the message.
     """
     try:
-        separate_loops()  # only under gevent: keep our event loop from being visible to other greenlets
+        separate_loops()
         return loop.run(coroutine)
     except InvalidConfiguration as error:
         coroutine.close()  # if it was never started, Python would otherwise warn that it was never awaited
         fail(str(error), EXIT_USAGE)
-    except expected_errors() as error:  # those for which `explain_error` has a message
+    except expected_errors() as error:
         fail(explain_error(error, variable), EXIT_FAILURE)
     except (OutputFailed, OSError, click.UsageError):
         # The program's entry point reports the first two, and click the third.
@@ -212,7 +201,7 @@ def with_settings(
 
 @asynccontextmanager
 async def connect_orbit_and_database(settings: Settings, name: str) -> AsyncIterator[tuple[OrbitClient, Lane]]:
-    """Yield a client for Orbit, and a `Lane` (a connection) with this name to the receiver's database."""
+    """Yield a client for Orbit, and a lane with this name to the receiver's database."""
     async with OrbitClient(settings.url, settings.credentials) as client, Lane(settings.dsn, name=name) as lane:
         yield client, lane
 
@@ -224,7 +213,6 @@ def print_stderr(text: str) -> None:
 
 def fail(message: str, code: int) -> NoReturn:
     """Print an error on stderr and end the process with this exit code."""
-    # `as_error` marks the line with the priority of an error if stderr goes to systemd's journal.
     print_stderr(as_error(f"error: {message}"))
     raise SystemExit(code)
 

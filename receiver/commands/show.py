@@ -1,17 +1,11 @@
 """`receiver show`: print what the receiver has stored about one task or one event.
 
-A task's latest state is its view, a row that is derived from the events in the inbox. A task without a view can still
-be known elsewhere: in the outbox (not submitted yet, or blocked until other tasks finish), in the quarantine (its
-result was refused), or in Orbit. `show task` searches all of these.
-
-Output is a mapping of field names to JSON values (`Members`), which `Printer.members` prints. `word` turns a text into
-such a value, and `members` an object into such a mapping. `shown` removes the *documents*, such as the task's result,
-unless they are named in `documents`. So the result is only printed with `show_result`.
+A task without a view can still be known elsewhere: in the outbox (not submitted yet, or blocked until other tasks
+finish), in the quarantine (its result was refused), or in Orbit. `show task` searches all of these.
 
 A *failed result* is one that Orbit has delivered, but that was not stored, for example because the handler has raised.
 
-A *key* is a task's idempotency key. A retry by Celery or by an operator is a new task in Orbit, so one key or one
-Celery id can stand for several tasks. Orbit's list of the tasks with one Celery id is that id's *history*.
+A retry by Celery or by an operator is a new task in Orbit, so one key or one Celery id can stand for several tasks.
 """
 
 from __future__ import annotations
@@ -74,13 +68,11 @@ async def show_task(
 ) -> None:
     """Print the view of a task, and what the quarantine and the outbox know of it.
 
-    Without a view, print whatever else is known, and exit with 1. In both cases, `print_task_state` adds the task's
-    state on stderr, in the words of the dashboard.
+    Without a view, print whatever else is known, and exit with 1.
     """
     if (task_id is None) == (key is None):
         raise click.UsageError("give either TASK_ID or --key")
     async with open_tables(settings) as (queries, quarantine):
-        # First find `view_id`, the id in Orbit of the task that the user means. It is empty if a key leads to none.
         history = None
         if task_id is not None:
             task_id, history = await _identify_task(settings, queries, quarantine, task_id, as_json=as_json)
@@ -116,9 +108,7 @@ async def show_task(
     if last_events:
         event_summary = members(summarize_event(last_events[0]))
         names = ("error_code", "key", "handler", "retry_of", "labels")
-        # The view lacks these fields, so they come from the task's last event. Empty ones are left out.
         fields |= {name: event_summary[name] for name in names if msgspec.json.decode(event_summary[name])}
-        # Adds the field `damage` only if the stored text is not a valid JSON object.
         fields |= damage_field("event", last_events[0].event, is_object=True)
     if view.result is not None:
         fields |= json_field("result", view.result)
@@ -145,8 +135,6 @@ async def show_event(settings: Settings, event_id: str, *, show_result: bool, as
             _exit_not_found(settings, f"event {event_id}")
     body_state = classify_body(stored.event, stored.sha256)
     fields = event_fields(stored) | {"sha256": word(stored.sha256)}
-    # This field is only present if the id inside the event's JSON differs from the row's id, because somebody has
-    # changed or copied the row.
     if ID_IN_TEXT_FIELD in fields:
         print_stderr("the row and its text have different ids; see event_foreign in docs/reference/stored-events.md")
     intact = body_state is not BodyState.CHANGED and ID_IN_TEXT_FIELD not in fields
@@ -176,8 +164,6 @@ async def _exit_if_blocked(settings: Settings, id_text: str, *, as_json: bool) -
     """If the id names a task that waits for others, such as a chord's callback, print its progress and exit with 1."""
     async with Lane(settings.dsn, name="receiver-queries") as lane:
         queue_id = settings.credentials.queue_id
-        # A flow is such a waiting task. Its `join` counts the tasks that it waits for, and has the key of its outbox
-        # row.
         if (flow := await FlowReader(lane, queue_id).find(id_text)) is None:
             return
         rows = await Outbox(lane, queue_id).find_by_keys(flow.join.key or "")
@@ -221,7 +207,6 @@ async def _find_last_task_id(settings: Settings, queries: Queries, key: str, out
 
 
 async def _describe_outbox_task(outbox_entry: OutboxEntry) -> Members:
-    """Return the row of the outbox, and for a submitted task its state in Orbit."""
     fields = outbox_fields(outbox_entry)
     if task_id := outbox_entry.task_id:
         failure_message = "Orbit does not say how far the task is"
@@ -242,7 +227,6 @@ async def _report_failed_results(quarantine: Quarantine, task_id: str | None, ke
     if not failed:
         request = partial(find_failed_results, task_id=task_id, key=key)
         failure_message = "it is not known whether Orbit has a failed result of this task"
-        # If Orbit cannot be asked, this prints the message with the reason, and returns None.
         failed = await try_orbit_request(request, failure_message) or []
     for result in failed:
         fields = {name: word(value) for name, value in result._asdict().items() if value}

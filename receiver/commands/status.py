@@ -1,18 +1,9 @@
 """`receiver status`: report on one screen whether the receiver is healthy.
 
-The report is a dict of fields, which is printed as JSON or as text. Most fields and all problems come from the survey
-(`receiver.observe.survey`), which queries the database and Orbit. This module adds the task counts, and with --http
-what a running receiver says about itself.
-
 The order of the fields is public, because scripts read them by position. Fields that a release has added therefore come
 after those of earlier releases.
 
-A *problem* makes the command exit with 1. Warnings and notes are only printed. The *verdict* is the one sentence that
-the dashboard also shows, such as "Everything works". A task *needs review* if it is unknown whether it has done its
-work, as after the death of its worker. A *flow* is a task that waits for other tasks.
-
-`as_typed` rewrites the commands in a message into the form that works in this project. A check that has failed to get
-its answer is `Unanswered`, and counts as a problem.
+A *problem*, which includes an unanswered check, makes the command exit with 1. Warnings and notes are only printed.
 """
 
 from __future__ import annotations
@@ -105,7 +96,6 @@ def _print_as_text(report: dict[str, Any]) -> None:
 
 
 def _print_task_advice(report: dict[str, Any]) -> None:
-    """Say how many tasks need an operator, and which command deals with them."""
     if report.get("tasks_failed"):
         print_stderr(f"tasks that have failed: {_format_count(report, 'tasks_failed')}; see: receiver tasks")
     if report.get("tasks_needing_review"):
@@ -120,7 +110,6 @@ def _print_task_advice(report: dict[str, Any]) -> None:
 
 
 def _format_count(report: dict[str, Any], name: str) -> str:
-    """Return the number in the field `name`, with "at least" if the counting has stopped at its limit."""
     return f"at least {report[name]}" if report.get(f"{name}_capped") else str(report[name])
 
 
@@ -136,8 +125,8 @@ def _describe_beat_entries(entries: list[dict[str, Any]]) -> Iterator[str]:
 async def collect_status(settings: ConsumeSettings, http: Address | None) -> dict[str, Any]:
     """Return the report. Its first field, `problems`, is a list of messages.
 
-    The report starts as the survey's fields. Adding fields alternates with `_move_to_end` only to give all of them
-    their public order. `causes` and `task_overview` are None if they could not be read, and their fields are left out.
+    Adding fields alternates with `_move_to_end` only to give all of them their public order. `causes` and
+    `task_overview` are None if they could not be read, and their fields are left out.
     """
     async with OrbitClient(settings.url, settings.credentials) as client:
         survey, causes, is_paused, task_overview = await asyncio.gather(
@@ -147,8 +136,6 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
             _read_task_overview(settings, client),
         )
     report, problems = dict(survey.fields), list(survey.problems)
-    # `causes` are Orbit's counts of tasks by state and cause of failure. An "unstarted" task has failed without
-    # running, for lack of a worker. `is_capped` says that Orbit has stopped counting at its limit.
     if causes is not None:
         reviews, unstarted = sum_reviews(causes), sum_unstarted(causes)
         report["tasks_needing_review"] = reviews.tasks
@@ -175,15 +162,13 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
         report["verdict"] = state_verdict(survey, summary)
     _move_to_end(report, _BEAT_FIELDS)
     if summary is not None:  # not a problem, because a deploy or an autoscaler can be about to start the worker
-        # These are the queues whose tasks wait without a worker, and the encryption keys for which encrypted tasks wait
-        # because no worker has them.
         lacking = {"unserved_queues": summary.unserved, "missing_keys": summary.missing_keys}
         report |= {name: list(values) for name, values in lacking.items() if values}
     _move_to_end(report, _STALL_FIELDS)
     if survey.warnings:
         report["warnings"] = [as_typed(f"{warning.title}. {warning.todo}") for warning in survey.warnings]
-    # None means that the quarantine (dead-letter table) is missing or unusable. If the database has not answered at
-    # all, the field is absent.
+    # None means that the quarantine is missing or unusable. If the database has not answered at all, the field is
+    # absent.
     if report.get("quarantined", 0) is None:
         problems.append(NO_QUARANTINE)
     messages = survey.unanswered + [f"{problem.source}: {problem.title}. {problem.todo}" for problem in problems]
@@ -253,7 +238,6 @@ def _parse_monitoring_pages(readyz: bytes, metrics: bytes) -> dict[str, Any]:
         CHECKS_KEY: {name: None if problem == "ok" else problem for name, problem in health["checks"].items()},
         "receiver": health["status"],
         "last_applied_at": format_time(datetime.fromtimestamp(applied_at, UTC)) if applied_at else None,
-        # The events whose COMMIT got no answer, so that it is still unknown whether they are stored.
         "unconfirmed_now": int(samples["receiver_unconfirmed_events",]),
         "events_last_15_min": {name: int(samples["receiver_recent_events", name]) for name in ("stored", "not_stored")},
         "events_since_start": {name: number for name, number in events.items() if number},

@@ -1,7 +1,6 @@
 """`receiver tail`: print events as they are stored, like `tail -f`.
 
-An event is the message with a task's result. The command polls the inbox table, which has a row for each stored event,
-so it sees the events of all running instances of this receiver.
+The command polls the inbox, so it sees the events of all running instances of this receiver.
 """
 
 from __future__ import annotations
@@ -24,7 +23,6 @@ if TYPE_CHECKING:
     from receiver.settings import Settings
 
 PAGE_SIZE: Final = 200
-"""At most this many events are read at a time."""
 
 POLL_INTERVAL_S: Final = 1.0
 STOP_TIMEOUT_S: Final = 2.0
@@ -62,7 +60,6 @@ async def tail(settings: Settings, lines: int, *, as_json: bool) -> None:
     """Print the last `lines` events, and then new ones until a signal arrives."""
     configure_logging("WARNING")
     with shutdown_signals(STOP_TIMEOUT_S) as shutdown:
-        # `unless` runs the coroutine, and cancels it when a signal arrives.
         await shutdown.unless(_follow(settings, lines, Printer(as_json, one_by_one=True)))
 
 
@@ -85,6 +82,5 @@ async def _follow(settings: Settings, lines: int, printer: Printer) -> None:
                 if has_gap:
                     print_stderr(f"more than {PAGE_SIZE} events at a time; some are left out")
                 for event in events:
-                    # Print one line with the event's fields, the leading ones first.
                     printer.members(shown(event_fields(event), first=LEADING_EVENT_FIELDS))
             await asyncio.sleep(POLL_INTERVAL_S)

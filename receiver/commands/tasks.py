@@ -1,13 +1,7 @@
 """`receiver tasks`: print the dashboard's task lists in a terminal.
 
-By default, it lists the tasks that need an operator: those whose effect is unknown (they need a review), those that are
-held because a task that they wait for has not succeeded, and those that have failed.
-
 --state, --name and --queue can each have several values. A `TaskFilter` takes only one of each, so the command reads
 one list for each combination, and prints the lists one after the other, up to --limit tasks in all.
-
-`TaskReader` combines what Orbit, the task server, and the receiver's tables know of each task. A row of the output is a
-mapping of field names to JSON values (`Members`), and `word` turns a text into such a value.
 """
 
 from __future__ import annotations
@@ -118,8 +112,7 @@ def _known_names(reader: TaskReader, field: _Field) -> set[str]:
     queues = reader.queues
     if field == "queue":
         return set(queues.names)
-    # Workers register a *handler* name for each kind of task that they run, which is normally the task's name. Those in
-    # SHARED_HANDLERS, such as "celery.large", each stand for many different tasks, and are not task names.
+    # The names in SHARED_HANDLERS, such as "celery.large", each stand for many different tasks, and are not task names.
     return {kind.handler for queue in queues.names for kind in queues.kinds_in(queue)}.difference(SHARED_HANDLERS)
 
 
@@ -132,7 +125,6 @@ async def _name_exists(reader: TaskReader, field: _Field, value: str) -> bool:
 
 
 async def _iterate_tasks(reader: TaskReader, filters: list[TaskFilter]) -> AsyncIterator[Task]:
-    """Yield the tasks of each filter in turn, page by page."""
     for task_filter in filters:
         cursors = None
         while cursors is None or cursors:  # None before the first page, and empty after the last
@@ -143,7 +135,6 @@ async def _iterate_tasks(reader: TaskReader, filters: list[TaskFilter]) -> Async
 
 
 def _task_fields(task: Task) -> Members:
-    # `run` is the task in Orbit, and `refusal` its entry in the quarantine (the dead-letter table). Each can be None.
     status, run, refusal = task.status, task.facts.run, task.facts.refusal
     fields = {
         "id": task.id,
@@ -166,9 +157,9 @@ def _open_pool(settings: Settings) -> LanePool:
 
 
 async def print_task_state(settings: Settings, id_or_key: str) -> None:
-    """Print a task's state on stderr, as the dashboard words it. `receiver show` calls this.
+    """Print a task's state on stderr, as the dashboard words it.
 
-    Errors are ignored, because that command must also work without Orbit.
+    Errors are ignored, because `receiver show` must also work without Orbit.
     """
     with suppress(OrbitError, DatabaseError, TimeoutError, *SETTINGS_ERRORS):
         async with asyncio.timeout(QUERY_TIMEOUT_S), _open_pool(settings) as lanes:

@@ -1,11 +1,8 @@
 """`receiver verify`: check the stored events and views for inconsistencies, and print a line for each fault.
 
-An event is a task's result, as stored in the inbox table. A view is the row with a task's latest state, and a scope is
-one pair of receiver name and queue. `receiver.repair.verify.examine` has the checks, and explains why they are safe
-while receivers are running.
+`receiver.repair.verify.examine` has the checks, and explains why they are safe while receivers are running.
 
-With --platform, the tables are also compared with Orbit, the task server. Only then are Orbit's `settings` read.
-Otherwise they are None, and the database's DSN is enough.
+Without --platform, the database's DSN is enough, so `settings` is None.
 """
 
 from __future__ import annotations
@@ -80,9 +77,9 @@ async def _find_all_faults(
 ) -> AsyncIterator[tuple[Scope, list[Fault]]]:
     """Yield the faults in batches, each with its scope. With `settings`, also compare with Orbit."""
     for scope in await reader.scopes():
-        # A refused event waits for an operator in the quarantine (the dead-letter table). These are reported first,
-        # because they mean that a stored event may be wrong, rather than its view. An event that an operator has
-        # discarded in Orbit is left out, although the quarantine may not know of that yet.
+        # Refused events are reported first, because they mean that a stored event may be wrong, rather than its view.
+        # An event that an operator has discarded in Orbit is left out, although the quarantine may not know of that
+        # yet.
         refused = await reader.open_refusals(scope)
         discarded = await find_orbit_discards([refusal.delivery_id for refusal in refused])
         yield scope, [_refusal_fault(refusal) for refusal in refused if refusal.delivery_id not in discarded]
@@ -93,10 +90,7 @@ async def _find_all_faults(
         async with OrbitClient(settings.url, settings.credentials) as client:
             await find_subscription(client, settings)  # raises if it is missing or unsuitable
             async with Lane(settings.dsn, name="receiver-verify", only_reads=True) as lane:
-                # `lane` is a managed MySQL connection. `loss_check` tells which events are absent from the inbox on
-                # purpose, such as pruned ones, and which are lost for good, because Orbit no longer has them either.
                 loss_check = LossCheck(client, lane, scope._asdict(), settings.subscription_id)
-                # Find the events that Orbit has delivered but the inbox lacks, and the views that differ from Orbit's.
                 async for faults in compare_inbox(client, settings.subscription_id, reader, scope, loss_check):
                     yield scope, faults
                 if other_senders := await read_other_senders(lane, settings):  # their tasks would look lost
@@ -106,7 +100,6 @@ async def _find_all_faults(
                     outbox = Outbox(lane, scope.queue_id)
                     async for faults in compare_outbox(client, outbox, loss_check.permanent_losses.removed_until):
                         yield scope, faults
-                # This is the time up to which Orbit has deleted its finished tasks, or None. Tell the user of that gap.
                 if removed_until := await loss_check.permanent_losses.removed_until():
                     clear_progress_bar()
                     print_stderr(
@@ -122,11 +115,6 @@ def _refusal_fault(refusal: QuarantinedIds) -> Fault:
 
 
 def _format_fault(scope: Scope, fault: Fault, *, as_json: bool) -> str:
-    """Return a fault's line of output.
-
-    `as_typed` rewrites the commands in a text to the form that works here, such as that with `manage.py`. `word` wraps
-    a text as a value for `line`.
-    """
     names = ("problem", "task_id", "key", "event_id", "delivery_id")
     fields = {name: getattr(fault, name) for name in names} | {"detail": as_typed(fault.detail)} | scope._asdict()
     return line({name: word(value) for name, value in fields.items() if value}, as_json=as_json)

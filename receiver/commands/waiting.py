@@ -1,7 +1,7 @@
 """The option --wait of `consume` and `work`: at the start, wait until MySQL and a separate Orbit are available.
 
-Meanwhile the process answers health checks as alive but not ready. The usual start follows. The wait is a step of its
-own that leaves no socket open, because `receiver work` forks its children before it connects to anything.
+Meanwhile the process answers health checks as alive but not ready. The wait is a step of its own that leaves no socket
+open, because `receiver work` forks its children before it connects to anything.
 """
 
 from __future__ import annotations
@@ -45,10 +45,7 @@ _log: Final = get_logger(__name__)
 
 
 def wait_for_services(http: Address | None, reload_pipe: int | None = None) -> None:
-    """Return once the services are available. A signal exits with 0, and a wrong setting exits as at any start.
-
-    `http` is the address for health checks. `reload_pipe` is the pipe by which --reload stops its child.
-    """
+    """Return once the services are available. A signal exits with 0, and a wrong setting exits as at any start."""
     if not run_or_exit(_wait_until_available(read_settings(_load_services), http, reload_pipe)):
         _log.info("stopped before any delivery was taken")
         raise SystemExit(0)
@@ -58,8 +55,7 @@ def wait_for_services(http: Address | None, reload_pipe: int | None = None) -> N
 class _Services:
     """The services to wait for, and why each is unavailable.
 
-    `separate_orbit` has the settings of Orbit's server. It is None if Orbit may be embedded: that one lives in the
-    database and starts with this process, so there is nothing more to wait for.
+    `separate_orbit` is None if Orbit may be embedded, because it then starts with this process.
     """
 
     dsn: DSN
@@ -96,7 +92,6 @@ def _load_services(variables: Mapping[str, str]) -> _Services:
 async def _wait_until_available(services: _Services, http: Address | None, reload_pipe: int | None) -> bool:
     """Wait while serving the health checks. Return False if the process was told to stop."""
     with shutdown_signals() as shutdown:
-        # `shutdown.drain` is set by a signal, or when --reload closes its pipe. `unless` then cancels the polling.
         drain_when_pipe_closes(reload_pipe, shutdown, HARD_S)
         async with (
             nullcontext() if http is None else monitoring(http, {"/livez": alive, "/readyz": services.readiness})
@@ -108,7 +103,7 @@ async def _wait_until_available(services: _Services, http: Address | None, reloa
 async def _check_database(dsn: DSN) -> str | None:
     """Return why the database is unavailable, or None if it answers. Raises an error that waiting would not cure."""
     try:
-        async with Lane(dsn, name="receiver-wait") as lane:  # one MySQL connection
+        async with Lane(dsn, name="receiver-wait") as lane:
             await lane.read(lambda transaction: transaction.fetch(_PING), budget_s=CALL_TIMEOUT_S)
     except DatabaseError as error:
         if not error.kind.is_transient:

@@ -1,8 +1,7 @@
 """Detect whether a project uses Orbit at all, from its settings and its database.
 
-A project can use only `first_time`, which deduplicates messages in the project's own database and needs no Orbit.
-`receiver doctor` asks here first, so that it does not report Orbit's settings as missing in such a project. Orbit
-is the task server. It is *embedded* if its tables are in the project's database.
+A project can use only `first_time`, which needs no Orbit. `receiver doctor` asks here first, so that it does not report
+Orbit's settings as missing in such a project.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ def settings_have_orbit() -> bool:
     if is_django_app_ready():
         names += [name for name in dir(django_settings()) if name.isupper()]
     for name in names:
-        setting = similar_setting(name)  # the setting of ours that this name is or resembles, if any
+        setting = similar_setting(name)
         if setting and setting.removesuffix("_FILE") not in _NEUTRAL_SETTINGS:
             return True
     return is_django_app_ready() and _django_has_orbit()
@@ -55,7 +54,7 @@ def _django_has_orbit() -> bool:
         return True
     try:
         with importing_application():
-            return bool(app.handlers) or app.celery is not None  # `handlers` has the tasks that the project defines
+            return bool(app.handlers) or app.celery is not None
     except InvalidConfiguration:
         return True  # a module that cannot be imported may have tasks
 
@@ -69,7 +68,7 @@ def database_has_orbit() -> bool:
 
 
 async def _has_receiver_rows() -> bool:
-    async with Lane(load_dsn(os.environ), name="receiver-doctor") as lane:  # one MySQL connection
+    async with Lane(load_dsn(os.environ), name="receiver-doctor") as lane:
         reader = RowReader(lane, {}, CALL_TIMEOUT_S)
         for table in (receiver_state, receiver_inbox, receiver_outbox):
             if await reader.fetch_if_migrated(select_any(table.name)):

@@ -1,14 +1,7 @@
 """`receiver work`: run an App's tasks and store their results, in one process.
 
-The process has three parts. The worker runs the tasks. The receiver stores their results. The relay takes the tasks
-that the application has committed to the outbox table, and submits them to Orbit, the task server. A `Companion` is
-what another framework, such as Celery, runs beside the worker.
-
 The first SIGTERM or SIGINT starts a drain, in which running tasks and transactions may finish. A second signal stops
 the process at once.
-
-The options have their help texts in `receiver.cli.running`. `http` is the address for health checks and metrics, and
-`page` is that of the dashboard. With `wait`, the command first waits until the services that it needs are available.
 """
 
 from __future__ import annotations
@@ -104,23 +97,20 @@ def work(
     app_names = (name, celery_app, named_app())  # MODULE:APP, and --app after or before the word `work`
     if sum(bool(app_name) for app_name in app_names) > 1:
         raise click.UsageError("name the app only once, as MODULE:APP or with --app")
-    # With --reload, this process only watches files. It runs the same command in a child, and closes a pipe to stop
-    # that. In the child, `reload_pipe` is the other end; without --reload, it is None.
     if reload:
         raise SystemExit(run_with_reload(_stop_timeout_s(_drain_timeout_s(drain, waits_for_tasks=False))))
     reload_pipe = take_reload_pipe()
-    show_crashes()  # if C code crashes the process, print where its threads were
+    show_crashes()
     _load_app(name, celery_app or named_app())
     # Django's settings are loaded now, and may have set the environment variables of these options.
     beat, http, page, page_buttons, wait = itemgetter("beat", "http", "page", "page_buttons", "wait")(current_options())
     if scheduler and not beat:
         raise click.UsageError("--scheduler needs --beat")
     if is_debug():
-        os.environ.setdefault(DETAILS_VARIABLE, "1")  # with Django's DEBUG, log the texts of exceptions
+        os.environ.setdefault(DETAILS_VARIABLE, "1")
     if wait:
         wait_for_services(http, reload_pipe)
     settings = read_settings(load_consume_settings)
-    # The receiver's handler is the object that gets each result. Here that is the App, which also has the tasks.
     app = settings.handler
     assert isinstance(app, App)
     if not app.handlers:
@@ -134,7 +124,7 @@ def work(
         prepared = [extension.prepare_worker(app, options) for extension in EXTENSIONS]
         companions = [companion for companion in prepared if companion is not None]
         app.concurrency = concurrency or app.concurrency
-        # `taken` lists the tasks of the chosen queues. It is only called because it raises if a queue has none.
+        # This is only called because it raises if a chosen queue has no tasks.
         app.taken()
         registry_of(app).set_processes(processes, max_tasks_per_child, max_memory_per_child)
         # If tasks run in child processes, fork now, before the receiver has threads and connections.
@@ -142,14 +132,13 @@ def work(
     except InvalidConfiguration as error:
         fail(str(error), EXIT_USAGE)
     settings = dataclasses.replace(settings, slots=app.concurrency)
-    # A *body* is the function of an `exactly_once` task. It runs inside one of the receiver's transactions, so
-    # --concurrency must apply to those too.
+    # The bodies of `exactly_once` tasks run inside the receiver's transactions, so --concurrency applies to those too.
     if app.has_bodies:
         settings = dataclasses.replace(settings, max_concurrent_calls=app.concurrency)
     # A reload must not wait for a long task.
     waits_for_tasks = reload_pipe is None and any(companion.waits_for_tasks for companion in companions)
     drain_s = _drain_timeout_s(drain, waits_for_tasks=waits_for_tasks)
-    collect_less_often()  # tunes the garbage collector, now that everything is imported
+    collect_less_often()
     warn_of_weak_tls(settings.dsn)
     warn_of_missing_app(settings.handler, settings.dsn, settings.mistakes)
     check_patches()
@@ -168,9 +157,7 @@ def work(
 def _load_app(name: str | None, app_option: str | None) -> None:
     """Import the app in MODULE:APP or --app, or else the default one, and add its settings to the environment.
 
-    The default is the app in RECEIVER_HANDLER (HANDLER_VARIABLE), or else that of the Django project. `use_app` puts
-    the chosen name into that variable, from which `load_consume_settings` later takes the App. `read_settings` calls a
-    function with the environment, and exits if it finds a wrong setting.
+    Its name goes into RECEIVER_HANDLER, from which `load_consume_settings` later takes the App.
     """
     is_unnamed = not (name or app_option or os.environ.get(HANDLER_VARIABLE))
     os.environ.update(
@@ -212,15 +199,7 @@ async def _run_worker_and_receiver(
 ) -> bool:
     """Run the worker and the receiver, and return whether both have drained completely.
 
-    The start has these steps, and a signal can end it at any of them:
-
-    1. `subscribe` finds or creates the subscription through which Orbit delivers the results.
-    2. `consume`, which is the receiver with its relay, checks Orbit and the database, and then enters `while_ready`.
-    3. There, `prepare` lets the companions check their needs, and declares the App's schedules to Orbit.
-    4. The companions and the worker start. They stop when `consume` leaves `while_ready`.
-
-    `monitor` is the running receiver's object for health checks and metrics. It also gives access to the relay, and to
-    `lanes`, the pool of database connections.
+    A signal can end the start at any of its steps.
     """
     has_started = False
 
@@ -242,18 +221,16 @@ async def _run_worker_and_receiver(
         takes a task.
         """
         nonlocal has_started
-        # `unless` returns false if a signal arrives before the coroutine has finished.
         if not await shutdown.unless(prepare(monitor)):
             yield  # without a worker, so that `consume` only has to stop
             return
         has_started = True
-        # The app's gate decides whether a task may start, and keeps revoked ones from running.
         gate_of(app).revoked = revoked = RevocationReader(monitor.lanes, settings.credentials.queue_id)
         await revoked.start()
         monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or revoked.problem)
         monitor.relay.use_worker(worker_of(app))  # so that it can start new tasks as they are submitted
-        # The gate also tells Orbit which results need not be delivered at once. While a row of the outbox is *blocked*,
-        # which means that it waits for the results of other tasks, a delay could hold that row up.
+        # The gate tells Orbit which results need not be delivered at once. While a row of the outbox is blocked, a
+        # delay could hold that row up.
         gate_of(app).has_blocked = lambda: monitor.relay.has_blocked
         # If the worker is stalled, both the liveness check and systemd's watchdog ask for a restart of the process.
         monitor.restart_reason = stall_reason = lambda: app.health.stalled
@@ -275,7 +252,6 @@ async def _run_worker_and_receiver(
             raise
         if has_started:
             print_stderr(app.closing_line)
-        # `hard` is set by the second signal, which cuts the drain short.
         return not shutdown.hard.is_set() and (app.drained or not has_started)
 
 

@@ -1,9 +1,4 @@
-"""Test a handler on a real MySQL, without Orbit: `await apply(on_result, make_event({"total": 5}), dsn=dsn)`.
-
-A *handler* here is the application's function `(tx, event)`, which a receiver calls in the transaction that stores a
-task's result. `make_event` builds such a result, `apply` stores it and calls the handler, and `submitted` lists the
-tasks in the outbox table, such as those that the handler has submitted.
-"""
+"""Test a handler on a real MySQL, without Orbit: `await apply(on_result, make_event({"total": 5}), dsn=dsn)`."""
 
 from __future__ import annotations
 
@@ -43,7 +38,6 @@ if TYPE_CHECKING:
 QUEUE_ID: Final = "1" * 32
 
 _EVENT_TYPE_BY_STATE: Final = {RULES[name].state: name for name in sorted(RESULT_EVENT_TYPES)}
-"""`RULES` says for each type of event which state its task has, and which members the event must have."""
 
 
 class Submitted(NamedTuple):
@@ -115,19 +109,17 @@ async def apply(
     `init` and `Store.apply`.
     """
     handler = check_handler(handler)
-    separate_loops()  # under gevent, this keeps other greenlets from seeing our event loop as their own
+    separate_loops()
     if dsn is None:
         dsn = await get_test_dsn_async()
-    # `mistakes` collects what the handler does wrong without failing, such as a write through another connection.
     database, mistakes = DSN.parse(dsn, source="dsn"), load_mistakes(os.environ)
     with suppress(AlreadyInstalled):
         await init(database)
-    # A Lane is a managed connection to MySQL, and `times` are its timeouts. They must allow for a handler that takes
-    # its time, as in a debugger.
+    # The timeouts must allow for a handler that takes its time, as in a debugger.
     times = LaneTimes(statement_s=timeout_s) if timeout_s > STORE_TIMEOUT_S else DEFAULT_TIMES
     try:
         async with Lane(database, times, name="receiver-testing") as lane:
-            on_result = Handler(handler, mistakes, name)  # the user's function, in the form that the Store calls
+            on_result = Handler(handler, mistakes, name)
             store = Store(lane, consumer_name=name, queue_id=event.queue_id, on_result=on_result)
             return (await store.apply(event, budget_s=timeout_s)).outcome
     except HandlerFailed as failed:
@@ -173,6 +165,6 @@ def submitted_sync(*, dsn: str | None = None) -> list[Submitted]:
 def _submitted_from_row(key: str, request: str, queue_id: str) -> Submitted:
     task = decode_request(request, queue_id)
     payload = bytes(task.payload)
-    if task.payload_version == CELERY:  # the payload is a Celery message
+    if task.payload_version == CELERY:
         return Submitted(key, task.handler, decrypt_message(msgspec.json.decode(payload)), task)
     return Submitted(key, task.handler, msgspec.json.decode(decrypt_payload(task.handler_version, payload)), task)

@@ -1,14 +1,10 @@
 """Test helpers that run an application's tasks without Orbit: `run_tasks_sync(app)`.
 
 They take the tasks that the application has committed into the outbox, run each as a worker would, and store its result
-as a receiver would. The outbox is the table from which a loop of the receiver, the relay, would submit them to Orbit.
+as a receiver would.
 
-The function of an `exactly_once` task, its *body*, is not called by the worker, but while the task's result is stored.
-So its retries happen in `_store_with_retries`, and those of any other task in `_run_with_retries`.
-
-`apply` is the test helper that stores one result, an *event*, and calls the App for it in that transaction. A `Lane`
-is a database connection that runs one transaction at a time. `name` is the receiver's name, under which results are
-stored. There is no Orbit here, so the made-up QUEUE_ID stands for its queue.
+The body of an `exactly_once` task is called while the task's result is stored. So its retries happen in
+`_store_with_retries`, and those of any other task in `_run_with_retries`.
 """
 
 from __future__ import annotations
@@ -90,8 +86,8 @@ async def run_tasks(
     and ends as it would in Orbit, so that `on_failure` is called. The default of `dsn` is Django's test database or
     Celery's `receiver_database_url`, and never the environment's. Safe to cancel, but a task's thread goes on.
     """
-    separate_loops()  # under gevent, other greenlets must not see this event loop, or Django would refuse their queries
-    app = as_handler(app)  # for a Celery app, this returns our App that runs its tasks
+    separate_loops()
+    app = as_handler(app)
     app.discover()
     dsn = dsn or _dsn_in_celery(app) or await get_test_dsn_async()
     events: list[Event] = []
@@ -130,7 +126,6 @@ def _dsn_in_celery(app: App) -> str | None:
 
 async def _is_revoked(app: App, revoked: RevocationReader, task: SubmitTask, key: str) -> bool:
     payload = strict.parse(bytes(task.payload), max_bytes=_LIMITS.payload_bytes)
-    # Ask as a worker does before it starts a task. The App's "gate" knows under which ids the task can be cancelled.
     lookup = gate_of(app).lookup_for(key, task.payload_version, payload)
     return lookup is not None and await revoked.find(lookup) is not None
 
@@ -138,8 +133,8 @@ async def _is_revoked(app: App, revoked: RevocationReader, task: SubmitTask, key
 async def _store_with_retries(lane: Lane, event: Event, store: Callable[[], Awaitable[object]]) -> None:
     """Call `store` until the body of the event's task stops asking for a retry.
 
-    A body asks for a retry by raising Retrying. If it raises GivingUp, its result is not stored. Instead, an internal
-    task (the *notice*) is written to the outbox, which runs Celery's failure hooks with the error in `answer.end`.
+    If the body raises GivingUp, its result is not stored. Instead, a notice is written to the outbox, which runs
+    Celery's failure hooks.
     """
     for attempt in range(1, _MAX_DELIVERIES + 1):
         # This tells the body which attempt it is, as Orbit's count of deliveries does in production.
@@ -176,7 +171,6 @@ async def _read_waiting_tasks(lane: Lane, name: str, *, delayed: bool) -> list[_
     Tasks with `after=` are released first, if the tasks that they wait for have finished. Tasks with a delay are only
     included with `delayed`. A test waits for no delay, so a delay does not change the order.
     """
-    # `JoinChecker.check` does that for one row. It looks at the results that are stored under the given receiver names.
     for key, queue_id in await RowReader(lane, {}, STORE_TIMEOUT_S).fetch(sql(WITH_AFTER)):
         await JoinChecker(lane, queue_id or QUEUE_ID, lambda: [name]).check(key, queue_id)
     rows = await RowReader(lane, {}, STORE_TIMEOUT_S).fetch(sql(WAITING))
@@ -188,7 +182,6 @@ async def _read_waiting_tasks(lane: Lane, name: str, *, delayed: bool) -> list[_
 
 
 def _find_handler(app: App, task: SubmitTask) -> RegisteredHandler:
-    """Return the task's function as it is registered with the worker, which Orbit calls a handler."""
     version, payload_version = task.handler_version, task.payload_version
     wanted = Capability(handler=task.handler, handler_version=version, payload_version=payload_version)
     if wanted not in app.handlers:
@@ -201,8 +194,7 @@ async def _run_with_retries(
 ) -> dict[str, object]:
     """Run a task with its retries, and return the arguments of `make_event` that describe its outcome.
 
-    This imitates Orbit's rules for retries, and a test of this package checks that the two agree. `uncertain` becomes
-    true once any attempt has ended with an unknown effect.
+    This imitates Orbit's rules for retries, and a test checks that the two agree.
     """
     uncertain, max_attempts = False, task.retry.max_attempts
     for number in range(1, max_attempts + 1):
@@ -228,8 +220,7 @@ async def _run_with_retries(
                 # DeclaredFailure wraps an exception that the task's `retry_on` names. The test gets the original.
                 raise errors[0].error if isinstance(errors[0], DeclaredFailure) else errors[0]
             raise TaskFailed(f"{task.handler} ended with {report.error_code}: {report.result}")
-        # An outcome is unknown if the task may have done a part of its work. It is then only repeated if it is
-        # idempotent, and needs an operator's review unless a later attempt succeeds.
+        # An attempt with an unknown outcome may have done a part of its work.
         unknown = report.outcome is Outcome.UNKNOWN
         uncertain = uncertain or unknown
         if not (task.recovery_safety is RecoverySafety.IDEMPOTENT if unknown else report.retryable):
@@ -248,7 +239,7 @@ async def _run_attempt(
     payload = strict.parse(bytes(task.payload), max_bytes=_LIMITS.payload_bytes)
     attempt = RunningAttempt(handler, payload, context, task.queue_id)
     try:
-        # Creating the Call starts the function. It calls `ended` when `call.outcome` is known.
+        # Creating the Call starts the function.
         call = Call(
             handler,
             payload,
@@ -262,7 +253,6 @@ async def _run_attempt(
         await ended.wait()
     finally:
         threads.close()
-    # `judge` turns the way in which the function has ended into a worker's report. `Withdrew` means that it has raised
-    # WorkerCancelled, and `asks` that the worker would then ask Orbit to cancel the task. Here, that request counts as
-    # granted. The None says that nobody has told the attempt to stop.
+    # With `asks`, a worker would ask Orbit to cancel the task. Here, that request counts as granted. The None says that
+    # nobody has told the attempt to stop.
     return judge(call.outcome, None, asked=isinstance(call.outcome, Withdrew) and call.outcome.asks), errors

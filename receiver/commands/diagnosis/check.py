@@ -42,8 +42,7 @@ def check_ignored_settings(settings: ConsumeSettings | None) -> list[Check]:
     """Return a warning for each setting that has no effect, or else one check that says the settings are OK.
 
     `settings` is None if they could not be loaded, or if the project has no Orbit and so does not need them. The
-    environment is still searched then, but the OK is left out. `settings.handler` is the configured result handler. If
-    that is an `App`, which holds task definitions, the options of its tasks are searched too.
+    environment is still searched then, but the OK is left out.
     """
     if ignored_settings := find_ignored_settings(None if settings is None else settings.handler):
         return [Check(CheckState.WARNING, "settings", ignored.reason, ignored.todo) for ignored in ignored_settings]

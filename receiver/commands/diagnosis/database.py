@@ -1,12 +1,7 @@
 """The database checks of `receiver doctor`: the MySQL server, the account's privileges and the receiver's tables.
 
 First come the checks that a receiver runs when it starts (`Probe`), but here most failures do not end the run. Then
-come warnings about what does not prevent a start. A `Lane` is a MySQL connection that runs one transaction at a time.
-
-The application writes its tasks into the *outbox* table, and the receiver's *relay* submits them to Orbit. The
-*handler* is the user's function that runs in the transaction that stores a result; the output calls it "your function".
-
-Each result is a `Check`: its state, the name of what was checked, and optionally a detail and advice.
+come warnings about what does not prevent a start.
 """
 
 from __future__ import annotations
@@ -91,12 +86,10 @@ async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subsc
     """
     if (reason := describe_weak_tls(dsn)) is not None:
         yield Check(CheckState.WARNING, "encryption", reason, "use TLS with ssl_ca")
-    # `scope` selects this receiver's rows. Without valid settings, any name and queue will do, because nothing is
-    # stored.
+    # Without valid settings, any name and queue will do, because nothing is stored.
     scope = {"consumer_name": DEFAULT_NAME, "queue_id": "0" * 32} if settings is None else settings.scope
     commit_untested = _COMMIT_UNTESTED_WITHOUT_SETTINGS if settings is None else _COMMIT_UNTESTED_WITHOUT_EVENT
     async with Lane(dsn, name="receiver-doctor") as lane:
-        # `Probe` checks the server and the tables, stores fake events and rolls back, and then tests a COMMIT.
         for name, run_check in Probe(lane, **scope, on_result=None).checks().items():
             try:
                 # Only the COMMIT test returns False: it needs a stored event to write to, and has found none.
@@ -111,7 +104,7 @@ async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subsc
                     return
             else:
                 yield commit_untested if skipped else Check(CheckState.OK, name)
-        # The fence is the table by which a receiver notices a restore. `is_paused` returns None if it is missing.
+        # `is_paused` returns None if the fence's table is missing.
         fence_warnings = [(NO_FENCE_EFFECT, NO_FENCE_ADVICE)] if await is_paused(lane, scope) is None else []
         has_handler = settings is not None and settings.handler is not None
         find_warnings = partial(
@@ -138,7 +131,7 @@ async def _check_feature_tables(lane: Lane) -> AsyncIterator[Check]:
 
 
 async def _check_outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIterator[Check]:
-    """Report how the relay, which submits the outbox's tasks to Orbit, learns of new ones, or why it cannot work.
+    """Report how the relay learns of new tasks, or why it cannot work.
 
     The state is always OK, because the application perhaps does not use the outbox. `settings` is None if they are
     wrong, or if Orbit has not confirmed the subscription.
@@ -153,8 +146,6 @@ async def _check_outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIt
         yield _OUTBOX_UNREADABLE
     else:
         if settings is not None:
-            # Instead of polling, the relay can wait for the server to report a commit. That needs suitable server
-            # settings, and a spare connection within `allowance`, the limit on the process's connections.
             reason = await commits.find_obstacle(lane, settings.allowance)
             yield Check(
                 CheckState.OK, "relay", f"polls, because {reason}" if reason else "waits for the server's commits"
@@ -184,11 +175,6 @@ async def _lacks_submit_permission(settings: ConsumeSettings) -> bool:
 
 
 async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Check:
-    """Check that the subscription is bound to this receiver's name, database and handler.
-
-    The *binding* is Orbit's record of which receiver a subscription belongs to. It keeps a misconfigured process from
-    taking that receiver's events.
-    """
     name = "binding"
     try:
         async with OrbitClient(settings.url, settings.credentials) as client:
@@ -203,7 +189,6 @@ async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Check:
 
 
 async def _check_handler_safety(lane: Lane) -> AsyncIterator[Check]:
-    """Report what endangers the handler's writes: tables that cannot roll back, and a mismatch of time zones."""
     if tables := await lane.read(tables_without_rollback, budget_s=CALL_TIMEOUT_S):
         yield Check(CheckState.WARNING, "your function", f"MySQL cannot roll back changes of {tables}", USE_INNODB)
     try:
@@ -228,7 +213,6 @@ async def _advice_for_error(error: DatabaseError, lane: Lane) -> str | None:
 async def _find_warnings(transaction: Transaction, *, has_handler: bool, embedded: bool) -> list[tuple[str, str]]:
     """Return the database's problems that do not prevent a start, each with advice."""
     _, tables = await check_database(transaction)
-    # `harmless` describes the differences from our table definitions that break nothing.
     warnings = [(change, "nothing, if it was added on purpose; it has no effect") for change in tables.harmless]
     if missing := await check_quarantine(transaction):
         warnings.append((f"{NO_QUARANTINE.title}: {missing}", NO_QUARANTINE.todo))
@@ -237,8 +221,8 @@ async def _find_warnings(transaction: Transaction, *, has_handler: bool, embedde
     if embedded:
         return warnings
     ((database, roles),) = await transaction.fetch(_SELECT_DATABASE_AND_ROLES)
-    # Also list the privileges of the account's active roles. A role's name can have a percent sign, as in its host
-    # part, which is doubled so that it is not taken for a placeholder.
+    # A role's name can have a percent sign, as in its host part, which is doubled so that it is not taken for a
+    # placeholder.
     using_roles = "" if roles == "NONE" else f" FOR CURRENT_USER() USING {roles}".replace("%", "%%")
     grants = await transaction.fetch(Statement(f"SHOW GRANTS{using_roles}"))
     excess = advice.excess_privileges([row[0] for row in grants], database)

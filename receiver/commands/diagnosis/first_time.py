@@ -1,7 +1,6 @@
 """The checks of `receiver doctor` for a project that uses `first_time` without an Orbit.
 
-`first_time` deduplicates messages by recording their ids in the table `receiver_messages`, inside the application's own
-transaction. So such a project only needs a suitable MySQL server and that table.
+Such a project only needs a suitable MySQL server and the table `receiver_messages`.
 """
 
 from __future__ import annotations
@@ -50,12 +49,10 @@ _RETENTION_WITHOUT_WORKER: Final = Check(
 async def diagnose_first_time(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     """Yield the result of each check."""
     yield _NO_ORBIT
-    for check in check_ignored_settings(settings=None):  # without an Orbit, there are only environment variables
+    for check in check_ignored_settings(settings=None):
         yield check
-    # This variable says how long message ids are kept. Only `receiver work` deletes them, and it needs an Orbit.
     if unless_blank(variables, MESSAGES_VARIABLE):
         yield _RETENTION_WITHOUT_WORKER
-    # A Lane is a managed connection to MySQL.
     async with Lane(load_dsn(variables), name="receiver-doctor") as lane:
         # Unsuitable server settings are only warnings here, because `first_time` itself does not refuse to run on them.
         problems = await lane.read(partial(check_settings, requirements=Requirements()), budget_s=CALL_TIMEOUT_S)
@@ -72,7 +69,6 @@ async def diagnose_first_time(variables: Mapping[str, str]) -> AsyncIterator[Che
 
 
 async def _check_messages_table(lane: Lane) -> Check:
-    """Check that `receiver_messages` exists, that the account may use it, and that nobody has altered it."""
     name, table = "first_time", receiver_messages.name
     try:
         # This INSERT has no rows, so it only tests that the table exists and that the account has the privileges.
