@@ -28,7 +28,6 @@ _PYFORMAT_PARAMETER: Final = re.compile(r"%\((\w+)\)s")
 
 
 def sql(text: str) -> Statement:
-    """Return a statement whose parameters are written as `$name`. `$scope` selects the rows of one receiver."""
     return with_names(text.replace("$scope", "consumer_name = $consumer_name AND queue_id = $queue_id"))
 
 
@@ -41,8 +40,7 @@ def pyformat_sql(text: str) -> Statement:
 class RowReader:
     """Runs SELECTs, and adds to each the parameters of `scope` that it uses. Safe to cancel.
 
-    A failed SELECT raises NotCommitted, a lane's error for any call that has changed nothing. If the error is
-    temporary, the SELECT is tried up to `tries` times in all.
+    A failed SELECT raises NotCommitted.
     """
 
     lane: Lane | LanePool
@@ -51,7 +49,7 @@ class RowReader:
     tries: int = 1
 
     async def fetch(self, statement: Statement, **parameters: Parameter) -> list[tuple[Any, ...]]:
-        """Run one SELECT. If a parameter is an empty list, return no rows, because `IN ()` is not valid SQL."""
+        """If a parameter is an empty list, return no rows, because `IN ()` is not valid SQL."""
         if [] in parameters.values():
             return []
         values = {name: value for name, value in self.scope.items() if name in statement.names} | parameters
@@ -59,7 +57,6 @@ class RowReader:
         return await retry_transient(read, self.tries)
 
     async def fetch_if_migrated(self, statement: Statement, **parameters: Parameter) -> list[tuple[Any, ...]]:
-        """Like `fetch`, but return no rows if a table is missing, or if the account may not read it."""
         return await if_migrated(self.fetch(statement, **parameters)) or []
 
     async def now(self) -> datetime:
@@ -69,10 +66,7 @@ class RowReader:
     async def pages(
         self, statement: Statement, most: int, **parameters: Parameter
     ) -> AsyncIterator[list[tuple[Any, ...]]]:
-        """Yield the pages of a SELECT that is ordered by its first column, which must be a text.
-
-        The statement gets the last value of that column so far as `$after`, and the size of a page as `$most`.
-        """
+        """Yield the pages of a SELECT that is ordered by its first column, which must be a text."""
         after = ""
         while rows := await self.fetch(statement, after=after, most=most, **parameters):
             yield rows
@@ -104,10 +98,6 @@ async def execute_each(tx: Transaction, statement: Statement, rows: Sequence[Seq
 async def retry_transient(
     call: Callable[[], Awaitable[T]], tries: int, *, pause_s: float = 1.0, idempotent: bool = False
 ) -> T:
-    """Make a call up to `tries` times, while it fails with a temporary error of the database.
-
-    After an unconfirmed COMMIT, the call is only repeated if it is `idempotent`.
-    """
 
     def delay_after(error: Exception, tries_so_far: int) -> float | None:
         is_transient = isinstance(error, NotCommitted) and error.kind.is_transient
@@ -118,10 +108,7 @@ async def retry_transient(
 
 
 async def if_migrated(reading: Awaitable[T], *, or_denied: bool = True) -> T | None:
-    """Await `reading`, but return None if its table is missing, as it is before `receiver migrate`.
-
-    With `or_denied`, also return None if the account may not use the table.
-    """
+    """Return None if the table is missing, as it is before `receiver migrate`."""
     try:
         return await reading
     except (NotCommitted, StatementFailed) as error:

@@ -25,8 +25,6 @@ _DIGEST_FIELDS: Final = frozenset({"result_sha256", "kept_sha256"})
 
 
 class BodyState(Enum):
-    """Whether the stored text of an event is as it arrived, was pruned, or was changed in another way."""
-
     WHOLE = "whole"
     PRUNED = "pruned"
     CHANGED = "changed"
@@ -51,7 +49,6 @@ def without_result(text: str) -> str | None:
 
 
 def classify_body(text: str, sha256: str) -> BodyState:
-    """Compare a stored text with `sha256`, the digest that the event had when it arrived."""
     if _digest(text.encode()) == sha256:
         return BodyState.WHOLE
     try:

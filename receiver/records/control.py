@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from orbit.mysql.statement import Parameter
 
 LIFETIME_S: Final = 60
-"""How long a message can be read. Only the database's clock decides that."""
 PAGE_SIZE: Final = 16
 MAX_MESSAGE_BYTES: Final = 2**24 - 1
 """The capacity of the column `message`."""
@@ -48,7 +47,6 @@ READ: Final = sql(
     " AND created_at > UTC_TIMESTAMP(6) - INTERVAL $age_us MICROSECOND AND message_id NOT IN ($seen)"
     f" ORDER BY expires_at LIMIT {PAGE_SIZE}"
 )
-"""A message with an empty `queue_id` names no queue of Orbit, so the readers of any queue get it."""
 
 LOCK_TO_DELETE: Final = sql(
     "SELECT slot, LENGTH(message) FROM receiver_control FORCE INDEX (by_expiry)"
@@ -58,7 +56,6 @@ DELETE: Final = sql("DELETE FROM receiver_control WHERE slot = $slot")
 
 
 def new_row_parameters(queue_id: str, mailbox: str, text: str) -> dict[str, Parameter]:
-    """Return the parameters of ADD. OVERWRITE also needs the `slot`."""
     return {"queue_id": queue_id, "mailbox": mailbox, "message_id": uuid4().hex, "message": text}
 
 

@@ -23,7 +23,6 @@ _PARTITIONS: Final = " PARTITION BY KEY (consumer_name, queue_id) PARTITIONS 16"
 
 
 def ddl_for(sql: str, version: str) -> str:
-    """Return one of our DDL statements for the server that has this version. MySQL gets it unchanged."""
     if is_oceanbase(version) and _CREATES_GROWING_TABLE.match(sql):
         sql = sql.removesuffix(";") + _PARTITIONS
     return for_server(sql, version)  # replaces MySQL's collation with OceanBase's, if that is the server

@@ -49,16 +49,11 @@ SEEN_BETWEEN: Final = sql(
     f"{_SELECT_IDS_AND_NEWEST} (SELECT event_id, accepted_at FROM {_BY_ID} WHERE $scope AND event_id BETWEEN $first"
     " AND $last ORDER BY event_id LIMIT $most) AS found"
 )
-"""SEEN_AMONG and SEEN_BETWEEN serve the check for events that were acknowledged but are missing, as after a restore.
-
-Each returns one row: the stored ids, separated by commas, and the time and id of the newest of these events. One value
-costs the driver far less than a row for each id.
-"""
+"""SEEN_AMONG and SEEN_BETWEEN return the ids as one value, which costs the driver far less than a row for each."""
 
 PAGE: Final = sql(f"SELECT {_COLUMNS} FROM {_BY_ID} WHERE {_NEXT_PAGE} LOCK IN SHARE MODE")
-"""Read a page of events. The lock waits for uncommitted rows, so no row that was inserted earlier is missed."""
+"""The lock waits for uncommitted rows, so no row that was inserted earlier is missed."""
 SMALL_PAGE: Final = sql(f"SELECT {_COLUMNS_UNLESS_LARGE} FROM {_BY_ID} WHERE {_NEXT_PAGE}")
-"""An event of more than `$large` bytes comes as NULL."""
 TASK_PAGE: Final = sql(
     f"SELECT {_COLUMNS_UNLESS_LARGE} FROM receiver_inbox FORCE INDEX (by_task) WHERE {TASK_OF_EVENT} = $task_id"
     f" AND {_NEXT_PAGE}"
@@ -67,8 +62,7 @@ PRUNABLE_PAGE: Final = sql(
     """SELECT event_id, IF(accepted_at < $before AND ($all OR INSTR(event, '"result":') > 0), LENGTH(event), NULL)"""
     f" FROM {_BY_ID} WHERE {_NEXT_PAGE}"
 )
-"""Read a page of ids for a prune, each with the size of its event, or with NULL if there is nothing to prune. An event
-can be pruned if it was stored before `before` and, unless `all` is set, still has its result."""
+"""The size is NULL if there is nothing to prune."""
 
 LOCK_SHARED: Final = sql(f"SELECT event_id FROM {_BY_ID} {_WHERE_EVENT_IDS} LOCK IN SHARE MODE")
 """Keep events from being pruned while their task's view is rebuilt from them."""
@@ -83,9 +77,6 @@ INDEXES: Final = sql(
     "SELECT INDEX_NAME, GROUP_CONCAT(COLUMN_NAME ORDER BY SEQ_IN_INDEX) FROM information_schema.STATISTICS"
     " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'receiver_inbox' AND IS_VISIBLE = 'YES' GROUP BY INDEX_NAME"
 )
-"""A table of an older release may lack some indexes. Our messages then show the operator the statements below, which
-create them.
-"""
 CREATE_TIME_INDEX: Final = "CREATE INDEX by_time ON receiver_inbox (consumer_name, queue_id, accepted_at)"
 CREATE_TASK_INDEX: Final = f"CREATE INDEX by_task ON receiver_inbox (({TASK_OF_EVENT}))"
 _SELECT_WITH_TIMEOUT: Final = "SELECT /*+ MAX_EXECUTION_TIME(2000) */"
@@ -106,7 +97,6 @@ _SINCE: Final = (
     "SELECT /*+ INDEX(receiver_inbox by_time) */ event_id FROM receiver_inbox WHERE $scope AND accepted_at >= $since"
 )
 IDS_SINCE: Final = sql(_SINCE)
-"""For `receiver reprocess`: find the events that were stored while it was running."""
 IDS_SINCE_LOCKING: Final = sql(f"{_SINCE} LOCK IN SHARE MODE")
 """Unlike IDS_SINCE, this also waits for rows that are not committed yet."""
 
@@ -119,8 +109,8 @@ IDS_BY_KEY: Final = sql(
     "SELECT /*+ MAX_EXECUTION_TIME(2000) INDEX(receiver_inbox by_key) */ event_id FROM receiver_inbox WHERE $scope"
     f" AND {_KEY_HASH.format('event')} = {_KEY_HASH.format('$member')} ORDER BY accepted_at DESC LIMIT 200"
 )
-"""Find the newest events with a given key. `$member` is the key as an event's JSON has it: `"key":"order-1","`. Only
-checksums are compared, so events with other keys can be among them.
+"""`$member` is the key as an event's JSON has it: `"key":"order-1","`. Only checksums are compared, so events with
+other keys can be among them.
 """
 
 OLD_EVENTS: Final = sql(
@@ -145,8 +135,6 @@ quarantine resubmit`, which sends the work again under a new key, a label has th
 
 
 class OldEvent(NamedTuple):
-    """A row of OLD_EVENTS."""
-
     accepted_at: datetime
     event_id: str
     task_id: bytes

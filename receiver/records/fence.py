@@ -44,9 +44,9 @@ _CLUSTER: Final = "OceanBase"
 def _select_with_server(rest: str) -> Statement:
     """Return a SELECT of the server's id and an increasing number, followed by the SQL `rest`.
 
-    With MySQL, the number is UUID_SHORT(); see `server_run_id`. OceanBase gets other SQL. Any of its servers may
-    answer, each with its own UUID_SHORT(). But no restart or new leader undoes a commit there. So the cluster counts as
-    one run of one server, and its commit number, CURRENT_SCN(), orders the readings.
+    With MySQL, the number is UUID_SHORT(); see `server_run_id`. With OceanBase, any server may answer, each with its
+    own UUID_SHORT(). But no restart or new leader undoes a commit there. So the cluster counts as one run of one
+    server, and its commit number, CURRENT_SCN(), orders the readings.
     """
     for_oceanbase = sql(f"SELECT '{_CLUSTER}', CURRENT_SCN(){rest}")
     return replace(sql(f"SELECT {SERVER_ID}, UUID_SHORT(){rest}"), oceanbase_text=for_oceanbase.text)
@@ -56,21 +56,17 @@ READ: Final = _select_with_server(", MAX(raised_at), MAX(paused) FROM 0_receiver
 """With MAX, the query returns the server's columns even if the fence has no row."""
 READ_SERVER: Final = _select_with_server("")
 CHECK_TABLES: Final = sql("SELECT 1 FROM 0_receiver_fence, receiver_inbox, receiver_task_views LIMIT 0")
-"""Fails if one of the tables is missing, as during a restore."""
 RAISE: Final = sql(
     f"UPDATE 0_receiver_fence SET raised_at = GREATEST({_NEXT_TIME}, {_SEEN})"
     " WHERE $scope AND raised_at >= $least AND NOT paused"
 )
-"""Move the fence forward, unless it is paused or lower than `$least`, the lowest time that the caller expects. A lower
-time means that a dump has replaced the row, and raising it would hide that restore.
-"""
+"""A time below `$least` means that a dump has replaced the row, and raising it would hide that restore."""
 PAUSE: Final = sql(
     f"UPDATE 0_receiver_fence SET paused = 1, raised_at = GREATEST(raised_at, {_SEEN})"
     " WHERE $scope AND raised_at = $found"
 )
-"""Mark the row as paused, unless its time has changed since the caller read it as `$found`. This also undoes what the
-dump did to the time, by setting it back up to `$seen`. The next RESUME then raises it above the time in any dump, even
-if the server's clock has gone back.
+"""PAUSE also undoes what the dump did to the time, by setting it back up to `$seen`. The next RESUME then raises it
+above the time in any dump, even if the server's clock has gone back.
 """
 RESUME: Final = sql(
     "INSERT INTO 0_receiver_fence (consumer_name, queue_id, raised_at, paused)"
@@ -94,16 +90,15 @@ class FenceReading(msgspec.Struct, frozen=True):
 
 
 def parse_reading(rows: list[tuple[Any, ...]]) -> FenceReading | None:
-    """Parse the rows of READ. Return None if the receiver has no fence row."""
     ((server, number, raised_at, paused),) = rows
     return None if raised_at is None else FenceReading(server_run_id(server, number), number, raised_at, bool(paused))
 
 
 def server_run_id(server: str, number: int) -> str:
-    """Return an id that changes when the server restarts. `number` is a value of UUID_SHORT().
+    """Return an id that changes when the server restarts.
 
-    Its upper bits are the time at which the server started, and the others count the calls. See the MySQL manual,
-    "Miscellaneous Functions".
+    The upper bits of UUID_SHORT() are the time at which the server started, and the others count the calls. See the
+    MySQL manual, "Miscellaneous Functions".
     """
     return server if server == _CLUSTER else f"{server}/{number >> 24}"
 

@@ -36,8 +36,9 @@ WRITERS: Final = sql(
     f" written_at {_BY_TASK} AND task_id > $after AND task_id < $before_id ORDER BY task_id LIMIT {PAGE_SIZE}) AS page"
     " GROUP BY task_id, task_key ORDER BY task_id"
 )
-"""A page of the tasks that have written receipts, as `ReceiptWriter` rows. A task's id begins with its creation time,
-so the oldest come first, and `$before_id` leaves out those that are too young for retention."""
+"""A task's id begins with its creation time, so the oldest come first, and `$before_id` leaves out those that are too
+young for retention.
+"""
 _KEYS_WITH_RECEIPTS: Final = sql(
     f"SELECT DISTINCT task_key FROM (SELECT task_key {_BY_KEY} AND task_key IN ($keys) AND task_key > $after"
     f" ORDER BY task_key LIMIT {PAGE_SIZE}) AS page ORDER BY task_key"
@@ -49,13 +50,13 @@ SIZES: Final = sql(
     f"SELECT task_key, queue_id, step, task_id, COALESCE(LENGTH(value), 0) {_BY_TASK} AND task_id IN ($task_ids)"
     f" ORDER BY task_id LIMIT {PAGE_SIZE}"
 )
-"""Read the parameters of DELETE, and the size, for a page of these tasks' receipts."""
 DELETE: Final = sql(
     "DELETE FROM receiver_receipts"
     " WHERE task_key = $task_key AND queue_id = $queue_id AND step = $step AND task_id = $task_id"
 )
-"""Delete one receipt. `task_id` is not in the primary key, but is compared too. Otherwise, a slow process could delete
-the receipt of a new task that has used the same key since SIZES was read."""
+"""`task_id` is not in the primary key, but is compared too. Otherwise, a slow process could delete the receipt of a new
+task that has used the same key since SIZES was read.
+"""
 
 _IN_OUTBOX: Final = "FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE queue_id IN ($queue_id, '')"
 # LOCATE saves parsing the requests that have no lineage, and JSON_VALID keeps a damaged one from failing the query.

@@ -24,8 +24,6 @@ IN_ALL_SOURCES: Final = sql(
 
 
 class StoredMessage(NamedTuple):
-    """A message that `first_time` has let through. `received_at` is in UTC."""
-
     source: str
     key: str
     received_at: datetime
@@ -37,6 +35,5 @@ class StoredMessage(NamedTuple):
 
 
 async def read_messages(rows: RowReader, source: str | None, key: str) -> list[StoredMessage]:
-    """Return the messages with this key, of any source if `source` is None. Without the table, there are none."""
     read = rows.fetch(IN_ALL_SOURCES, key=key) if source is None else rows.fetch(IN_ONE_SOURCE, source=source, key=key)
     return [StoredMessage(*row) for row in await if_migrated(read, or_denied=False) or ()]

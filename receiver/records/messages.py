@@ -23,9 +23,7 @@ INSERT: Final = f"INSERT INTO receiver_messages ({_COLUMNS}) VALUES ({_SOURCE}, 
 READ_CONTENT: Final = (
     f"SELECT content_sha256 FROM receiver_messages WHERE source = {_SOURCE} AND message_key = {_KEY} FOR SHARE"
 )
-"""After the INSERT has found a duplicate, read the digest of the first message's content, so that `first_time` can
-refuse another message with the same key. This read locks, because at REPEATABLE READ the caller's snapshot can be older
-than the row."""
+"""This read locks, because at REPEATABLE READ the caller's snapshot can be older than the row."""
 
 READ_RESULT_CHARSET: Final = "SELECT @@session.character_set_results"
 SET_RESULT_CHARSET: Final = "SET character_set_results = %(charset)s"

@@ -5,8 +5,6 @@ the comment of its table, so a step that adds a table needs only the privilege C
 completely or not at all (manual, "Atomic Data Definition Statement Support"). So after a crash at any moment, the
 highest version in a comment is correct, and the next run continues from there.
 
-Before each step, the tables' actual structures (*shapes*) are compared with those that the current version expects.
-
 A named lock keeps two migrations of one database apart. It belongs to the lane's session, so a process that dies
 releases it. On OceanBase, that takes up to a minute.
 """
@@ -37,7 +35,6 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
 LOCK_TIMEOUT_S: Final = 10
-"""How long to wait for another migration."""
 CALL_TIMEOUT_S: Final = 60.0
 
 _TIMES: Final = LaneTimes(statement_s=CALL_TIMEOUT_S)
@@ -49,14 +46,11 @@ _VERSION_COMMENT: Final = re.compile(r"Result Inbox, version (\d{1,4})")
 
 
 class MigrationRefused(Exception):
-    """The tables are not in a state from which they can be migrated. This run has changed nothing since its last step.
-
-    The message names the difference and says what to do.
-    """
+    """The tables cannot be migrated as they are. This run has changed nothing since its last step."""
 
 
 class MigrationStep(NamedTuple):
-    """The change from the previous version to `version`. Its statement sets the comment of its table.
+    """The change from the previous version to `version`.
 
     `shapes` are the tables that it creates or changes, as they are afterwards.
     """
@@ -68,7 +62,6 @@ class MigrationStep(NamedTuple):
 
 
 def _read_steps() -> Iterator[MigrationStep]:
-    """Yield a step for each file in `migrations/`. Its name begins with its version, and it creates one table."""
     for file in resources.files("receiver.records").joinpath("migrations").iterdir():
         if match := re.fullmatch(r"(\d+)-[\w-]+\.sql", file.name):
             (text,) = statements_in(file.read_text(encoding="utf-8"))
@@ -84,7 +77,7 @@ def table_created_by(text: str) -> str:
 
 
 STEPS: Final = tuple(sorted(_read_steps(), key=lambda step: step.version))
-"""All steps, in the order of their versions. Each only adds. Never change one that was released."""
+"""Each step only adds. Never change one that was released."""
 
 
 async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[MigrationStep] = STEPS) -> Sequence[MigrationStep]:
@@ -108,7 +101,7 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[MigrationSte
                 await lane.hang_up()
                 await _add_indexes(lane)
                 return applied
-            # The step that has just run is still missing. Without this check, the loop would run it again.
+            # Without this check, a step that has not set its version would run for ever.
             if applied and missing[0] is applied[-1]:
                 raise MigrationRefused(f"the step to version {missing[0].version} has not set the version; report this")
             await execute_ddl(lane, missing[0].statement, budget_s=CALL_TIMEOUT_S)
@@ -126,13 +119,11 @@ async def _add_indexes(lane: Lane) -> None:
 
 
 async def execute_ddl(lane: Lane, statement: Statement, *, budget_s: float) -> None:
-    """Run a DDL statement, which commits by itself, after adapting its collation and partitions to this server."""
     text = ddl_for(statement.text, await lane.read(read_version, budget_s=budget_s))
     await lane.define(statement if text == statement.text else Statement(text), budget_s=budget_s)
 
 
 async def _check_and_read_version(transaction: Transaction, steps: Sequence[MigrationStep], *, lock: bool) -> int:
-    """Return the version of the tables. Raises MigrationRefused if they are not as this version has them."""
     if lock:
         # A connection that has the lock gets it again. So this also works after the lane had to connect again.
         ((locked,),) = await transaction.fetch(_LOCK, {"seconds": LOCK_TIMEOUT_S})
@@ -168,7 +159,6 @@ async def _read_version(transaction: Transaction) -> int:
     """Return the highest version in a comment. If a step's table was dropped, return the version before that step."""
     version = 1
     for step in STEPS:
-        # Only the tables that steps have added have a version in their comment, so skip the two of version 1.
         for table in sorted(step.shapes.keys() - SHAPES.keys()):
             row = await transaction.fetch_one(_READ_COMMENT, {"table": table})
             if row is None:

@@ -30,5 +30,4 @@ END_OF_PAGE: Final = sql(
     f"SELECT MAX(received_at) FROM (SELECT received_at {_BY_TIME} received_at > $after AND received_at < $before"
     " ORDER BY received_at LIMIT $most) AS page"
 )
-"""The time of the last of the next `$most` old rows, or NULL if there are none. COUNT then counts up to that time."""
 COUNT: Final = sql(f"SELECT COUNT(*) {_BY_TIME} received_at > $after AND received_at <= $until")

@@ -1,7 +1,6 @@
 """Find out whether the MySQL account can use a table, without changing any data.
 
-MySQL checks the privileges even for a statement that matches no row. So the checks at startup and in `receiver doctor`
-run these harmless statements, and see whether they fail.
+MySQL checks the privileges even for a statement that matches no row.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -20,7 +19,6 @@ if TYPE_CHECKING:
 
 
 def select_nothing(table: str) -> Statement:
-    """Return a statement that fails without the table, or without SELECT on it."""
     return Statement(f"SELECT 1 FROM {table} LIMIT 0")
 
 
@@ -29,13 +27,11 @@ def select_any(table: str) -> Statement:
 
 
 def insert_nothing(table: Table) -> Statement:
-    """Return a statement that fails without the table, or without SELECT and INSERT on all of its columns."""
     columns = ", ".join(f"`{column.name}`" for column in table.c)
     return Statement(f"INSERT INTO {table.name} ({columns}) SELECT {columns} FROM {table.name} WHERE FALSE")
 
 
 def delete_nothing(table: str) -> Statement:
-    """Return a statement that fails without the table, or without DELETE on it."""
     return Statement(f"DELETE FROM {table} WHERE FALSE")
 
 

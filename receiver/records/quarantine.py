@@ -41,14 +41,13 @@ HAS_RESULT_OF_TASK: Final = sql(
     "SELECT 1 FROM receiver_quarantine WHERE queue_id = $queue_id AND task_id = $task_id"
     " AND (discarded_at IS NULL OR discarded_at >= $since) LIMIT 1"
 )
-"""Find whether a task has a refused result that an operator can still retry: one that is not discarded, or was
-discarded after `$since`. Pruning then keeps the task's receipts. No index has `task_id`, so this is for rare cases.
+"""Find whether a task has a refused result that an operator can still retry. No index has `task_id`, so this is for
+rare cases.
 """
 DISCARDED_SIZES: Final = sql(
     "SELECT delivery_id, LENGTH(event) FROM receiver_quarantine FORCE INDEX (PRIMARY)"
     " WHERE $scope AND delivery_id IN ($ids)"
 )
-"""Pruning limits by these sizes how much one transaction deletes."""
 REMOVE_DISCARDED: Final = sql(
     "DELETE /*+ INDEX(receiver_quarantine PRIMARY) */ FROM receiver_quarantine"
     " WHERE $scope AND delivery_id IN ($ids) AND discarded_at IS NOT NULL"
@@ -60,16 +59,12 @@ SIZES_BY_EVENT: Final = sql(
 
 
 class QuarantineState(StrEnum):
-    """What has become of a refused event. The module's docstring has the transitions."""
-
     OPEN = "open"
     STORED = "stored"
     DISCARDED = "discarded"
 
 
 class QuarantinedIds(NamedTuple):
-    """The ids of a refused event that waits for an operator."""
-
     delivery_id: str
     reason: str
     event_id: str | None
@@ -86,18 +81,14 @@ _IS_STORED: Final = (
 _FROM_OPEN: Final = f"{_FROM_SCOPE} AND discarded_at IS NULL AND NOT {_IS_STORED}"
 _STATE: Final = f"IF({_IS_STORED}, 'stored', IF(q.discarded_at IS NULL, 'open', 'discarded'))"
 _REQUESTED_AT: Final = "TIMESTAMP '9999-12-31 00:00:00'"
-"""The `discarded_at` that marks a discarded row as having a retry request."""
 _OPEN_REQUEST: Final = "discarded_at IS NULL AND times_seen = 0"
 _DISCARDED_REQUEST: Final = f"discarded_at = {_REQUESTED_AT}"
 _IS_REQUESTED: Final = f"({_OPEN_REQUEST} OR {_DISCARDED_REQUEST})"
 _IS_NOT_LEASED: Final = "last_seen_at <= UTC_TIMESTAMP(6)"
-"""No worker is carrying out the row's request. One that does has moved `last_seen_at` into the future."""
 _RESTORE_DISCARDED_AT: Final = (
     f"discarded_at = IF(receiver_quarantine.{_DISCARDED_REQUEST}, UTC_TIMESTAMP(6), receiver_quarantine.discarded_at)"
 )
-"""Ends the request of a discarded row, by giving it a real time again."""
 _CLEAR_REQUEST: Final = "times_seen = GREATEST(times_seen, 1), last_seen_at = LEAST(last_seen_at, UTC_TIMESTAMP(6))"
-"""Ends the request of an open row, and the lease of the worker that has taken a request."""
 # The `times_seen` that readers get is 0 exactly if the row has a request. The column itself does not tell, because an
 # older release leaves it at 0 when it discards a row.
 _TIMES_SEEN: Final = f"IF({_IS_REQUESTED}, 0, GREATEST(q.times_seen, 1))"
@@ -129,7 +120,6 @@ COUNT: Final = sql(f"SELECT COUNT(*) {_FROM_SCOPE} AND discarded_at IS NULL")
 FIND_REUSABLE: Final = sql(
     f"SELECT delivery_id {_FROM_SCOPE} AND discarded_at IS NULL AND {_IS_STORED} ORDER BY last_seen_at LIMIT 1"
 )
-"""Find the oldest row whose event is stored by now. In a full table, REUSE gives it to a new delivery."""
 REUSE: Final = sql(
     "UPDATE receiver_quarantine SET delivery_id = $new_id, times_seen = 0,"
     f" first_seen_at = UTC_TIMESTAMP(6) {_WHERE_DELIVERY}"
@@ -154,17 +144,13 @@ SEARCH: Final = sql(
     f"SELECT {_COLUMNS} {_FROM_RECENT} AND NOT {_IS_STORED}"
     f" AND ($id IN (delivery_id, event_id, task_id) OR LOCATE($member, {_EVENT_HEAD})) {_OPEN_AND_NEWEST_FIRST}"
 )
-"""Find the unstored events that have `$id` as one of their ids, or the task's key that `$member` names.
-
-`$member` is a piece of JSON, such as `"key":"order-17"`.
-"""
+"""`$member` is a piece of JSON, such as `"key":"order-17"`."""
 READ: Final = sql(f"SELECT {_COLUMNS}, event FROM receiver_quarantine AS q {_WHERE_DELIVERY}")
 DISCARD: Final = sql(
     f"UPDATE receiver_quarantine SET {_CLEAR_REQUEST},"
     f" discarded_at = IF(discarded_at < {_REQUESTED_AT}, discarded_at, UTC_TIMESTAMP(6))"
     " WHERE $scope AND delivery_id IN ($ids)"
 )
-"""Discard these deliveries, and end their requests. A discarded row without a request keeps its time."""
 REQUEST_RETRY: Final = sql(
     "UPDATE receiver_quarantine SET times_seen = IF(discarded_at IS NULL, 0, times_seen),"
     f" discarded_at = IF(discarded_at IS NULL, NULL, {_REQUESTED_AT}) WHERE $scope AND delivery_id IN ($ids)"
@@ -177,13 +163,11 @@ TAKE_REQUEST: Final = sql(
     "UPDATE receiver_quarantine SET last_seen_at = UTC_TIMESTAMP(6) + INTERVAL $lease_s SECOND"
     f" {_WHERE_DELIVERY} AND {_IS_REQUESTED} AND {_IS_NOT_LEASED}"
 )
-"""Lease a request for `$lease_s` seconds. This changes no row if another worker was faster."""
+"""This changes no row if another worker was faster."""
 END_REQUEST: Final = sql(f"UPDATE receiver_quarantine SET {_CLEAR_REQUEST}, {_RESTORE_DISCARDED_AT} {_WHERE_DELIVERY}")
 OPEN_WITH_MARKER: Final = sql(f"SELECT delivery_id {_FROM_OPEN} AND delivery_id IN ($ids) AND LOCATE($mark, event)")
-"""Find those of these deliveries that are open, and whose event contains the text `$mark`.
-
-The result of each `exactly_once` task has that text, but so can others. The function of such a task runs while its
-event is stored, so a discard means that it has not run, and may have to be reported to Celery as a failure.
+"""The result of each `exactly_once` task contains `$mark`, but so can others. The function of such a task runs while
+its event is stored, so a discard means that it has not run, and may have to be reported to Celery as a failure.
 """
 UNSTORED: Final = sql(
     f"SELECT /*+ INDEX(q PRIMARY) */ {_COLUMNS} {_FROM_SCOPE} AND delivery_id IN ($ids) AND NOT {_IS_STORED}"
@@ -198,7 +182,7 @@ SCOPES: Final = sql("SELECT consumer_name, queue_id FROM receiver_quarantine GRO
 OPEN_IDS: Final = sql(
     f"SELECT delivery_id, reason, event_id, task_id, recorded_event_id {_FROM_OPEN} ORDER BY delivery_id"
 )
-"""Find the ids of all events that wait for an operator. There are about `MAX_EVENTS` at most."""
+"""There are about `MAX_EVENTS` open rows at most."""
 DISCARDED: Final = sql(f"SELECT event_id {_FROM_SCOPE} AND discarded_at IS NOT NULL")
 DISCARDED_AMONG: Final = sql(
     f"SELECT /*+ INDEX(q by_event) */ event_id {_FROM_SCOPE} AND event_id IN ($ids) AND discarded_at IS NOT NULL"
@@ -219,10 +203,6 @@ LAST_DISCARDED: Final = sql(
     " AND ($at IS NULL OR discarded_at < $at OR discarded_at = $at AND delivery_id < $after)"
     f" AND NOT {_IS_STORED} ORDER BY discarded_at DESC, delivery_id DESC LIMIT $most"
 )
-"""Page through the discarded events that are not stored, newest first.
-
-`$only_requested` selects those with a request, by their `discarded_at` in the far future.
-"""
 _SMALL_BYTES: Final = 8192
 OUTLINES: Final = sql(
     f"SELECT delivery_id, IF(OCTET_LENGTH(event) <= {_SMALL_BYTES}, CAST(event AS BINARY),"

@@ -1,8 +1,7 @@
 """Read-only queries for the commands and the status page: single events, the newest events, and table sizes.
 
 Tables that older releases have created have no index by time. There, the newest and oldest events can only be found by
-a full scan. So the server aborts these queries after two seconds, and `TooLarge` says what to do. The web page repeats
-its queries, so it only runs them if the index exists or there are few rows: see `TableStats.searchable`.
+a full scan. The web page repeats its queries, so it only runs them if `TableStats.searchable` is true.
 """
 
 from __future__ import annotations
@@ -27,10 +26,9 @@ if TYPE_CHECKING:
 
 CALL_TIMEOUT_S: Final = 5.0
 MAX_UNINDEXED_ROWS: Final = 10_000
-"""A table with at most this many rows can be searched at any time without an index."""
 
 _TIME_INDEX_COLUMNS: Final = "consumer_name,queue_id,accepted_at,"
-"""The columns with which an index by time begins. The last comma makes a prefix test match whole names only."""
+"""The last comma makes a prefix test match whole names only."""
 # MySQL caches the sizes of tables, so without this, they can be a day old.
 _USE_FRESH_STATISTICS: Final = Statement("SET SESSION information_schema_stats_expiry = 0")
 _SELECT_SIZES: Final = (
@@ -48,20 +46,15 @@ _TASK_TABLES: Final = (
 )
 _FLOW_TABLES: Final = ("receiver_results", "receiver_joins", "receiver_members")
 SIZES: Final = Statement(f"{_SELECT_SIZES} {_EVENT_TABLES}")
-"""The estimated rows and bytes of the tables with events."""
 _ALL_SIZES: Final = Statement(f"{_SELECT_SIZES} {_EVENT_TABLES + _TASK_TABLES + _FLOW_TABLES}")
 
 
 class TooLarge(Exception):
-    """The inbox has too many rows to search it without an index. The message has the CREATE INDEX statement."""
-
     def __str__(self) -> str:
         return f"the inbox is too large to search it by time; create an index: {event_sql.CREATE_TIME_INDEX}"
 
 
 class StoredEvent(NamedTuple):
-    """A row of the inbox. `event` is the event's JSON, and `sha256` its digest."""
-
     event_id: str
     event: str
     sha256: str
@@ -70,8 +63,6 @@ class StoredEvent(NamedTuple):
 
 
 class View(NamedTuple):
-    """A task's latest state, as a row of `receiver_task_views` without its primary key."""
-
     state: str
     task_version: int
     last_event_id: str
@@ -89,10 +80,7 @@ class Size(NamedTuple):
 
 
 class TableStats(NamedTuple):
-    """What is known about the tables without reading their rows.
-
-    `now` is the database's time, and `indexed` says whether the inbox has an index by time.
-    """
+    """`now` is the database's time, and `indexed` says whether the inbox has an index by time."""
 
     now: datetime
     sizes: dict[str, Size]
@@ -100,7 +88,6 @@ class TableStats(NamedTuple):
 
     @property
     def searchable(self) -> bool:
-        """Whether events can be found by time without much work."""
         return self.indexed or self.sizes["receiver_inbox"].rows <= MAX_UNINDEXED_ROWS
 
 
@@ -134,8 +121,6 @@ class Queries:
         indexed = "by_key" in dict(await self._rows.fetch(event_sql.INDEXES))
         if not indexed and (await self.tables()).sizes["receiver_inbox"].rows > MAX_UNINDEXED_ROWS:
             raise TooLarge
-        # The index `by_key` has a checksum of the field `key` in the event's JSON, so the query needs that field as it
-        # is written there.
         rows = await self._search(event_sql.IDS_BY_KEY, member=f'"key":{msgspec.json.encode(key).decode()},"')
         return await self.events([event_id for (event_id,) in rows])
 

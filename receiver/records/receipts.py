@@ -69,11 +69,12 @@ ROLLBACK_TO_SAVEPOINT: Final = "ROLLBACK TO SAVEPOINT receiver_once"
 PREPARE_KILL: Final = "PREPARE once_kill FROM %(kill)s"
 EXECUTE_KILL: Final = "EXECUTE once_kill"
 """PREPARE_KILL and EXECUTE_KILL end the MySQL session of an earlier attempt that still has the lock on a receipt. The
-parameter `kill` is the text of the KILL statement. It is prepared, because a proxy could intercept a plain one."""
+KILL is prepared, because a proxy could intercept a plain one.
+"""
 
 
 class Receipt(NamedTuple):
-    """A row of `READ`. `session_id` is MySQL's id of the connection that has written it."""
+    """`session_id` is MySQL's id of the connection that has written the receipt."""
 
     attempt_id: str
     session_id: int

@@ -149,7 +149,6 @@ receiver_outbox: Final = Table(
     **_OPTIONS,
 )
 
-# A dump restores tables in the order of their names, and the "0_" puts the fence first.
 receiver_fence: Final = Table(
     "0_receiver_fence",
     metadata,
@@ -316,11 +315,10 @@ FEATURES: Final = {
     receiver_receipts: "`once`",
     receiver_messages: "`first_time`",
 }
-"""The tables that only one feature needs. `receiver doctor` names the feature if its table cannot be read."""
+"""The tables that only one feature needs."""
 
 
 def shapes_of(*tables: Table) -> dict[str, TableShape]:
-    """Return the structure that the database must have for these tables, by their names."""
     return {table.name: expected_shape(table) for table in tables}
 
 
@@ -341,7 +339,7 @@ ORBIT_TABLES: Final = frozenset(
 )
 """A database with all of these tables is that of a separate Orbit, and `receiver init` refuses it.
 
-An application's database may well have some of the names. An embedded Orbit's tables have other names; see below.
+An application's database may well have some of the names.
 """
 
 
@@ -364,7 +362,6 @@ def include_name_embedded(name: str | None, type_: str, _parent_names: object = 
 
 
 def schema_sql() -> str:
-    """Return the text of `schema.sql`, from the installed package or from the root of a checkout."""
     packaged = resources.files("receiver").joinpath("schema.sql")
     if packaged.is_file():
         return packaged.read_text(encoding="utf-8")
@@ -372,7 +369,6 @@ def schema_sql() -> str:
 
 
 def ddl() -> tuple[str, ...]:
-    """Return the statements of `schema.sql` in order, without comment lines."""
     return statements_in(schema_sql())
 
 

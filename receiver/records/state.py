@@ -6,8 +6,7 @@ privilege DELETE. The module that writes a value defines its name and its encodi
 The calls run in the caller's transaction, so a value commits together with the rows that it describes, and the caller
 decides what to lock, and in which order. A transaction that stores events reads its values without a lock.
 
-This module also defines a few values itself. Two are times that explain why an old event is missing from the inbox, so
-that it is not taken for lost:
+Two values are times that explain why an old event is missing from the inbox, so that it is not taken for lost:
 
 - `pruned_until`: events up to this time were deleted here on purpose. Even if Orbit still has one, it is not fetched
   again, because the inbox could not recognise it as a duplicate.
@@ -72,9 +71,8 @@ _NAMED_LIKE: Final = sql(
 RECEIVED_QUEUES: Final = sql(f"SELECT DISTINCT queue_id FROM receiver_state WHERE name = '{DATABASE_ID}' LIMIT 1000")
 """The queues of all receivers that have ever started on this database. The table has a few rows for each."""
 QUEUE_OF_EACH_RECEIVER: Final = sql(f"SELECT queue_id FROM receiver_state WHERE name = '{DATABASE_ID}' LIMIT 1000")
-"""Like RECEIVED_QUEUES, but a queue appears once for each name under which a receiver of it has started."""
+"""A queue appears once for each name under which a receiver of it has started."""
 FORGET_OTHER_QUEUES: Final = sql(f"DELETE FROM receiver_state WHERE name = '{DATABASE_ID}' AND queue_id <> $queue_id")
-"""Forget that other queues have had receivers here. The installation of an embedded Orbit runs this."""
 OF_OWNERS: Final = sql(
     "SELECT consumer_name, name, value FROM receiver_state"
     " WHERE consumer_name IN ($owners) AND queue_id = $queue_id AND name IN ($names)"
@@ -83,7 +81,6 @@ OF_OTHER_RECEIVERS: Final = sql(
     "SELECT consumer_name, value FROM receiver_state WHERE queue_id = $queue_id AND name = $name"
     " AND consumer_name NOT IN ($names) ORDER BY updated_at DESC LIMIT 100"
 )
-"""The value `$name` of each of a queue's receivers, except those whose receiver names are in `$names`."""
 _PRIVILEGES: Final = sql(
     "SELECT PRIVILEGES FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE()"
     " AND TABLE_NAME = 'receiver_state' AND COLUMN_NAME = 'value'"
@@ -91,8 +88,6 @@ _PRIVILEGES: Final = sql(
 
 
 class Note(NamedTuple):
-    """A row of `receiver_state` whose value is not empty."""
-
     name: str
     value: str
     updated_at: datetime
@@ -108,7 +103,7 @@ async def read_with_prefix(lane: Lane | LanePool, scope: Mapping[str, str], pref
 
 
 async def read(transaction: Transaction, scope: Mapping[str, str], name: str, *, lock: bool = False) -> str | None:
-    """Return a value, or None. `lock` cannot lock a row that does not exist; `setdefault` can."""
+    """`lock` cannot lock a row that does not exist; `setdefault` can."""
     row = await transaction.fetch_one(_LOCK if lock else _READ, {**scope, "name": name})
     return None if row is None else str(row[0])
 
@@ -135,7 +130,6 @@ async def pruned_until(transaction: Transaction, scope: Mapping[str, str]) -> da
 
 
 async def advance_pruned_until(transaction: Transaction, scope: Mapping[str, str], until: datetime) -> None:
-    """Move the time of `pruned_until` forward, never back."""
     for name in (_PRUNED_UNTIL, TASKS_PRUNED_UNTIL):
         await _move_forward(transaction, scope, name, until)
 
@@ -147,7 +141,6 @@ async def removed_until(transaction: Transaction, scope: Mapping[str, str]) -> d
 
 
 async def advance_removed_until(transaction: Transaction, scope: Mapping[str, str], until: datetime) -> None:
-    """Move the time of `removed_until` forward, never back."""
     await _move_forward(transaction, scope, _REMOVED_UNTIL, until)
 
 
@@ -158,7 +151,6 @@ async def _move_forward(transaction: Transaction, scope: Mapping[str, str], name
 
 
 async def read_embedded_queue(transaction: Transaction) -> str | None:
-    """Return the id of the embedded Orbit's queue, or None if the database has none."""
     return await read(transaction, _WHOLE_DATABASE, _EMBEDDED_QUEUE) or None
 
 
@@ -172,7 +164,6 @@ async def why_unusable(lane: Lane | LanePool) -> str | None:
 
 
 async def find_obstacle(transaction: Transaction) -> str | None:
-    """Return why the transaction's account cannot read and write the table, or None."""
     row = await transaction.fetch_one(_PRIVILEGES)
     if row is None:
         return "the table receiver_state is missing, or the account has no privilege on it"

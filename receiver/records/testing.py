@@ -20,10 +20,7 @@ WITH_AFTER: Final = (
     f"SELECT operation_key, queue_id FROM receiver_outbox WHERE state = '{RowState.BLOCKED}'"
     f" AND due_at < UTC_TIMESTAMP() + INTERVAL {CHORDS_AHEAD_S} SECOND LIMIT 100000"
 )
-"""The tasks that wait for other tasks because of their option `after`.
-
-The callback of a Celery chord is BLOCKED too, and the condition on `due_at` leaves it out; see CHORDS_AHEAD_S.
-"""
+"""The callback of a Celery chord is BLOCKED too, and the condition on `due_at` leaves it out; see CHORDS_AHEAD_S."""
 DELETE_ALL: Final = {
     table: f"DELETE FROM {table}"
     for table in (
@@ -37,4 +34,3 @@ DELETE_ALL: Final = {
         "receiver_messages",
     )
 }
-"""For each table that sending or running a task writes to, the statement that empties it."""

@@ -4,8 +4,7 @@ A task can have several events, and its view follows the one with the highest ve
 events (`receiver.inbox`) has its own SQL. It creates the row, and only moves it to a higher version.
 `receiver rebuild-view` repairs the row from the events in the inbox, and pruning removes it together with them.
 
-The column `applied_events` counts the events that have updated the view. To avoid deadlocks, every transaction locks
-the events first and then the views, each in the order of their keys.
+`event_sql` has the order of locks.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -28,7 +27,6 @@ READ: Final = sql(
     f"SELECT state, task_version, last_event_id, applied_events, created_at, updated_at, result {_FROM_TASK_IDS}"
 )
 DIGESTS: Final = sql(f"SELECT {_DIGEST_COLUMNS} {_FROM_TASK_IDS}")
-"""Read views with a digest in place of each result, which is enough to compare them with their events."""
 PAGE: Final = sql(
     f"SELECT {_DIGEST_COLUMNS} FROM receiver_task_views AS v WHERE $scope AND task_id > $after"
     " ORDER BY task_id LIMIT $most"
@@ -38,7 +36,6 @@ LAST_EVENTS: Final = sql(f"SELECT v.last_event_id, i.event_sha256 {_FROM_WITH_LA
 WITH_EVENTS: Final = sql(
     f"""SELECT {_DIGEST_COLUMNS}, INSTR(i.event, CONCAT('"task_id":"', v.task_id, '"')) > 0 {_FROM_WITH_LAST_EVENT}"""
 )
-"""Like DIGESTS, and also whether the inbox has the view's last event and that event is about this task."""
 
 LOCK: Final = sql(f"SELECT {_DIGEST_COLUMNS} {_FROM_TASK_IDS} FOR UPDATE")
 LOCK_OLD: Final = sql(
@@ -59,10 +56,10 @@ CREATE: Final = sql(
 )
 REPLACE: Final = sql(f"UPDATE {_TABLE_AND_SET}, result = $result {_WHERE_TASK}")
 REPLACE_BUT_RESULT: Final = sql(f"UPDATE {_TABLE_AND_SET} {_WHERE_TASK}")
-"""Like REPLACE, but the view keeps its result. This is for an event whose own result was pruned."""
+"""This is for an event whose own result was pruned."""
 SET_COUNT: Final = sql(f"UPDATE receiver_task_views SET applied_events = $applied_events {_WHERE_TASK}")
 REMOVE: Final = sql(f"DELETE FROM receiver_task_views {_WHERE_TASK}")
-"""Deletes one view. For a list of ids, MySQL may read all views of the scope, and wait for the lock of each."""
+"""For a list of ids, MySQL may read all views of the scope, and wait for the lock of each."""
 
 STATES: Final = sql(
     "SELECT task_id, state, updated_at, applied_events FROM receiver_task_views FORCE INDEX (PRIMARY)"
@@ -74,16 +71,11 @@ OUTCOMES: Final = sql(
     " FROM receiver_task_views FORCE INDEX (PRIMARY)"
     " WHERE consumer_name IN ($names) AND queue_id = $queue_id AND task_id IN ($task_ids) ORDER BY updated_at"
 )
-"""Read how tasks have ended, under any of the receiver names in `$names`, for the pruning of `once`'s receipts.
-
-The last column is `Outcome.may_continue`. A Celery task that is retried can end as a success in Orbit, and its result
-then has `"continued":true`.
-"""
+"""A Celery task that is retried can end as a success in Orbit, and its result then has `"continued":true`."""
 SIZES: Final = sql(
     "SELECT last_event_id, LENGTH(result) FROM receiver_task_views FORCE INDEX (PRIMARY)"
     " WHERE $scope AND task_id IN ($task_ids)"
 )
-"""Read the size of each result, with which pruning limits the bytes that one transaction deletes."""
 
 
 class Outcome(NamedTuple):
@@ -96,8 +88,6 @@ class Outcome(NamedTuple):
 
 
 class ViewState(NamedTuple):
-    """A row of STATES."""
-
     task_id: str
     state: str
     updated_at: datetime

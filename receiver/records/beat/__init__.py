@@ -1,8 +1,7 @@
 """The tables and SQL of `receiver work --beat`, with which the workers elect a leader that runs Celery's scheduler.
 
 The leader's lease is unused, held, or vacant because it has expired or was released. A worker can acquire it unless it
-is held, and `receiver dismiss` makes a vacant one unused. An entry of the schedule is current, or removed once the
-scheduler no longer has it. A removed entry is kept for a time, in case it comes back, and is then deleted.
+is held, and `receiver dismiss` makes a vacant one unused.
 
 When an entry is due, one transaction writes its tasks to the outbox, then updates the entry's row, and last locks the
 lease. The lease is thus locked only briefly, and the application's code never keeps the leader from renewing it. With

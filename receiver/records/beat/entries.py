@@ -83,8 +83,6 @@ class EntryRow(NamedTuple):
 
 
 class BeatEntry(NamedTuple):
-    """An entry of the schedule, as `status` and the dashboard show it."""
-
     name: str
     task: str
     schedule: str
@@ -95,7 +93,7 @@ class BeatEntry(NamedTuple):
 
 
 def entry_id_of(name: str) -> str:
-    """Return the id of the entry with this name. It is a digest, because a name can have any length."""
+    """The id is a digest, because a name can have any length."""
     return hashlib.sha256(str(name).encode(errors="backslashreplace")).hexdigest()
 
 
@@ -135,16 +133,12 @@ async def read_entries(transaction: Transaction, scope: Mapping[str, str], most:
 
 
 def read_rows(writer: BeatWriter, scope: Mapping[str, str], keep_removed_s: int) -> dict[str, EntryRow]:
-    """Return the rows by their ids, including those that were removed less than `keep_removed_s` ago."""
     rows = writer.execute(_READ_ROWS, {**scope, "remember_s": keep_removed_s})
     return {row[0]: EntryRow(*row) for row in rows}
 
 
 def lock_run_count(writer: BeatWriter, scope: Mapping[str, str], entry_id: str) -> int | None:
-    """Lock an entry's row, and return its number of runs, or None if it has no row.
-
-    The scheduler compares that with its own count before it commits a run, to notice if another one has run the entry.
-    """
+    """A count other than the scheduler's own shows that another scheduler has run the entry."""
     rows = writer.execute(_LOCK_RUNS, {**scope, "entry_id": entry_id})
     return int(rows[0][0]) if rows else None
 
@@ -162,8 +156,7 @@ def replace_all(
 ) -> None:
     """Update the table from the `stored` rows to the `current` ones, and mark all others as removed.
 
-    A stored error of an entry's last run is kept, unless the current row has an error. A stored reason why the entry
-    cannot run is dropped, because the current row would have it if it were still true.
+    A stored reason why the entry cannot run is dropped, because the current row would have it if it were still true.
     """
     remaining = dict(stored)
     for row in current:
@@ -180,7 +173,7 @@ def replace_all(
 
 
 def delete_expired_rows(writer: BeatWriter, scope: Mapping[str, str], keep_removed_s: int) -> None:
-    """Delete the rows that were removed over `keep_removed_s` ago. Without the DELETE privilege, they stay unused."""
+    """Without the DELETE privilege, expired rows stay, and are ignored."""
     try:
         writer.execute(_DELETE, {**scope, "remember_s": keep_removed_s})
     except pymysql.OperationalError as error:

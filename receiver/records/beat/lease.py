@@ -33,7 +33,6 @@ _READ_LEASE: Final = sql(f"{_SELECT} WHERE $scope AND name = $name AND value <> 
 READ_LEASES_OF_ALL_QUEUES: Final = (
     f"{_SELECT} WHERE consumer_name = %(consumer_name)s AND name = %(name)s AND value <> ''"
 )
-"""For a separate `celery beat` process, which checks whether a worker runs a scheduler too."""
 _READ_TIMES: Final = sql("SELECT updated_at, UTC_TIMESTAMP(6) FROM receiver_state WHERE $scope AND name = $name")
 _LOCK: Final = (
     "SELECT value FROM receiver_state WHERE consumer_name = %(consumer_name)s AND queue_id = %(queue_id)s"
@@ -87,15 +86,11 @@ async def read_lease(transaction: Transaction, scope: Mapping[str, str]) -> Leas
 
 
 def is_available(lease: Lease | None, token: str) -> bool:
-    """Whether the turn with this token may begin.
-
-    The lease can already have this token, if an earlier `acquire` has committed but its COMMIT got no answer.
-    """
+    """The lease can already have this token, if an earlier `acquire` has committed but its COMMIT got no answer."""
     return lease is None or not lease.is_held or compare_digest(lease.holder.token, token)
 
 
 async def acquire(transaction: Transaction, *, scope: Mapping[str, str], token: str, candidate: Candidate) -> bool:
-    """Begin a turn, unless another worker holds the lease. Return whether it has begun."""
     # Create the row with an empty value if it is missing, so that there is a row to lock.
     value = await state.setdefault(transaction, scope, LEASE_NAME, "")
     ((renewed_at, now),) = await transaction.fetch(_READ_TIMES, {**scope, "name": LEASE_NAME})
@@ -128,8 +123,8 @@ async def release(transaction: Transaction, *, scope: Mapping[str, str], token: 
 def lock_and_check(writer: BeatWriter, scope: Mapping[str, str], token: str) -> bool:
     """Return whether a turn has the lease. If so, it keeps it until the end of the writer's transaction.
 
-    The leader calls this in the transaction in which it commits its scheduler's work. An expired lease is good enough
-    here: another worker only reads the scheduler's state after it has put its own token into the row.
+    An expired lease is good enough here: another worker only reads the scheduler's state after it has put its own token
+    into the row.
     """
     rows = writer.execute(_LOCK, {**scope, "name": LEASE_NAME})
     return _holder_with_token(rows[0][0] if rows else None, token) is not None

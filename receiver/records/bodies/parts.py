@@ -4,7 +4,7 @@ The statements work with any driver.
 
 Pruning deletes a message whose task is not in the outbox. Some tasks, such as the next step of a chain, are only
 written there some time after their message. Their sender passes `ahead_s`, which moves `written_at` that many seconds
-into the future, so that pruning leaves the message alone meanwhile. For all other messages, it is 0.
+into the future, so that pruning leaves the message alone meanwhile.
 """
 
 from typing import Final

@@ -19,9 +19,8 @@ SELECT_OLD: Final = sql(
 )
 """A page of `OldBody` rows.
 
-`in_outbox` says whether the outbox has a row with the message's idempotency key. A message whose `queue_id` is empty
-matches such a row in any queue. That is for the next step of a Celery canvas: its row gets the queue of the task before
-it, even if its message names none.
+A message whose `queue_id` is empty matches an outbox row with its key in any queue. That is for the next step of a
+Celery canvas: its row gets the queue of the task before it, even if its message names none.
 """
 SELECT_PART_SIZES: Final = sql(
     "SELECT part, LENGTH(content) FROM receiver_bodies WHERE sha256 = $sha256 ORDER BY part DESC"
@@ -52,11 +51,7 @@ class OldBody(NamedTuple):
 
 
 async def reset_age(body: OldBody, tx: Transaction) -> None:
-    """Set a message's time to now, so that its retention begins. Do nothing if the message is locked.
-
-    A message that is written before its task has a time in the future, so that it is not deleted as unused. Pruning
-    calls this once the task is in the outbox.
-    """
+    """Set a message's time to now, so that its retention begins. Call this once its task is in the outbox."""
     if await tx.fetch(LOCK_PARTS, {"sha256": body.sha256, "parts": [0]}):
         await tx.execute(_RESET_AGE, {"sha256": body.sha256})
 

@@ -1,6 +1,6 @@
 """The SQL that locks and writes joins and their members, in the caller's transaction.
 
-`receiver.flows` decides what to write. The functions are safe to cancel.
+The functions are safe to cancel.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -17,8 +17,7 @@ from receiver.records.joins.states import COLUMNS, Join, JoinState
 _LOCK: Final = sql(
     f"SELECT {COLUMNS} FROM receiver_joins FORCE INDEX (PRIMARY) WHERE join_id IN ($ids) ORDER BY join_id FOR UPDATE"
 )
-# The values are: no key yet, not `any_end`, run 1, no size yet, and three counts of 0. If the join exists, the UPDATE
-# changes nothing, but locks it.
+# If the join exists, the UPDATE changes nothing, but locks it.
 _CREATE_UNKNOWN: Final = RepeatedRow(
     sql(
         f"INSERT INTO receiver_joins ({COLUMNS}, changed_at)"
@@ -47,7 +46,6 @@ DISMISS: Final = sql(
     "UPDATE receiver_joins FORCE INDEX (PRIMARY) SET state = 'closed', changed_at = UTC_TIMESTAMP(6)"
     " WHERE join_id IN ($ids) AND state = $state"
 )
-"""Closes the chords that an operator has dismissed, unless their state has changed from `$state` meanwhile."""
 SAVE_MEMBERS: Final = RepeatedRow(
     sql(
         "INSERT INTO receiver_members (join_id, member_id, run, added, position, state)"
@@ -62,22 +60,17 @@ async def lock(tx: Transaction, ids: Collection[str]) -> list[Join]:
 
 
 def lock_statements(ids: Collection[str]) -> list[BoundStatement]:
-    """Return the query of `lock`, if it needs one, for a caller that sends it together with other statements."""
     return [(_LOCK, {"ids": sorted(ids)})] if ids else []
 
 
 async def lock_or_create(tx: Transaction, ids: Collection[str], queue_id: str) -> list[Join]:
-    """Lock these joins, and create those that are missing.
-
-    A member can end before its chord is written, as when results are replayed after a restore from a backup.
-    """
+    """A member can end before its chord is written, as when results are replayed after a restore from a backup."""
     if ids:
         await tx.execute(create_statement(ids, queue_id))
     return await lock(tx, ids)
 
 
 def create_statement(ids: Collection[str], queue_id: str) -> Written:
-    """Return the statement that locks these joins in their order, and creates the missing ones as UNKNOWN."""
     return _CREATE_UNKNOWN.of([{"id": join_id, "queue_id": queue_id} for join_id in sorted(ids)])
 
 

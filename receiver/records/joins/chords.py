@@ -21,9 +21,6 @@ if TYPE_CHECKING:
 
 _IS_NEW_RUN: Final = "receiver_joins.operation_key <> new.operation_key"
 _IS_NEW_OR_UNKNOWN: Final = f"({_IS_NEW_RUN} OR receiver_joins.state = 'unknown')"
-# BEGIN is the INSERT with which a chord begins, and has nothing to do with SQL's BEGIN. `any_end` is 0 because all
-# members must succeed, and not just end.
-#
 # If a join already has this id, there are three cases:
 # 1. The application has sent the same chord again with the same ids, as after Celery's `freeze()`. The chord's task
 #    then has a new idempotency key (`operation_key`), and a new *run* begins, with `succeeded` and `failed` at 0.
@@ -61,16 +58,14 @@ SELECT_MEMBERS: Final = (
 def as_blocked_row(row: dict[str, Any]) -> dict[str, Any]:
     """Return the outbox row of a chord's task as blocked.
 
-    A chord needs no periodic check, because each member's result updates the join.
-
-    The INSERT subtracts `head_start_s` from the present time to get `due_at`, which for a blocked row is the time of
-    its next check. So a negative value puts that decades ahead.
+    A chord needs no periodic check, because each member's result updates the join. So a negative `head_start_s` puts
+    the row's next check decades ahead.
     """
     return row | {"state": RowState.BLOCKED.value, "reason": row.get("reason"), "head_start_s": -NEVER_S}
 
 
 def begin(group_id: str, row: dict[str, Any]) -> CompanionWrite:
-    """Return the statement that creates a chord's join. It must commit with the INSERT of `row`, the chord's task."""
+    """The statement must commit with the INSERT of `row`, the chord's task."""
     key, queue_id = str(row["operation_key"]), row["queue_id"]
     return BEGIN, {"join_id": chord_join_id(group_id), "key": key, "queue_id": queue_id, "size": None}
 
@@ -87,7 +82,6 @@ def add_member(group_id: str, member_id: str, run: int) -> CompanionWrite:
     """Return the statement for Celery's `add_to_chord`, by which a running member adds another one to its chord.
 
     The new member only gets a row that is marked as `added`. Counting it in the join would lock the join's row, and
-    make the results of other members wait. The chord still waits for it: once all counted members have ended,
-    `receiver.flows.joins` looks for an added one that is pending or has failed, and only releases the chord if none is.
+    make the results of other members wait. The chord still waits for it; see `receiver.flows.joins`.
     """
     return _ADD_MEMBER, {"join_id": chord_join_id(group_id), "member_id": member_id, "run": run}

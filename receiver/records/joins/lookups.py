@@ -1,4 +1,4 @@
-"""The queries that read joins and members without locks: for counting, for the dashboard and commands, and for pruning.
+"""The queries that read joins and members without locks. The functions raise NotCommitted, and are safe to cancel.
 
 A member's id is its task's idempotency key for `after`, and Celery's task id for a chord.
 """
@@ -21,7 +21,6 @@ from receiver.records.outbox.blocked import IS_CANCELLED, MAX_CHORDS_SEARCHED
 from receiver.records.outbox.states import RowState
 
 MEMBERS_NAMED: Final = 5
-"""At most this many members of one join are read to be shown."""
 
 _JOIN_COLUMNS: Final = ", ".join(f"j.{name}" for name in COLUMNS.split(", "))
 _BLOCKED_ROW_OF_JOIN: Final = (
@@ -46,19 +45,16 @@ BY_KEY: Final = sql(
     f" FROM (SELECT * FROM {_JOINS_IN_STATE} ORDER BY changed_at DESC LIMIT {MAX_CHORDS_SEARCHED}) AS j"
     " WHERE j.operation_key IN ($keys)"
 )
-"""Only the newest joins in the state `$state` are searched."""
 COUNT_IN_STATE: Final = sql(f"SELECT COUNT(*) FROM (SELECT 1 FROM {_JOINS_IN_STATE} LIMIT $most) AS found")
 NEWEST_IN_STATE: Final = sql(
     f"SELECT {_JOIN_COLUMNS}, o.operation_key IS NOT NULL, {IS_CANCELLED}"
     f" FROM (SELECT * FROM {_JOINS_IN_STATE} ORDER BY changed_at DESC LIMIT $most) AS j"
     f" LEFT JOIN {_BLOCKED_ROW_OF_JOIN} ORDER BY j.changed_at DESC"
 )
-"""The rows of `ListedJoin`."""
 OLDEST_IN_STATE: Final = sql(
     f"SELECT j.*, o.created_at FROM (SELECT {COLUMNS} FROM {_JOINS_IN_STATE} ORDER BY changed_at LIMIT $most) AS j"
     f" LEFT JOIN {_BLOCKED_ROW_OF_JOIN}"
 )
-"""The joins that have been unchanged for longest, each with the time at which its blocked row was written."""
 HELD_BY_FAILURE: Final = sql(
     "SELECT j.changed_at, j.join_id, j.run FROM receiver_joins AS j FORCE INDEX (by_state)"
     f" STRAIGHT_JOIN {_BLOCKED_ROW_OF_JOIN}"
@@ -77,7 +73,6 @@ JOINS_WAITING_FOR: Final = sql(
     " FORCE INDEX (PRIMARY) ON o.operation_key = m.member_id AND o.queue_id IN ($queue_id, '')"
     f" WHERE m.member_id IN ($keys) AND j.state IN ('waiting', 'held') AND {_IS_AFTER_IN_QUEUE}"
 )
-"""The joins with `after` that wait for any of the tasks in `$keys`, with the state of that task's own outbox row."""
 KEYS_WAITING_FOR: Final = sql(
     f"SELECT j.operation_key FROM {_MEMBERS_WITH_JOINS}"
     f" WHERE m.member_id = $key AND j.state IN ('waiting', 'held') AND {_IS_AFTER} LIMIT $most"
@@ -113,12 +108,7 @@ OPEN_MEMBERS: Final = sql(
     f" WHERE j.join_id IN ($ids) AND m.state <> '{SUCCEEDED}' AND (m.state <> '{PENDING}' OR v.state IS NOT NULL"
     f" OR o.state IS NULL OR o.state IN ('{RowState.REFUSED}', '{RowState.DISCARDED}') OR o.reason IS NOT NULL)"
 )
-"""The members that have not succeeded, each with the state of its outbox row and of its view, to update the joins.
-
-A pending member is only returned if there may be news: it has a stored result, or its outbox row is gone, refused (set
-aside) or discarded (given up), or has a `reason`. That column says why a try to submit the row has failed, or what an
-operator has done with a result that could not be stored, such as discarding it.
-"""
+"""The members that have not succeeded. A pending one is only returned if its outbox row or its view may have news."""
 FIRST_PENDING_MEMBERS: Final = sql(
     "SELECT j.join_id, o.operation_key, o.task_id FROM receiver_joins AS j FORCE INDEX (PRIMARY)"
     " STRAIGHT_JOIN receiver_outbox AS o FORCE INDEX (PRIMARY)"
@@ -132,9 +122,9 @@ FIRST_PENDING_MEMBERS: Final = sql(
 )
 """For each join with `after`, its first pending member, if that was submitted to Orbit and has no stored result.
 
-The search for stalled tasks then asks Orbit whether that result will ever come. One member is enough. If it ends, a
-later search gets the next one, and if it never does, the waiting task can never start. A member whose outbox row is in
-any other state is left to the relay or to `receiver.flows.checks`.
+One member is enough for the search for stalled tasks. If it ends, a later search gets the next one, and if it never
+does, the waiting task can never start. A member whose outbox row is in any other state is left to the relay or to
+`receiver.flows.checks`.
 """
 
 
@@ -145,7 +135,6 @@ class ListedJoin(NamedTuple):
 
 
 async def fetch_newest(rows: RowReader, state: JoinState, most: int) -> list[ListedJoin]:
-    """Return the newest joins in a state, or none without the tables. Raises NotCommitted. Safe to cancel."""
     listed = await rows.fetch_if_migrated(NEWEST_IN_STATE, state=state.value, most=most)
     return [
         ListedJoin(Join._make(join), bool(is_blocked), bool(is_cancelled)) for *join, is_blocked, is_cancelled in listed
@@ -153,7 +142,6 @@ async def fetch_newest(rows: RowReader, state: JoinState, most: int) -> list[Lis
 
 
 async def fetch_by_ids(rows: RowReader, ids: list[str]) -> list[Join]:
-    """Return those of these joins that exist. Raises NotCommitted. Safe to cancel."""
     return [Join._make(row) for row in await rows.fetch(BY_ID, ids=ids)]
 
 

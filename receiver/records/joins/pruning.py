@@ -1,7 +1,7 @@
 """The SQL with which `receiver prune` finds old joins, and deletes them with their members.
 
-A join is *open* until it has released the waiting task or was closed. The waiting task needs the members' results, so
-`receiver.repair.prune.joins` decides by that task's state whether an old join can go.
+The waiting task needs the members' results, so `receiver.repair.prune.joins` decides by that task's state whether an
+old join can go.
 
 Each receiver name (`$names`) can have a view of that task, so the one with the highest version counts.
 """
@@ -35,15 +35,11 @@ SELECT_OLD: Final = sql(
     " AND (j.changed_at > $at OR j.join_id > $after) AND j.changed_at < $before"
     " ORDER BY j.changed_at, j.join_id LIMIT $most"
 )
-"""A page of `OldJoin` rows."""
 WAITING_KEYS: Final = sql(
     "SELECT operation_key FROM receiver_joins FORCE INDEX (by_state)"
     f" WHERE state IN ({_OPEN_STATES}) AND operation_key IN ($keys)"
 )
-"""Those of the idempotency keys in `$keys` whose tasks are still waiting for the members of a join.
-
-The caller deletes the old blocked rows of chord callbacks that are not among them, because nothing can release those.
-"""
+"""Nothing can release the blocked row of a chord's callback whose key this does not return."""
 _LOCK_JOINS: Final = sql(f"SELECT {_VERSION_COLUMNS} FROM {_JOINS} WHERE j.join_id IN ($ids) FOR UPDATE SKIP LOCKED")
 LOCK_MEMBERS: Final = sql(
     "SELECT join_id, member_id FROM receiver_members FORCE INDEX (PRIMARY) WHERE join_id IN ($ids)"
@@ -60,8 +56,7 @@ DELETE: Final = sql("DELETE FROM receiver_joins WHERE join_id = $id")
 class OldJoin(NamedTuple):
     """A join, with its task's row in the outbox and that task's view, as far as they exist.
 
-    `row_state`, `row_at` (its `due_at`) and `chosen_queue_id` (the queue to which it was submitted, if it named none)
-    are from the outbox row.
+    `row_at` is the outbox row's `due_at`.
     """
 
     changed_at: datetime

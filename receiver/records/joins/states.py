@@ -5,7 +5,6 @@ from typing import Final, NamedTuple
 
 AFTER_PREFIX: Final = "after "
 CHORD_PREFIX: Final = "chord "
-"""A join's id begins with one of these two, which tells its kind."""
 
 PENDING: Final = "PENDING"
 MISSING: Final = "MISSING"
@@ -18,11 +17,7 @@ HOLDING_STATES: Final = [FAILED, "CANCELLED", "NEEDS_REVIEW", "REFUSED", "DISCAR
 
 
 class JoinState(StrEnum):
-    """The column `state` of a join. The package's docstring explains the states and their transitions."""
-
     UNKNOWN = "unknown"
-    """Members of a chord have ended before the chord itself was written, as can happen in a replay after a restore. So
-    the join does not know its size or its blocked task."""
     WAITING = "waiting"
     HELD = "held"
     FAILED = "failed"
@@ -39,9 +34,8 @@ COLUMNS: Final = "join_id, operation_key, queue_id, any_end, run, size, succeede
 class Join(NamedTuple):
     """A row of `receiver_joins`. `key` and `queue_id` name its blocked row in the outbox.
 
-    With `any_end`, a member that has failed counts like one that has succeeded. `run` grows by one when the application
-    uses the same id again, and only the members of the current run count. `size` is the number of members, or None
-    until that is known. `succeeded`, `failed` and `missing` count the members by state.
+    With `any_end`, a member that has failed counts like one that has succeeded. `size` is the number of members, or
+    None until that is known.
     """
 
     id: str
@@ -66,10 +60,10 @@ class Join(NamedTuple):
 
 
 def after_join_id(key: str, queue_id: str) -> str:
-    """Return the id of the join for an outbox row with `after`. Stored joins have it, so it may never change."""
+    """Stored joins have this id, so it may never change."""
     return f"{AFTER_PREFIX}{key} {queue_id}".rstrip()
 
 
 def chord_join_id(group_id: str) -> str:
-    """Return the id of a chord's join. `group_id` is Celery's id of its header group, as the result backend has it."""
+    """`group_id` is Celery's id of the chord's header group, as the result backend has it."""
     return CHORD_PREFIX + group_id

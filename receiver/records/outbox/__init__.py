@@ -1,7 +1,6 @@
 """The table `receiver_outbox`: the tasks that an application has committed, on their way to Orbit.
 
-The state of a row is a `states.RowState`. Most rows are written as waiting, become submitted, and are pruned. A
-*refused* row is set aside until an operator or a replay decides about it, and a *discarded* row was given up.
+The state of a row is a `states.RowState`. Most rows are written as waiting, become submitted, and are pruned.
 
 A task is blocked if it has the option `after`, or if it sends the callback of a Celery chord. A row's *request* is the
 JSON that the relay submits. If the sender has named no queue, `chosen_queue_id` records where the task is sent.

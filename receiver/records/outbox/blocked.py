@@ -3,8 +3,7 @@
 A chord's row is an *announcement*, an internal task that sends the callback. In its payload, `headers` has the
 callback's name and Celery id, and `end` says what has ended: here, the chord.
 
-In the parameters, `$queue_id` is a value of that column, and `$own` is the receiver's queue. `states` explains what
-`due_at` and `request` hold in a blocked row.
+In the parameters, `$queue_id` is a value of that column, and `$own` is the receiver's queue.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -25,7 +24,6 @@ from receiver.records.outbox.states import (
 from receiver.records.outbox.transitions import BLOCKED_ROW, RELEASABLE_ROW
 
 MAX_ROWS_PER_ROUND: Final = 50
-"""One round of checks takes at most this many rows of each kind."""
 MAX_CHORDS_SEARCHED: Final = 10_000
 """A search for a value that has no index only reads this many of the newest chords."""
 
@@ -36,13 +34,11 @@ IS_CANCELLED: Final = (
     "(SELECT MAX(r.revoked_at) FROM receiver_revocations AS r WHERE r.kind = 'key' AND r.target = o.operation_key"
     " AND (o.queue_id = '' OR r.queue_id IN (o.queue_id, ''))) >= o.created_at"
 )
-"""A condition for the outbox row `o`: its key was revoked after the row was written."""
 _MAX_REVOCATIONS: Final = 1000
 """URGENT reads this many of the newest revocations. A row with an older one is only found at its regular check."""
 _AFTER_KEYS_PAGE_SIZE: Final = 5
 """It is small, because the awaited keys of one row can take more than 1 MB."""
 
-# The checks of `after`, and the release of a task. LOCK_DUE and URGENT have the columns of `DueRow`.
 
 LOCK_DUE: Final = sql(
     f"SELECT operation_key, queue_id, {_AFTER_KEYS_BYTES} FROM receiver_outbox AS o FORCE INDEX (by_state)"
@@ -61,8 +57,8 @@ URGENT: Final = sql(
     " WHERE r.kind = 'key' AND r.queue_id IN ($own, '') AND o.queue_id IN ($own, '')"
     f" AND o.state = '{RowState.BLOCKED}' AND r.revoked_at >= o.created_at)"
 )
-"""Find the rows to check before they are due. The first half finds joins that are complete, but could not release their
-row because it was locked (READY). The second half finds rows that were just cancelled.
+"""Find the rows to check before they are due. These are rows whose complete join could not release them (READY), and
+rows that were just cancelled.
 """
 CANCELLED: Final = sql(
     "SELECT o.operation_key FROM receiver_revocations AS r FORCE INDEX (PRIMARY)"
@@ -73,9 +69,7 @@ TRY_LOCK_KEYS: Final = sql(
     f"SELECT {AFTER_KEYS} FROM receiver_outbox FORCE INDEX (PRIMARY) {BLOCKED_ROW}"
     f" AND {HAS_AFTER_KEYS} FOR UPDATE SKIP LOCKED"
 )
-"""Lock a row that has no join yet, and read its awaited keys. In these names, TRY_ means that a row is skipped if
-somebody else has locked it.
-"""
+"""In these names, TRY_ means that a row is skipped if somebody else has locked it."""
 LOCK_ROW: Final = sql(f"SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY) {BLOCKED_ROW} FOR UPDATE")
 _SELECT_RELEASABLE: Final = (
     f"SELECT CAST(request AS BINARY), reason, created_at FROM receiver_outbox FORCE INDEX (PRIMARY) {RELEASABLE_ROW}"
@@ -83,9 +77,7 @@ _SELECT_RELEASABLE: Final = (
 LOCK_TASK: Final = sql(f"{_SELECT_RELEASABLE} FOR UPDATE")
 TRY_LOCK_TASK: Final = sql(f"{_SELECT_RELEASABLE} FOR UPDATE SKIP LOCKED")
 IS_BLOCKED: Final = sql(f"SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY) {RELEASABLE_ROW}")
-"""After TRY_LOCK_TASK has found nothing, this tells whether the row was only locked, or needs no release any more."""
 
-# The queries of the dashboard, `receiver status` and pruning. They lock nothing.
 
 COUNT_AND_AGE: Final = sql(
     "SELECT COUNT(*), COALESCE(TIMESTAMPDIFF(SECOND, MIN(created_at), UTC_TIMESTAMP(6)), 0)"
@@ -100,8 +92,8 @@ UNCHECKED: Final = sql(
     f" AND j.state IN ('{JoinState.WAITING}', '{JoinState.HELD}')"
 )
 """Show whether the checks keep up: count the rows with `after` that have no join yet, and find by how many seconds the
-most overdue check is late. A row with a join is late since its `due_at`. A row without one is late since it was
-written, because a check moves `due_at` forward even if it then fails to make the join.
+most overdue check is late. A row without a join is late since it was written, because a check moves `due_at` forward
+even if it then fails to make the join.
 """
 NAMES: Final = sql(
     "SELECT operation_key, queue_id, handler, "
@@ -129,7 +121,6 @@ AFTER_KEYS_PAGE: Final = sql(
     f" AND due_at < ADDDATE(UTC_TIMESTAMP(6), INTERVAL {CHORDS_AHEAD_S} SECOND) AND {HAS_AFTER_KEYS}"
     f" ORDER BY due_at, operation_key LIMIT {_AFTER_KEYS_PAGE_SIZE}"
 )
-"""For pruning: read the awaited keys of rows that have no join yet."""
 READ_ANNOUNCEMENTS: Final = sql(
     "SELECT operation_key, "
     + ", ".join(_PAYLOAD_FIELD.format(path) for path in ("end.state", "end.code", "end.chord"))
@@ -154,11 +145,7 @@ these is already reported as a problem of its own.
 
 
 class AnnouncementRow(NamedTuple):
-    """A row of READ_ANNOUNCEMENTS, in any state.
-
-    An announcement either reports another task's `state` and error `code`, or it runs the callback of a `chord`, and
-    then has the fixed `state` "JOINED".
-    """
+    """An announcement either reports another task's `state` and error `code`, or runs the callback of a `chord`."""
 
     key: str
     state: str | None
@@ -172,7 +159,7 @@ class AnnouncementRow(NamedTuple):
 
 
 class DueRow(NamedTuple):
-    """A blocked row that needs a check. `new_bytes` is the size of its awaited keys, and 0 once its join is made."""
+    """`new_bytes` is the size of the row's awaited keys, and 0 once its join is made."""
 
     key: str
     queue_id: str
@@ -184,7 +171,7 @@ class DueRow(NamedTuple):
 
 
 class BlockedNames(NamedTuple):
-    """The names that identify a blocked row for an operator. The last three are only set for a chord."""
+    """The last three fields are only set for a chord."""
 
     key: str
     queue_id: str
@@ -195,12 +182,11 @@ class BlockedNames(NamedTuple):
 
     @property
     def join_id(self) -> str:
-        """The id of its join, as far as the row names it."""
         return (
             chord_join_id(self.chord or "") if self.handler in ANNOUNCEMENTS else after_join_id(self.key, self.queue_id)
         )
 
 
 async def read_announcements(rows: RowReader, keys: list[str]) -> list[AnnouncementRow]:
-    """Read the announcements with these keys. Raises NotCommitted. Safe to cancel."""
+    """Raises NotCommitted. Safe to cancel."""
     return [AnnouncementRow._make(row) for row in await rows.fetch_if_migrated(READ_ANNOUNCEMENTS, keys=keys)]

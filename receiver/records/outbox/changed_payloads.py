@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
 
 MAX_KEYS: Final = 1000
-"""The value holds at most this many keys. They are generated ones with 32 characters, so they fit into its column."""
+"""The keys are generated ones with 32 characters, so this many fit into the value's column."""
 
 _VALUE_NAME: Final = "changed_tasks"
 
@@ -42,8 +42,8 @@ def warn(keys: Sequence[str]) -> None:
 async def add_keys(transaction: Transaction, queue_id: str, keys: Sequence[str]) -> None:
     """Add keys to the stored ones.
 
-    This does nothing if `receiver_state` is missing or the account may not write it, of which the receiver warns at its
-    start. The keys are then only in the log; see `warn`.
+    This does nothing if `receiver_state` cannot be used, of which the receiver warns at its start. The keys are then
+    only in the log; see `warn`.
     """
     if keys and await state.find_obstacle(transaction) is None:
         stored = (await state.setdefault(transaction, _scope(queue_id), _VALUE_NAME, "")).split()
@@ -53,12 +53,10 @@ async def add_keys(transaction: Transaction, queue_id: str, keys: Sequence[str])
 
 
 async def read_keys(transaction: Transaction, queue_id: str, *, lock: bool = False) -> list[str]:
-    """Return the keys, the oldest first."""
     return (await state.read(transaction, _scope(queue_id), _VALUE_NAME, lock=lock) or "").split()
 
 
 async def remove_keys(transaction: Transaction, queue_id: str, keys: Sequence[str]) -> None:
-    """Remove these keys, and keep those that were added meanwhile."""
     remaining = [key for key in await read_keys(transaction, queue_id, lock=True) if key not in keys]
     await state.write(transaction, _scope(queue_id), _VALUE_NAME, " ".join(remaining))
 

@@ -1,6 +1,6 @@
 """The transactions of the relay, which submits the outbox's rows to Orbit: poll, claim, and record the outcomes.
 
-Every receiver process runs a relay, which repeats these steps:
+A relay repeats these steps:
 
 1. `poll` reads the first due rows, and locks nothing.
 2. `claim` takes a short lease on a batch. It moves the rows' `due_at` into the future and commits, so other relays
@@ -9,11 +9,7 @@ Every receiver process runs a relay, which repeats these steps:
 3. After that request, `record_outcomes` stores each row's next state.
 
 If a claim or its outcome is lost, the rows become due again. Orbit recognises their idempotency keys, as long as the
-same application in Orbit sends them again. There are two variations:
-
-- To spare the database, the relays of a queue elect a *leader*, and only that one polls eagerly. It can skip step 2 for
-  the few rows that its poll has read, which saves a COMMIT; see `receiver.outbox.unclaimed`.
-- If a lock of the application makes step 2 time out, the relay falls back on an `InPlaceClaim`.
+same application in Orbit sends them again.
 
 The SQL has these parameters:
 
@@ -47,18 +43,14 @@ MAX_BATCH_BYTES: Final = Limits().request_body_bytes
 _SMALL_REQUEST_BYTES: Final = 2048
 """Larger requests are only read once it is known that they fit into the batch. Celery's usual message is smaller."""
 POLL_LIMIT: Final = 16
-"""A poll reads at most this many rows of a queue. If it finds that many, a claim takes a larger batch."""
 _MAX_POLLED_BYTES: Final = 16 * 1024
-"""A larger request is only read by a claim."""
 
 LOCKED_REASON: Final = (
     "an open transaction locks the outbox, so the task is sent, but cannot be marked as submitted. End that"
     " transaction, and use READ COMMITTED"
 )
-"""The `reason` of a row that was claimed in place."""
 
-# A row is due if its time has come, it is not in `$sent`, no relay has chosen another queue for it, and its key is not
-# damaged. An empty `$sent` is passed as NULL, for which NOT IN would match no row, but IS NOT TRUE matches all.
+# An empty `$sent` is passed as NULL, for which NOT IN would match no row, but IS NOT TRUE matches all.
 _IS_DUE: Final = (
     "due_at <= UTC_TIMESTAMP(6) AND operation_key IN ($sent) IS NOT TRUE"
     f" AND COALESCE(chosen_queue_id, $own) = $own AND {HAS_VALID_KEY}"
@@ -66,8 +58,7 @@ _IS_DUE: Final = (
 # Texts are read as bytes, because those of an edited row need not be valid UTF-8.
 _KEY_AND_DIGEST: Final = "operation_key, CAST(request_sha256 AS BINARY)"
 _REQUEST: Final = f"LEFT(CAST(request AS BINARY), {MAX_BATCH_BYTES})"
-# The `due_at` of a blocked row with `after` is the time of its next check, within a day. A chord's row needs no check,
-# so its `due_at` is decades ahead.
+# This serves the rows with `after`. A chord's row never matches, because its `due_at` is decades ahead.
 _ANY_BLOCKED_WITH_DUE_AT: Final = (
     "SELECT 1 FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE state = '{RowState.BLOCKED}' AND queue_id IN ($own, '') AND due_at"
@@ -106,26 +97,20 @@ POLL: Final = sql(f"SELECT NULL, NULL, NULL, {_POLL}")
 POLL_AS_LEADER: Final = sql(f"SELECT NULL, @@GLOBAL.gtid_executed, NULL, {_POLL}")
 """POLL, which also reads the ids (GTIDs) of the server's committed transactions.
 
-Between its polls, the leader waits for MySQL to commit any transaction (`receiver.outbox.commits`). Those with these
-ids need not wake it: MySQL reads the variable before the first row, so this poll has already seen all their rows.
+The leader waits for new transactions between its polls; see `receiver.outbox.commits`. Those in `gtid_executed` need
+not wake it: MySQL reads the variable before the first row, so this poll has already seen all their rows.
 """
 _RECEIVER_QUEUES: Final = (
     f"SELECT CAST(JSON_ARRAYAGG(queue_id) AS BINARY) FROM ({QUEUE_OF_EACH_RECEIVER.text}) AS receivers"
 )
 POLL_WITH_RECEIVERS: Final = sql(f"SELECT NULL, @@GLOBAL.gtid_executed, ({_RECEIVER_QUEUES}), {_POLL}")
-"""POLL_AS_LEADER, which also lists the queues that use this database, each once for every RECEIVER_NAME that it has.
-
-The leader must claim the rows that a receiver with another name could send too. To Orbit, that one may be another
-application, whose idempotency keys are separate, so the task could run twice.
-"""
+"""POLL_AS_LEADER, which also lists the queues that use this database, each once for every RECEIVER_NAME that it has."""
 LOCK_DUE: Final = sql(
     f"SELECT {_TASK_COLUMNS} FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE state = '{RowState.WAITING}' AND queue_id = $queue_id AND {_IS_DUE} AND ($repeat OR reason IS NULL)"
     " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $key)"
     " ORDER BY due_at, operation_key LIMIT $most FOR UPDATE SKIP LOCKED"
 )
-"""Lock the rows for a claim. `$repeat`, `$at` and `$key` are the fields of `InPlaceClaim`, whose defaults skip no row.
-"""
 REQUESTS: Final = sql(f"SELECT operation_key, {_REQUEST} FROM receiver_outbox FORCE INDEX (PRIMARY) {WHERE_KEYS}")
 EXISTING: Final = sql(f"SELECT operation_key FROM receiver_outbox FORCE INDEX (PRIMARY) {WHERE_KEYS}")
 LOCK_BY_KEYS: Final = sql(
@@ -139,9 +124,7 @@ class DueTask(NamedTuple):
     `sha256` is the digest of the request, which tells this task from a later one with the same key.
 
     `request` is empty if the query has left it out because of its `size`. `old_since` is the row's `created_at` if it
-    is older than a day, which is Orbit's shortest `retention_days`, and otherwise None. Orbit may have run such a task
-    and forgotten its key since, so the relay checks that before it sends the row. `has_chosen_queue` says that a relay
-    has already recorded a queue for a row that names none.
+    is older than a day, which is Orbit's shortest `retention_days`, and otherwise None.
     """
 
     key: str
@@ -156,10 +139,7 @@ class DueTask(NamedTuple):
 
 
 class SendResult(NamedTuple):
-    """The next state of a row, with the id of its task, or with the reason why it has none.
-
-    `other_payload` says that Orbit already had a task with this key, but with another payload; see `changed_payloads`.
-    """
+    """`other_payload` says that Orbit already had this key with another payload; see `changed_payloads`."""
 
     state: RowState
     reason: str | None = None
@@ -192,11 +172,9 @@ class _PollSummary(NamedTuple):
 
 
 class PollResult(NamedTuple):
-    """What a poll has found. `queues` has the first due rows by `queue_id`, the queue that has waited longer first.
+    """`queues` has the first due rows by `queue_id`, the queue that has waited longer first.
 
     `has_blocked` says that a row with `after` is blocked, and `needs_check` that the check of such a row is due.
-    `leader` is the MySQL session that holds the lock of the leader election. Only in the leader's poll, `executed` has
-    the GTIDs of the transactions that the poll has seen.
     """
 
     queues: dict[str, list[DueTask]]
@@ -205,7 +183,6 @@ class PollResult(NamedTuple):
     leader: int | None
     executed: str | None
     receivers: Sequence[str] = ()
-    """The list of queues that only POLL_WITH_RECEIVERS reads."""
 
     @property
     def keys(self) -> set[str]:
@@ -213,7 +190,6 @@ class PollResult(NamedTuple):
 
     @property
     def is_complete(self) -> bool:
-        """Whether the poll has read all due rows, each with its whole request."""
         for rows in self.queues.values():
             if len(rows) >= POLL_LIMIT or any(len(row.request) != row.size for row in rows):
                 return False
@@ -229,10 +205,7 @@ async def poll(
     leads: bool = False,
     with_receivers: bool = False,
 ) -> PollResult:
-    """Return the due rows that name the relay's `queue_id` or no queue, without locking anything.
-
-    Only the leader (`leads`) gets the column `request`, because any other relay must claim a row before it sends it.
-    """
+    """Only the leader gets the column `request`, because any other relay must claim a row before it sends it."""
     as_leader = POLL_WITH_RECEIVERS if with_receivers else POLL_AS_LEADER
     rows = await transaction.fetch(
         as_leader if leads else POLL,
@@ -272,7 +245,6 @@ def _parse_task(columns: Sequence[Any]) -> DueTask:
 
 
 def _or_null(keys: Sequence[str]) -> list[Any]:
-    """Return the values for an IN list, which must not be empty."""
     return [*keys] or [None]
 
 
@@ -325,8 +297,6 @@ async def record_outcomes(
     record_queue: bool = False,
 ) -> list[DueTask]:
     """Store the next state of each row. Return the rows that were skipped because somebody has locked them.
-
-    With `record_queue`, the rows record the relay's queue, as their claim would have.
 
     A row can have changed while its task was being sent, so this locks and reads it again.
 

@@ -1,8 +1,5 @@
 """The SQL that counts the outbox's due tasks in one Celery queue, for Celery's question how long that queue is.
 
-`receiver.celery.control.counting` only uses `WITHOUT_RESULT` if no worker answers that could ask Orbit for the
-submitted tasks.
-
 The queries are plain text with `%(name)s` parameters, so that any driver can run them. `name_hex` is the name of the
 Celery queue in hexadecimal digits, and `queue_id` is the id of Orbit's queue.
 """
@@ -21,20 +18,14 @@ _IS_DUE_IN_QUEUE: Final = (
     f" AND CAST(request->>'$.payload_version' AS BINARY) = '{PAYLOAD_VERSION}'"
     " AND IFNULL(CAST(LEFT(request->>'$.not_before', 19) AS DATETIME) <= UTC_TIMESTAMP(), TRUE), FALSE)"
 )
-"""True for a row whose JSON is a Celery message for this queue, and whose start time, if any, has come.
-
-The first 19 characters of `not_before` are that time in whole seconds.
-"""
+"""The first 19 characters of `not_before` are the time in whole seconds."""
 NOT_RELAYED: Final = (
     f"SELECT COUNT(*) FROM (SELECT {_IS_DUE_IN_QUEUE} AS counts, created_at FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE queue_id = %(queue_id)s AND state = '{RowState.WAITING}'"
     f" ORDER BY due_at LIMIT {_MAX_ROWS}) AS oldest WHERE counts"
     " AND created_at <= SUBDATE(UTC_TIMESTAMP(6), INTERVAL %(age_us)s MICROSECOND)"
 )
-"""Count the tasks that are not submitted to Orbit yet, and were written at least `age_us` microseconds ago.
-
-With that age, a caller that polls leaves out the rows that were written since it began.
-"""
+"""With `age_us`, a caller that polls leaves out the rows that were written since it began."""
 WITHOUT_RESULT: Final = (
     "SELECT COUNT(*) FROM (SELECT IF(EXISTS (SELECT 1 FROM receiver_task_views AS ended"
     " WHERE ended.consumer_name IN %(names)s AND ended.task_id = receiver_outbox.task_id"
@@ -43,4 +34,3 @@ WITHOUT_RESULT: Final = (
     f" WHERE queue_id = %(queue_id)s AND state = '{RowState.SUBMITTED}'"
     f" ORDER BY due_at DESC LIMIT {_MAX_ROWS}) AS newest WHERE counts"
 )
-"""Count the tasks that were submitted, and for which no receiver in `names` has stored a result."""

@@ -1,7 +1,4 @@
-"""The query for how far the task with a given key has come, from its row in the outbox to its stored result. No I/O.
-
-`task.result(key)` and Django's task results run it on the application's own connection.
-"""
+"""The query for how far the task with a given key has come, from its row in the outbox to its stored result. No I/O."""
 # ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
@@ -31,7 +28,6 @@ stored.
 
 
 def progress_query(*, with_request: bool = False) -> str:
-    """Return the query whose rows are `Progress`. It reads each table by its primary key."""
     return (
         f"SELECT o.state, o.reason, o.task_id, v.result, i.event, {'o.request' if with_request else 'NULL'}"
         " FROM receiver_outbox AS o LEFT JOIN receiver_task_views AS v ON v.consumer_name = %(name)s"
@@ -43,7 +39,7 @@ def progress_query(*, with_request: bool = False) -> str:
 
 
 def progress_parameters(name: str, handler: str, key: str) -> dict[str, str]:
-    """Return the parameters of `progress_query`. `name` is that of the receiver, and `handler` that of the task."""
+    """`name` is that of the receiver, and `handler` that of the task."""
     # The connection might refuse non-ASCII characters. No stored key has any, so such a key is replaced by the empty
     # one, which finds nothing either.
     return {"name": name, "handler": handler, "key": key if key.isascii() else ""}
@@ -64,20 +60,17 @@ class Progress(NamedTuple):
 
     @property
     def event(self) -> Event | None:
-        """The event of the last result, if one is stored, with the view's `result` put into it."""
         return None if self.event_text is None else replace(Event.parse(self.event_text.encode()), result=self.result)
 
     @property
     def is_set_aside(self) -> bool:
         """Whether the task is discarded or refused, and so is not submitted unless an operator decides so.
 
-        An *unchecked* row is an exception. A replay after a restore writes its tasks as refused, only until it has
-        compared them with those in Orbit, and that needs no operator.
+        A row that only waits for its replay to compare it with Orbit needs no operator.
         """
         return self.state == RowState.DISCARDED or (self.state == RowState.REFUSED and not is_unchecked(self.reason))
 
 
 def furthest_progress(rows: Iterable[Sequence[Any]]) -> Progress | None:
-    """Of the rows of one key, prefer one that was submitted, and then one that still can be. None without rows."""
     candidates = map(Progress._make, rows)
     return max(candidates, key=lambda progress: (progress.task_id is not None, not progress.is_set_aside), default=None)

@@ -63,8 +63,7 @@ WITHOUT_SUCCESS: Final = sql(
 )
 """Page through all rows, each with its size and with whether its task is neither discarded nor known to have succeeded.
 
-Such a task can still run or be retried. `receiver.repair.prune.chords` searches their messages for the id of a chord's
-group. If none has it, no further member of that chord can finish, so the chord is abandoned.
+Such a task can still run or be retried, and so report to its chord.
 
 `$begun` is when the search began. A task that succeeds after that still counts as unsuccessful: its success writes the
 next task of its chain, whose row the search may already have passed.
@@ -72,8 +71,6 @@ next task of its chain, whose row the search may already have passed.
 
 
 class PrunableRow(NamedTuple):
-    """A row that was submitted or discarded, or the blocked row of a chord that is being given up."""
-
     key: str
     queue_id: str
     state: str
@@ -89,7 +86,7 @@ class SubmittedRows(NamedTuple):
 
 
 async def read_request_sizes(rows: RowReader, keys: Collection[str]) -> Counter[str]:
-    """Return the size in bytes of the requests with each of these keys. Raises NotCommitted. Safe to cancel."""
+    """Raises NotCommitted. Safe to cancel."""
     sizes: Counter[str] = Counter()
     for key, size in await rows.fetch(SIZES, keys=list(keys)):
         sizes[key] += size
@@ -115,12 +112,10 @@ async def lock_submitted(
 
 
 async def delete(tx: Transaction, locked: Sequence[PrunableRow]) -> int:
-    """Delete rows that this transaction has locked. Return their number."""
     return await execute_each(tx, transitions.DELETE, locked)
 
 
 async def remove_entries(entries: Sequence[OutboxEntry], tx: Transaction) -> int:
-    """Delete those of these rows that are neither locked nor changed since they were read. Return their number."""
     as_read = {PrunableRow(entry.key, entry.queue_id, entry.state, entry.task_id, entry.due_at) for entry in entries}
     locked = map(PrunableRow._make, await tx.fetch(LOCK, {"keys": [entry.key for entry in entries]}))
     return await delete(tx, [row for row in locked if row in as_read])

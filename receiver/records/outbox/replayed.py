@@ -19,7 +19,6 @@ NO_PERMISSION: Final = "the credential lacks tasks:read, so it is not known whet
 
 
 def unchecked_reason(task_id: str) -> str:
-    """Return the `reason` of a row that is written for the replayed result of this task."""
     return f"{_REASON_PREFIX}{task_id}; {UNCHECKED}"
 
 

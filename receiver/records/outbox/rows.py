@@ -1,8 +1,6 @@
 """Read and change the outbox for operators: which tasks are not submitted and why, and retry, discard or resubmit them.
 
-The rows that a replay writes are *unchecked* until it has compared them with Orbit. One that Orbit does not know is
-then *held* for an operator to decide. One that Orbit has with other arguments is *changed*. It does not run again, so
-its key is reported until an operator dismisses that.
+`replayed` explains *unchecked* and *held* rows, and `changed_payloads` explains *changed* ones.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -33,7 +31,6 @@ CALL_TIMEOUT_S: Final = 10.0
 MAX_ROWS: Final = 1000
 """Rows are counted up to this number for each queue, and are read and changed in pages of this size."""
 MAX_NAMED: Final = 20
-"""A report of a problem names at most this many tasks."""
 
 # Texts are read as bytes, because those of an edited row need not be valid UTF-8.
 ENTRY_COLUMNS: Final = ", ".join(
@@ -61,9 +58,9 @@ SAMPLE: Final = sql(
 )
 """Read enough rows of a state and queue to count them up to MAX_ROWS, and to find the one that is most overdue.
 
-The index is ordered by `due_at`, not by age. A task's priority, from 0 to 9, backdates its `due_at` by that many days,
-so that it is sent earlier. The oldest row may have any priority, so the first row of each of the last nine days is
-read. A row whose submission has failed goes to the end of the order, so the last row is read too.
+The index is ordered by `due_at`, not by age. The oldest row may have any priority, which backdates it by up to nine
+days, so the first row of each of these days is read. A row whose submission has failed goes to the end of the order, so
+the last row is read too.
 """
 PAGE: Final = sql(
     f"SELECT {ENTRY_COLUMNS} FROM receiver_outbox {_WHERE_STATE}"
@@ -103,8 +100,6 @@ read. The keys come in the index's order, as one text, which costs the driver fa
 
 
 class OutboxEntry(NamedTuple):
-    """A row of the outbox, without its request."""
-
     key: str
     state: str
     handler: str
@@ -117,7 +112,6 @@ class OutboxEntry(NamedTuple):
 
     @property
     def queue(self) -> str:
-        """The queue that the task is for, or NO_QUEUE if the row names none and no relay has chosen one yet."""
         return self.chosen_queue_id or self.queue_id
 
 
@@ -180,14 +174,12 @@ class Outbox:
         return {row[0] for row in await self._rows.fetch(RECEIVED_QUEUES)} - {self._queue_id}
 
     async def receiver_queues(self) -> list[str]:
-        """Return the queue of each name under which a receiver has started on this database."""
         return [queue_id for (queue_id,) in await self._rows.fetch_if_migrated(QUEUE_OF_EACH_RECEIVER)]
 
     async def summary(self) -> OutboxSummary | None:
         """Summarise the waiting and the refused rows. Return None if nobody uses the outbox.
 
-        This reads one page of each queue's refused rows and a SAMPLE of its waiting ones, so both counts stop at
-        MAX_ROWS for each queue.
+        Both counts stop at MAX_ROWS for each queue.
         """
         states_and_queues, changed_keys = await self._read_states_and_queues(), await self.changed_keys()
         if not states_and_queues and not changed_keys:
@@ -214,7 +206,6 @@ class Outbox:
         )
 
     async def _max_lateness_s(self, queue_id: str, sample: Sequence[Sequence[Any]]) -> float:
-        """Return by how many seconds the most overdue of these waiting rows is late; see `order.lateness`."""
         sent_at = await self._nth_latest_submission(queue_id, skipped=0) or datetime.min  # noqa: DTZ901 - the columns have no zone
         now = await self.now()
         return max(
@@ -223,7 +214,6 @@ class Outbox:
         ).total_seconds()
 
     async def dismiss_changed(self) -> list[str]:
-        """Stop reporting the tasks that had other arguments in a replay. Return their keys."""
         if keys := await self.changed_keys():
             await self._lane.run(
                 partial(changed_payloads.remove_keys, queue_id=self._queue_id, keys=keys), budget_s=CALL_TIMEOUT_S
@@ -254,10 +244,6 @@ class Outbox:
         before: datetime | None = None,
         queues: Collection[str] | None = None,
     ) -> AsyncIterator[list[OutboxEntry]]:
-        """Return the rows in these states, queue by queue, in the order of `due_at`.
-
-        `since` and `before` limit `due_at`, and `queues` the column `queue_id`.
-        """
         for state, queue_id in await self._read_states_and_queues():
             if queues is not None and queue_id not in queues:
                 continue
@@ -276,14 +262,10 @@ class Outbox:
         return [parse_entry(row) for row in await self._rows.fetch(PAGE, state=state, queue_id=queue_id, **position)]
 
     async def retry(self, entries: Sequence[OutboxEntry], *, to_this_queue: bool = False) -> int:
-        """Make refused or waiting rows due now. Return their number.
-
-        With `to_this_queue`, those that name no queue are assigned to this receiver's.
-        """
+        """Make refused or waiting rows due now. Return their number."""
         return await self._update(RETRY, entries, chosen=self._queue_id if to_this_queue else None)
 
     async def discard(self, entries: Sequence[OutboxEntry]) -> int:
-        """Give up rows that are not submitted. Return their number."""
         return await self._update(DISCARD, entries)
 
     async def resubmit(self) -> int:
@@ -305,11 +287,7 @@ class Outbox:
             yield entries
 
     async def sample_without_result(self, since: datetime | None, most: int) -> list[OutboxEntry]:
-        """Return about `most` evenly spaced rows of `pages_without_result`. `since` is from `start_of_latest`.
-
-        The check for tasks that Orbit has lost uses this sample. Only the keys of all such rows are read, and then the
-        whole row for every n-th key.
-        """
+        """Return about `most` evenly spaced rows of `pages_without_result`. `since` is from `start_of_latest`."""
         parameters: dict[str, Any] = {"names": await self.receiver_names() or [""], "since": since or datetime.min}  # noqa: DTZ901
         sample = []
         for row_queue_id in (self._queue_id, NO_QUEUE):
@@ -327,20 +305,17 @@ class Outbox:
     async def start_of_latest(self, count: int) -> datetime | None:
         """Return the time after which the last `count` rows were submitted, or None if there are not more than that.
 
-        The check for tasks that Orbit has lost passes this time as `since`, to limit its work to the recent rows.
         Rows that name this queue and rows that name none are counted apart, and the later time is returned.
         """
         times = [await self._nth_latest_submission(queue_id, count) for queue_id in (self._queue_id, NO_QUEUE)]
         return max(filter(None, times), default=None)
 
     async def _nth_latest_submission(self, queue_id: str, skipped: int) -> datetime | None:
-        """Return when the latest row was submitted, after skipping `skipped` rows, or None if there are too few."""
         state = RowState.SUBMITTED.value
         rows = await self._rows.fetch_if_migrated(NTH_LATEST_DUE_AT, state=state, queue_id=queue_id, count=skipped)
         return valid_time(rows[0][0]) if rows else None
 
     async def prunable_pages(self, before: datetime) -> AsyncIterator[list[OutboxEntry]]:
-        """Return the rows that were discarded before this time, or were submitted before it and have a result."""
         async for with_result, _ in self._submitted_pages(before):
             yield with_result
         async for page in self.pages(RowState.DISCARDED, before=before):
@@ -349,10 +324,7 @@ class Outbox:
     async def _submitted_pages(
         self, before: datetime, since: datetime | None = None
     ) -> AsyncIterator[tuple[list[OutboxEntry], list[OutboxEntry]]]:
-        """Yield this queue's submitted rows page by page, as two lists: with a stored result, and without.
-
-        A result counts under any receiver name.
-        """
+        """Yield this queue's submitted rows page by page, as two lists: with a stored result, and without."""
         names = await self.receiver_names()
         async for page in self.pages(RowState.SUBMITTED, since=since, before=before, queues=(self._queue_id, NO_QUEUE)):
             own_entries = [entry for entry in page if entry.queue == self._queue_id]
@@ -373,7 +345,6 @@ class Outbox:
         return [_decode_texts(row) for row in await self._rows.fetch(statement, **parameters)]
 
     async def _update(self, statement: Statement, entries: Sequence[OutboxEntry], **extra_parameters: Parameter) -> int:
-        """Run an UPDATE for these rows, in one transaction for each `queue_id`. Return the number of changed rows."""
         count = 0
         for queue_id in {entry.queue_id for entry in entries}:
             values = {

@@ -36,8 +36,7 @@ if TYPE_CHECKING:
 class TaskInsert(Insert):
     """The INSERT of a task.
 
-    `key`, `awaited_keys` and `queue_id` are not part of the SQL. `receiver.outbox.statement` sets them on the finished
-    statement, and uses the last two when it is executed, to check that the awaited tasks exist.
+    `key`, `awaited_keys` and `queue_id` are not part of the SQL.
 
     Its ON DUPLICATE KEY UPDATE is plain text. With SQLAlchemy's own clause for that, version 2.0 would compile the
     statement again for each task.
@@ -46,7 +45,6 @@ class TaskInsert(Insert):
     inherit_cache = True
     key: str
     awaited_keys: Sequence[str] = ()
-    """The keys of the tasks that must finish before this one starts (its option `after`)."""
     queue_id: str = ""
 
 
@@ -81,11 +79,8 @@ _BASE_INSERT: Final = TaskInsert(receiver_outbox).values(
 def build_core_insert(row: dict[str, Any], request_hex: Callable[[], str]) -> TaskInsert:
     """Return the INSERT for a row of `receiver.outbox.request.build_row`. This changes `row`.
 
-    The entries of `row` that are not columns are removed from it, and become parameters.
-
     `request_hex` returns the task's JSON in hexadecimal, for the column `request`. SQLAlchemy only calls it when it
-    executes the statement. So if it is never called, our caller knows that the application has built the statement and
-    dropped it, which would lose the task.
+    executes the statement.
     """
     upsert = _cached_clause(upsert_for(row))
     upsert_values = {name: row.pop(name) for name in UPSERT_PARAMETERS if name in row}
@@ -106,5 +101,4 @@ def _cached_clause(text: str) -> TextClause:
 
 
 def to_named_style(text: str) -> str:
-    """Replace each `%(name)s` parameter of a driver with SQLAlchemy's `:name`."""
     return re.sub(r"%\((\w+)\)s", r":\1", text)

@@ -14,9 +14,8 @@ meaning depends on the row:
 
 (1) The module `order` computes by how much.
 
-A relay *claims* rows so that no other relay sends them meanwhile. A blocked row is *released* when the tasks that it
-waits for have finished. A receiver also *checks* a row with `after` from time to time, in case it has missed their
-ends.
+A blocked row is *released* when the tasks that it waits for have finished. A receiver also *checks* a row with `after`
+from time to time, in case it has missed their ends.
 
 The column `request` can have two JSON documents. The first `request_bytes` bytes are the request to Orbit. In a new
 blocked row, the keys of the option `after` follow, until a receiver moves them into the tables of
@@ -30,8 +29,6 @@ from typing import Final
 
 
 class RowState(StrEnum):
-    """The column `state`. The package's docstring has the transitions."""
-
     BLOCKED = "blocked"
     """It waits for other tasks. No relay of any release submits it."""
     WAITING = "waiting"
@@ -74,14 +71,10 @@ stores although it is not valid UTF-8. We could not pass such a key back in a st
 
 
 def without_keys(column: bytes) -> bytes:
-    """Return the request in the column `request`, whether or not keys follow it."""
     request, boundary, _ = column.partition(_KEYS_BOUNDARY)
     return request + boundary[:1]  # the boundary begins with the request's closing brace
 
 
 def valid_time(value: datetime | str) -> datetime:
-    """Read a column with a time. MySQL can store dates such as 0000-00-00, which count as the earliest time.
-
-    A `datetime` cannot hold such a date, so the driver returns it as a string.
-    """
+    """MySQL can store dates such as 0000-00-00, which the driver returns as strings."""
     return value if isinstance(value, datetime) else datetime.min  # noqa: DTZ901 - the columns have no zone

@@ -12,7 +12,6 @@ task is not its real outcome. Stored rows have these texts, so they may not chan
 from typing import Final
 
 RESUBMITTED_KEY_LABEL: Final = "resubmitted_key"
-"""The label of a resubmitted task that has the key of the original one."""
 
 RESUBMITTED: Final = "its result was resubmitted as an ordinary task, which has not ended yet"
 UNFOLLOWED: Final = "its result was resubmitted as an ordinary task, whose labels had no room for this key"

@@ -1,7 +1,7 @@
 """Every SQL statement that changes `receiver_outbox`.
 
 The two exceptions are the INSERT of senders (`inserts`) and the clean-up of tests (`receiver.records.testing`). The
-package's docstring has the table of state transitions, and names who makes each. `states` explains the columns.
+package's docstring has the table of state transitions, and names who makes each.
 
 `$unchecked` is `replayed.UNCHECKED`, with which a row's `reason` ends until a replay has compared it with Orbit.
 """
@@ -25,14 +25,12 @@ BLOCKED_ROW: Final = f"WHERE operation_key = $key AND queue_id = $queue_id AND s
 RELEASABLE_ROW: Final = f"{BLOCKED_ROW} AND LENGTH(request) <= request_bytes"
 """A blocked row whose own join exists.
 
-Until then, the keys that the row waits for are appended to its `request`, which is thus longer than `request_bytes`.
-Such a row must not be released: a join that names it is that of an earlier, discarded task with the same key.
+Until then, the keys that the row waits for are appended to its `request`. Such a row must not be released: a join that
+names it is that of an earlier, discarded task with the same key.
 """
 
 _RECORD_QUEUE: Final = "chosen_queue_id = COALESCE(chosen_queue_id, $chosen)"
-"""A row that names no queue records the one that it is sent to. With a `$chosen` of NULL, nothing changes."""
 _PLACE_IN_LINE: Final = "SUBDATE(UTC_TIMESTAMP(6), INTERVAL $head_start_s SECOND)"
-"""The `due_at` of a new waiting row; see `order`."""
 
 # The relay records Orbit's answer. These two test no state: `claims.record_outcomes` locks and reads the rows first.
 # A replay (`restore.derived_tasks`) and an application's tests (`testing.tasks`) use MARK_SUBMITTED without that lock.
@@ -44,7 +42,6 @@ MARK_FAILED: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE}, state = $state, reason = $reason,"
     f" due_at = UTC_TIMESTAMP(6) {WHERE_KEYS}"
 )
-"""`$state` is REFUSED if the task itself is at fault, and otherwise WAITING."""
 
 # An operator decides, with a command or on the dashboard.
 
@@ -72,7 +69,6 @@ RESUBMIT: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = UTC_TIMESTAMP(6), state = '{RowState.WAITING}'"
     f" {WHERE_KEYS} AND state = '{RowState.SUBMITTED}'"
 )
-"""Have the relay submit rows again, after a restore of Orbit's database may have lost their tasks."""
 
 # A stored result, a check or a replay continues a workflow: a Celery chain or chord, or tasks with `after`.
 
@@ -84,7 +80,7 @@ WRITE_STEPS: Final = RepeatedRow(
         " AS new ON DUPLICATE KEY UPDATE operation_key = new.operation_key"
     )
 )
-"""Insert the tasks that follow from a stored result, such as the next step of a chain. If a key exists, its row stays.
+"""Insert the tasks that follow from a stored result, such as the next step of a chain.
 
 `$at` is the time of the result. If that is over a day ago, as in a replay, it becomes the rows' `created_at`. The relay
 then sees that Orbit may have run such a step and deleted it since, and leaves the row to an operator.
@@ -93,7 +89,6 @@ RELEASE: Final = sql(
     "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET state = $state, reason = $reason,"
     f" created_at = UTC_TIMESTAMP(6), due_at = {_PLACE_IN_LINE} {RELEASABLE_ROW}"
 )
-"""Unblock a row. `$state` is WAITING, or REFUSED if a replay must first compare the task with Orbit."""
 SEND_COPY: Final = sql(
     "INSERT INTO receiver_outbox (operation_key, queue_id, handler, request, request_bytes, request_sha256, trace,"
     " state, created_at, due_at) SELECT * FROM (SELECT $copy AS copy_key, queue_id, handler, request, request_bytes,"
@@ -109,7 +104,6 @@ REFUSE_BLOCKED: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET state = '{RowState.REFUSED}', reason = $reason,"
     f" due_at = UTC_TIMESTAMP(6) {BLOCKED_ROW}"
 )
-"""Set a blocked row aside, because the list of the keys that it waits for is damaged."""
 DISCARD_SUPERSEDED: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET state = '{RowState.DISCARDED}', reason = $reason,"
     f" due_at = UTC_TIMESTAMP(6) {BLOCKED_ROW} AND LOCATE($unchecked, reason)"
@@ -131,9 +125,6 @@ POINT_TO_TASK_TEXT: Final = (
 POINT_TO_TASK: Final = pyformat_sql(POINT_TO_TASK_TEXT)
 """Set a row's `task_id`, so that `task.result(key)` and tasks that wait for the key see that task's outcome.
 
-This is needed when an operator's retry or `quarantine resubmit` has made a new task for the key (see `successors`), and
-when a join waits for a task whose result arrives before the relay has marked its row as submitted.
-
 `is_final` is true if that task has succeeded, and its id is then always written. Otherwise, it does not replace the id
 of a newer task, because a replay delivers results in any order. The first 12 digits of an id are its creation time.
 """
@@ -151,11 +142,9 @@ CLAIM: Final = sql(
 CLAIM_IN_PLACE: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET {_RECORD_QUEUE}, reason = $reason {WHERE_KEYS}"
 )
-"""The relay's fallback while the application has a gap lock on the index `by_state`; see `claims.InPlaceClaim`."""
 CHOOSE_QUEUE: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET chosen_queue_id = $own {WHERE_KEYS} AND queue_id = ''"
 )
-"""Record that a replay has found the tasks of these rows in its own queue, `$own`."""
 LEAVE_TO_OPERATOR: Final = sql(
     "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET reason = REPLACE(reason, $unchecked, $why)"
     f" {WHERE_KEYS} AND state = '{RowState.REFUSED}'"
@@ -165,11 +154,9 @@ NOTE_RESULT_DISCARDED: Final = sql(
     "UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET reason = $reason WHERE operation_key = $key"
     f" AND queue_id IN ($queue_id, '') AND state = '{RowState.SUBMITTED}' AND task_id = $task_id"
 )
-"""Record that an operator has discarded a task's result, so that tasks which wait for it do not wait for ever."""
 REMOVE_AFTER_KEYS: Final = sql(
     f"UPDATE receiver_outbox FORCE INDEX (PRIMARY) SET request = {REQUEST_TEXT} {BLOCKED_ROW}"
 )
-"""Cut the awaited keys off the request, once the row's join has them."""
 POSTPONE_CHECK: Final = sql(
     "UPDATE IGNORE receiver_outbox FORCE INDEX (PRIMARY) SET due_at = ADDDATE(UTC_TIMESTAMP(6),"
     f" INTERVAL GREATEST({CHECK_SHORTEST_S}, LEAST({CHECK_LONGEST_S},"

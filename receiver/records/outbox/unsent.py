@@ -1,7 +1,6 @@
 """Read rows of the outbox together with details from their requests, for the task lists of the dashboard and commands.
 
-Orbit does not know a task until the relay has submitted it. So the lists take such tasks from here, with their labels,
-start times and Celery calls.
+Orbit does not know a task until the relay has submitted it, so the lists take such tasks from here.
 
 The rows of the receiver's queue (`$queue_id`) have one of two values in the column `queue_id`: that id, or an empty
 text if the row names no queue. A query by state reads only one of them, `$of_queue`.
@@ -34,8 +33,7 @@ MAX_ROWS_SEARCHED: Final = 1000
 """Celery's task ids have no index here, so a search only reads this many of the newest rows."""
 _SMALL_REQUEST_BYTES: Final = 8192
 
-# The request's JSON. If it is large, the arguments are left out: the `body` of a Celery message, or else the whole
-# payload. A large request that is not valid JSON becomes an empty text.
+# A large request comes without its arguments.
 _SHORTENED_REQUEST: Final = (
     f"CAST(IF(request_bytes <= {_SMALL_REQUEST_BYTES}, {REQUEST_TEXT}, IF(JSON_VALID({REQUEST_TEXT}),"
     f" JSON_REMOVE({REQUEST_TEXT},"
@@ -48,7 +46,6 @@ _BY_STATE: Final = (
     " WHERE state = $state AND queue_id = $of_queue"
 )
 _JOIN_FULL_ROWS: Final = "STRAIGHT_JOIN receiver_outbox FORCE INDEX (PRIMARY) USING (operation_key, queue_id, due_at)"
-"""The queries first select from the index alone, with `_BY_STATE`, and then read only those rows from the table."""
 
 PAGE: Final = sql(
     f"SELECT {_SHORTENED_REQUEST}, {ENTRY_COLUMNS} FROM ({_BY_STATE}"
@@ -71,12 +68,10 @@ KEYS_CONTAINING_TEXT: Final = sql(
     f" AS newest {_JOIN_FULL_ROWS} WHERE LOCATE(CAST($member AS BINARY), CAST(request AS BINARY))"
     " ORDER BY due_at DESC LIMIT 20"
 )
-"""The keys of recent rows whose request contains the text `$member`, which is a JSON member such as `"name":"value"`.
-"""
 
 
 class _Request(msgspec.Struct):
-    """The fields of a request that the lists show. Each has a default, because somebody may have damaged the row."""
+    """Each field has a default, because somebody may have damaged the row."""
 
     handler_version: str = ""
     payload_version: str = ""
@@ -126,15 +121,12 @@ class UnsentTasks:
         return await self._read(PAGE, state=state.value, of_queue=of_queue, at=at, key=key, most=most)
 
     async def next_to_send(self, of_queue: str, most: int) -> list[UnsentTask]:
-        """Return the waiting rows that the relay will send next, without internal tasks."""
         return await self._read(NEXT_TO_SEND, state=RowState.WAITING.value, of_queue=of_queue, most=most)
 
     async def find_by_keys(self, keys: Sequence[str]) -> list[UnsentTask]:
         return await self._read(BY_KEYS, keys=list(keys))
 
     async def with_celery_id(self, celery_id: str) -> UnsentTask | None:
-        """Return the waiting, refused or discarded row of the Celery task with this id, or None."""
-        # Celery's id is in a label. Search for the label's JSON without the braces, and then check each match.
         label_json = msgspec.json.encode({ID_LABEL: celery_id}).decode()[1:-1]
         for state in (RowState.WAITING, RowState.REFUSED, RowState.DISCARDED):
             for of_queue in self.queue_ids:

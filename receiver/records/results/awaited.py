@@ -1,10 +1,7 @@
 """The SQL for a hint row in `receiver_results`, which says that a caller of `AsyncResult.get()` waits for a task.
 
-A worker normally lets Orbit deliver a result later, in a batch, if nobody needs it at once. So when `get` finds no
-value yet, `receiver.celery.results.waiting` writes this row. A worker that finds the row does not let the result be
-delayed. This module does no I/O, and does not import Celery.
-
-A hint's `state` and `content` are empty.
+A worker normally lets Orbit deliver a result later, in a batch, if nobody needs it at once. A worker that finds this
+row does not let the result be delayed. This module does no I/O, and does not import Celery.
 
 A hint needs no cleanup of its own. Pruning takes it for a piece that nothing refers to, and deletes it. So even workers
 of release 0.7.0 delete hints.
@@ -22,7 +19,7 @@ if TYPE_CHECKING:
 
 AWAITED: Final = "awaited"
 
-# A hint's `expires_at` and `due_at`. Once `get` has waited for a minute, the delay of a batch no longer matters to it.
+# Once `get` has waited for a minute, the delay of a batch no longer matters to it.
 _EXPIRY: Final = "ADDDATE(UTC_TIMESTAMP(6), INTERVAL 60 SECOND)"
 
 # Every hint meets the condition on `state`, which is only there for the query plan. It adds a column that is not in the
@@ -35,8 +32,7 @@ AWAITED_AMONG: Final = (
 def write_awaited(result_ids: Collection[str]) -> CompanionWrite:
     """Return the INSERT of hints for these ids, which the caller runs alone.
 
-    A hint that already exists stays as it is. The rows are inserted in sorted order, so that two callers of `get`
-    cannot deadlock.
+    The rows are inserted in sorted order, so that two callers of `get` cannot deadlock.
     """
     values = {f"id_{number}": result_id for number, result_id in enumerate(sorted(result_ids))}
     rows = ", ".join(f"(%({name})s, '{AWAITED}', '', '', {_EXPIRY}, {_EXPIRY})" for name in values)

@@ -32,9 +32,7 @@ if TYPE_CHECKING:
 
 TASK_PART: Final = ""
 GROUP_PART: Final = "group"
-"""Values of the column `part`."""
 CHORD_COPY_PREFIX: Final = "chord "
-"""How the `part` of a chord's copy begins."""
 CHORD_COPY_EXPIRY_S: Final = 3600
 """A chord's copy expires after this time, but is kept for as long as its chord is open."""
 PIECE_BYTES: Final = 256 * 1024
@@ -59,10 +57,7 @@ _INSERT: Final = (
 
 
 def _replace_if(condition: str, *columns: str) -> str:
-    """Return the assignments for ON DUPLICATE KEY UPDATE that replace these columns only if a condition holds.
-
-    MySQL assigns from left to right, so the columns that the condition reads must come last.
-    """
+    """MySQL assigns from left to right, so the columns that the condition reads must come last."""
     return ", ".join(f"{name} = IF({condition}, new.{name}, receiver_results.{name})" for name in columns)
 
 
@@ -116,7 +111,7 @@ READ_PIECES: Final = (
 
 
 def stored_id(text: object) -> str:
-    """Return an id or a state of Celery as it is stored. Unless it is short, printable ASCII, that is its digest."""
+    """Return an id or a state of Celery as it is stored."""
     text = str(text)
     if re.fullmatch(r"[!-~]{1,128}", text):
         return text
@@ -124,7 +119,7 @@ def stored_id(text: object) -> str:
 
 
 def chord_copy_part(chord: str) -> str:
-    """Return the `part` of a chord's copies. `chord` is the `stored_id` of its group."""
+    """`chord` is the `stored_id` of the chord's group."""
     return CHORD_COPY_PREFIX + _digest(chord)
 
 
@@ -144,7 +139,6 @@ def split_into_pieces(result_id: str, content: str, due_s: int = UNUSED_PIECES_S
 
 
 def referenced_parts(content: str) -> list[str]:
-    """Return the `part` of each piece that a content refers to, in order. Most contents refer to none."""
     match = _PIECES_REFERENCE.fullmatch(content)
     return [f"{match[1]} {number:04}" for number in range(int(match[2]))] if match else []
 

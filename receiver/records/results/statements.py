@@ -32,16 +32,14 @@ FAILED_STEPS: Final = sql(
 )
 """Find which task has made each of the chord members in `$ids` fail.
 
-A member that is a chain has the id of its last step, but an earlier step may be the one that failed. So this follows
-the member's state to the Orbit task whose outcome has written it, then to that task's view, and from there to its last
-event in the inbox. The columns are the member's id and state, and that task's Celery id, idempotency key and error
-code. `$names` and `$queues` list all receiver names and queues, so that the joins can use the primary keys.
+A member that is a chain has the id of its last step, but an earlier step may be the one that failed. `$names` and
+`$queues` list all receiver names and queues, so that the joins can use the primary keys.
 """
 
 _TABLE_BY_KEY: Final = "receiver_results FORCE INDEX (PRIMARY)"
 _WHERE_ROW: Final = "WHERE result_id = $id AND part = $part"
 _REFERENCE: Final = "LEFT(content, 100)"
-"""The start of the column `content`. If the value is stored in pieces, this is enough to tell which they are."""
+"""If the value is stored in pieces, this is enough to tell which they are."""
 DUE_PAGE: Final = sql(
     "SELECT due_at, result_id, part, LENGTH(content) FROM receiver_results FORCE INDEX (by_time)"
     " WHERE due_at >= $at AND (due_at > $at OR result_id > $id OR result_id = $id AND part > $part) AND due_at <= $now"
@@ -65,7 +63,6 @@ POSTPONE_UNTIL_EXPIRY: Final = sql(f"UPDATE {_TABLE_BY_KEY} SET due_at = expires
 POSTPONE: Final = sql(
     f"UPDATE {_TABLE_BY_KEY} SET due_at = ADDDATE(UTC_TIMESTAMP(6), INTERVAL $seconds SECOND) {_WHERE_ROW}"
 )
-"""For an expired row that is still needed, as by an unfinished chord: check it again in `$seconds`."""
 
 WRITER_OF_STATE: Final = sql("SELECT task_id FROM receiver_results WHERE result_id IN ($ids) AND part = ''")
 """The Orbit task whose outcome has written the state of an id. For a step that never ran, that is the failed one."""

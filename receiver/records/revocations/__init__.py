@@ -7,8 +7,8 @@ still be in the outbox, or be a retry or a later step of a chain.
 A row has no state. It applies to tasks that were sent before its `revoked_at`, and for Celery also to some later ones;
 see `rows.Revocation.covers`. Another revocation of the same target renews that time, and pruning deletes old rows.
 
-A task that waits for other tasks is *released* when they have ended, and its outbox row then gets a new time. So the
-release renews that task's revocations too. It locks them last, after the outbox, and skips those that are locked.
+The release of a blocked task renews that task's revocations too. It locks them last, after the outbox, and skips those
+that are locked.
 
 rows         what a row names, and the INSERT that senders execute
 statements   the SQL for the receiver's own connections

@@ -24,20 +24,18 @@ _MAX_TARGET_LENGTH: Final = 255
 
 
 class Target(NamedTuple):
-    """Which tasks a revocation applies to."""
-
     kind: TargetKind
     text: str
 
 
 class Revocation(NamedTuple):
-    """When a target was revoked. With a `terminate_signal`, such as SIGTERM, it also stops a running task."""
+    """With a `terminate_signal`, such as SIGTERM, a revocation also stops a running task."""
 
     revoked_at: datetime
     terminate_signal: str | None
 
     def covers(self, sent_at: datetime | None, reach_s: float) -> bool:
-        """Whether this applies to a task that was sent at `sent_at`. It does if that time is unknown.
+        """Whether this applies to a task that was sent at `sent_at`.
 
         A revocation also applies to a task that is sent up to `reach_s` seconds after it. A task that is sent later
         than that is a new one, which only reuses the id or the key.

@@ -1,8 +1,5 @@
 """The SQL with which the receiver reads, renews and prunes the table `receiver_revocations`.
 
-A key or an id can be used again, so whether a revocation applies depends on when the task was written; see
-`Revocation.covers`.
-
 The release of a blocked task sets its outbox row's `created_at` to the current time. A revocation from while it was
 blocked must still apply to it, although it now looks older than the task.
 """
@@ -27,12 +24,9 @@ _FIND: Final = (
 )
 FIND: Final = sql(_FIND)
 FIND_WITH_AWAITED: Final = sql(f"{_FIND} UNION ALL (SELECT '{AWAITED}', result_id, NULL, NULL {AWAITED_AMONG})")
-"""FIND, and a row of the kind AWAITED for each of `$ids` for which `receiver_results` says that a caller waits."""
 
 _REVOCATIONS: Final = "receiver_revocations FORCE INDEX (PRIMARY)"
 _WHERE_TASK_KEY: Final = "WHERE kind = 'key' AND target = $key"
-# The transaction that releases a task locks its revocations with TRY_LOCK_OF_TASK, and gives them the current time with
-# RENEW. So they are not older than its outbox row, and are not pruned before it.
 # `$since` is when the application wrote the task. A revocation from before that was meant for an earlier task.
 TRY_LOCK_OF_TASK: Final = sql(
     f"SELECT queue_id FROM {_REVOCATIONS} {_WHERE_TASK_KEY} AND revoked_at >= $since FOR UPDATE SKIP LOCKED"
