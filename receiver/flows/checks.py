@@ -1,19 +1,12 @@
 """Poll the tasks that were submitted with `after=[keys]`, and release those that need not wait any longer.
 
 A member is normally counted by the transaction that stores its result. That misses it if the join is created later or
-at the same moment, if the receiver is of release 0.6.0, or if the member is never sent and so has no result. So the
-receiver regularly calls `JoinChecker.check_due`. It creates the join of a new row, and looks the members up in the
-outbox and in the views. It reads them without locks, so it can miss a result that is just being stored. The next check
-finds that one: a row is checked again and again, with a backoff, for as long as it is blocked.
+at the same moment, if the receiver is of release 0.6.0, or if the member is never sent and so has no result. So a
+regular check creates the join of a new row, and looks the members up in the outbox and in the views. It reads them
+without locks, so it can miss a result that is just being stored. The next check finds that one: a row is checked again
+and again, with a backoff, for as long as it is blocked.
 
 A row is *new* until its keys have been moved into its join.
-
-Two kinds of row are *urgent*, and are checked in every round: one that was cancelled, and one that could not be
-released because the application had locked it.
-
-A member's state is PENDING until its task ends, and then that of its result, such as SUCCEEDED or FAILED. Three more
-states come from the outbox: MISSING (there is no task to wait for), REFUSED (it is not sent until an operator decides)
-and DISCARDED (it was given up).
 """
 
 from __future__ import annotations
@@ -47,18 +40,12 @@ _CALL_TIMEOUT_S: Final = 10.0
 _MAX_MEMBERS_PER_BATCH: Final = 1000
 """About so many members are checked in one transaction, unless one row has more."""
 _TYPICAL_KEY_BYTES: Final = 35
-"""The assumed length of a key, to estimate how many members a row has before its join exists."""
 
 
 class JoinChecker:
     """Checks the blocked rows of one queue. Any number of processes can do so at once.
 
-    `names` returns the receiver's consumer names, whose views are read.
-
-    `compare` looks up in Orbit the released rows that a replay has written, because their tasks may have run before;
-    see `receiver.records.outbox.replayed`.
-
-    `compare` finds these rows itself, so it is called whenever a check may have released a row whose members had ended.
+    `compare` looks up in Orbit the released rows that a replay has written; see `receiver.records.outbox.replayed`.
     """
 
     def __init__(
@@ -94,7 +81,6 @@ class JoinChecker:
         await self._check_all([blocked.DueRow(key, queue_id, new_bytes=1)])
 
     async def _check_all(self, rows: Sequence[blocked.DueRow]) -> None:
-        """Check rows in batches, and those of a failed batch one by one. Raise the first error after all were tried."""
         sizes = {join.id: join.size for join in await lookups.fetch_by_ids(self._rows, [row.join_id for row in rows])}
         batches = deque(_split_into_batches(rows, sizes))
         has_released, failure = False, None
@@ -117,7 +103,6 @@ class JoinChecker:
         if rows[0].new_bytes:
             for join in await changes.lock_or_create(tx, by_id, queue_id):
                 await _initialize_join(tx, join, by_id[join.id])
-        # `queue_id` is that of the rows, which can be NO_QUEUE, while `own` is always this receiver's queue.
         members, revoked, stored_joins = await tx.together(
             (lookups.OPEN_MEMBERS, {"ids": list(by_id), "names": list(self._names())}),
             (blocked.CANCELLED, {"keys": [row.key for row in rows], "queue_id": queue_id, "own": self._queue_id}),
@@ -141,7 +126,7 @@ class JoinChecker:
 
 
 async def _claim_due_rows(queue_id: str, tx: Transaction) -> list[blocked.DueRow]:
-    """Return some rows whose check is due, and postpone their next check, so that no other process takes them."""
+    """The next check is postponed, so that no other process takes these rows."""
     rows = [blocked.DueRow._make(row) for row in await tx.fetch(blocked.LOCK_DUE, {"queue_id": queue_id})]
     if rows:
         await tx.execute(transitions.POSTPONE_CHECK, {"queue_id": queue_id, "keys": [row.key for row in rows]})
@@ -151,7 +136,7 @@ async def _claim_due_rows(queue_id: str, tx: Transaction) -> list[blocked.DueRow
 def _split_into_batches(
     rows: Iterable[blocked.DueRow], sizes: Mapping[str, int | None]
 ) -> Iterator[list[blocked.DueRow]]:
-    """Divide rows among transactions. `sizes` has the number of members of each join that exists.
+    """Divide rows among transactions.
 
     New rows are never mixed with others. Their joins are locked when they are created, and the others' only later, so a
     mixed batch would lock in two steps. To avoid deadlocks, all joins must be locked in the order of their ids.
@@ -175,8 +160,7 @@ def _split_into_batches(
 async def _initialize_join(tx: Transaction, join: Join, row: blocked.DueRow) -> None:
     """Move the keys in a row's `after` into its locked join, as one PENDING member for each key.
 
-    No keys are read if another process has already moved them, or has locked the row. If they cannot be decoded, the
-    row is refused as damaged.
+    No keys are read if another process has already moved them, or has locked the row.
     """
     row_id = {"key": row.key, "queue_id": row.queue_id}
     locked_rows = await tx.fetch(blocked.TRY_LOCK_KEYS, row_id)
@@ -186,14 +170,13 @@ async def _initialize_join(tx: Transaction, join: Join, row: blocked.DueRow) -> 
         await tx.execute(transitions.REFUSE_BLOCKED, {**row_id, "reason": DAMAGED.reason})
         after_option = None
     if after_option is None:
-        # UNKNOWN is the state of a join that `lock_or_create` has only just made. Without keys, it is of no use.
+        # Without keys, a join that `lock_or_create` has only just made is of no use.
         if join.state == JoinState.UNKNOWN:
             await changes.close(tx, join)
         return
     # If the join has existed before, the row's key is being used again after a discard. A new `run` number then
     # separates the new members from the old ones.
     run = join.run + (join.state != JoinState.UNKNOWN)
-    # Only the members of Celery's chords use `added` and `position`.
     member = {"join_id": join.id, "run": run, "added": False, "position": None, "state": PENDING}
     keys = sorted(set(after_option.keys))
     join_values: dict[str, Any] = {"id": join.id, "any_end": after_option.any_end, "run": run, "size": len(keys)}
@@ -215,7 +198,6 @@ def _find_member_updates(rows: Iterable[Sequence[Any]]) -> dict[str, dict[str, j
     updates: dict[str, dict[str, joins.MemberUpdate]] = defaultdict(dict)
     for (join_id, member_id, known_state), states in observed_states.items():
         # A member can have several rows, for several queues or receiver names. A success wins, and PENDING loses.
-        # Among the other states, `min` simply takes the first in the alphabet.
         state = SUCCEEDED if SUCCEEDED in states else min(states - {PENDING}, default=PENDING)
         is_known_from_result = known_state not in {PENDING, MISSING, "REFUSED", "DISCARDED"}
         if state != known_state and (state == SUCCEEDED or not is_known_from_result):
@@ -226,15 +208,8 @@ def _find_member_updates(rows: Iterable[Sequence[Any]]) -> dict[str, dict[str, j
 def _member_state(in_outbox: str | None, reason: str | None, in_view: str | None) -> str:
     """Return a member's state by one row of the outbox, and by the view of that row's task.
 
-    If the receiver could not store the member's result, `reason` says what was done about it:
-
-    - RESUBMITTED: an operator has submitted its work as a new task. That task carries the member's key in a label, so
-      its result will count for the member, which is pending again.
-    - UNFOLLOWED: it was resubmitted too, but the new task had too many labels to add that one. Its result cannot be
-      traced back to the member, which is therefore MISSING.
-    - RESULT_DISCARDED: the result was given up.
-
-    A row that is only refused until a replay has compared it with Orbit counts as pending.
+    `successors` explains the reasons. An UNFOLLOWED result cannot be traced back to its member, which is therefore
+    MISSING.
     """
     if in_outbox is None or reason == successors.UNFOLLOWED:
         return MISSING

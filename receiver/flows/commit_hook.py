@@ -39,10 +39,7 @@ _pending_writes: Final[WeakKeyDictionary[Transaction, _PendingWrites]] = WeakKey
 
 
 class FlowCommitHook:
-    """Called by one store for each batch of events.
-
-    `can_be_awaited` says whether `after` can name an event's task. For other events, no join is looked up by key.
-    """
+    """`can_be_awaited` says whether `after` can name an event's task."""
 
     def __init__(self, can_be_awaited: Callable[[Event], bool]) -> None:
         self._can_be_awaited = can_be_awaited
@@ -60,10 +57,7 @@ class FlowCommitHook:
             _pending_writes[transaction].replayed = replayed
 
     async def _is_migrated(self, transaction: Transaction) -> bool:
-        """Whether the tables for joins exist.
-
-        An App works without them, and a statement that fails for lack of them would end the transaction.
-        """
+        """An App works without the tables of joins, but a statement on a missing one would end the transaction."""
         if not self._has_tables and time.monotonic() >= self._next_table_check_at:
             ((self._has_tables,),) = await transaction.fetch(lookups.TABLES_EXIST)
             self._next_table_check_at = time.monotonic() + _TABLE_CHECK_INTERVAL_S
@@ -71,10 +65,7 @@ class FlowCommitHook:
 
 
 def add_outcome(transaction: Transaction, event: Event, outcome: TaskOutcome) -> None:
-    """Have an outcome written before the COMMIT. A later call for the same event replaces it.
-
-    This is also called for an `exactly_once` task, whose outcome only arises in this transaction.
-    """
+    """Have an outcome written before the COMMIT. A later call for the same event replaces it."""
     _pending_writes_of(transaction).outcomes[event.event_id] = event, outcome
 
 
@@ -87,8 +78,6 @@ def _pending_writes_of(transaction: Transaction) -> _PendingWrites:
 
 
 class _PendingWrites:
-    """What one transaction must still write: `outcomes` by event id, and the events that `after` may wait for."""
-
     def __init__(self, transaction: Transaction) -> None:
         self._tx = transaction
         self.outcomes: dict[str, tuple[Event, TaskOutcome]] = {}
@@ -96,7 +85,7 @@ class _PendingWrites:
         self.replayed = False
 
     async def write(self) -> None:
-        """Write the outcomes, and update their joins. Raises the errors of `Transaction.execute`. Safe to cancel."""
+        """Raises the errors of `Transaction.execute`. Safe to cancel."""
         outcomes = list(self.outcomes.values())
         first_event = outcomes[0][0] if outcomes else self.awaitable_events[0]
         queue_id = first_event.queue_id
@@ -131,17 +120,15 @@ class _PendingWrites:
             if join.id in closed or (join.id in begun and join.state == JoinState.CLOSED):
                 await joins.release(self._tx, join, may_be_replay=self.replayed)
         if locked or any(outcome.steps for _, outcome in outcomes):
-            # There may be new rows in the outbox, so wake the relay.
             self._tx.when_over(lambda _: note_write())
 
     async def _chords_to_lock(
         self, outcomes: Sequence[tuple[Event, TaskOutcome]], reported: Set[str], closed: Set[str]
     ) -> set[str]:
-        """Return the ids of the chords' joins to lock. Those that do not exist will be created.
+        """Return the ids of the chords' joins to lock, or to create if they are missing.
 
-        `reported` has the joins for which any outcome has a member's report. A report is `secondhand` if other code has
-        made it on the member's behalf, such as an internal task. It can come long after its chord was pruned. So it
-        creates no join, and only counts for one that exists.
+        A `secondhand` report can come long after its chord was pruned. So it creates no join, and only counts for one
+        that exists.
         """
         needed = set(closed)
         for _, outcome in outcomes:
@@ -162,7 +149,6 @@ class _PendingWrites:
         events: dict[str, Event] = {}
         for event in self.awaitable_events:
             for key in (event.key, event.labels.get(successors.RESUBMITTED_KEY_LABEL)):
-                # Of several events for one key, the last one counts, except that nothing replaces a success.
                 if key and (key not in events or should_update_member(events[key].state, event.state)):
                     events[key] = event
         keys_to_repoint = set()
@@ -186,7 +172,6 @@ class _PendingWrites:
 
 
 def _repoint_statement(key: str, event: Event) -> BoundStatement:
-    """Return the statement that makes the outbox row with this key refer to the event's task."""
     task = {"task_id": event.task_id, "queue_id": event.queue_id, "handler": event.handler}
     return transitions.POINT_TO_TASK, {**task, "key": key, "reason": None, "is_final": event.state == SUCCEEDED}
 
@@ -233,11 +218,6 @@ def _step_statements(outcomes: Sequence[tuple[Event, TaskOutcome]]) -> Iterator[
 
 
 def _row_of(step: OutboxStep, event: Event) -> dict[str, Any]:
-    """Return the outbox row for a step.
-
-    A step has a `reason` if a replay has made it, and the same work may have been sent before under another key. Its
-    row is written as refused, so the relay does not send it; see `receiver.records.outbox.replayed`.
-    """
     return {
         **{name: getattr(step, name) for name in step.__struct_fields__},
         "queue_id": event.queue_id,
@@ -248,7 +228,6 @@ def _row_of(step: OutboxStep, event: Event) -> dict[str, Any]:
 
 
 def _chord_member_updates(outcomes: Sequence[tuple[Event, TaskOutcome]]) -> dict[str, dict[str, joins.MemberUpdate]]:
-    """Return what the outcomes report to chords, by join and member. A member's success wins over its failure."""
     updates: dict[str, dict[str, joins.MemberUpdate]] = defaultdict(dict)
     for _, outcome in outcomes:
         for member in outcome.members:

@@ -1,7 +1,6 @@
 """Decide from its counts whether a join releases its task. No I/O.
 
-The option `after_any_end` is the join's field `any_end`. The module `joins` applies these rules whenever members
-finish:
+The option `after_any_end` is the join's field `any_end`.
 
 | the members                                 | `after`  | `after_any_end` | a chord                           |
 | ------------------------------------------- | -------- | --------------- | --------------------------------- |
@@ -31,12 +30,11 @@ def failure_key(key: str) -> str:
 
 
 def should_update_member(old: str | None, new: str) -> bool:
-    """Whether a member takes a new state. A success is final, so a member that reports twice counts once."""
+    """A success is final, so a member that reports twice counts once."""
     return old not in {SUCCEEDED, new}
 
 
 def with_updated_counts(join: Join, old: str | None, new: str) -> Join:
-    """Return the join after one member has changed its state. `old` is None for one that was not known."""
     return join._replace(
         succeeded=join.succeeded + (new == SUCCEEDED),
         failed=join.failed + _has_failed(new) - _has_failed(old),
@@ -49,11 +47,8 @@ def _has_failed(state: str | None) -> bool:
 
 
 def next_state(join: Join, added: Collection[str] = ()) -> JoinState:
-    """Return the state that a join's counts lead to.
-
-    `added` has the states of the members that Celery's `add_to_chord` has added later. They are not in the counts.
-    """
-    # Nothing changes if the join is already released or closed, or if its blocked task has not been written yet.
+    """`added` has the states of the members that Celery's `add_to_chord` has added later."""
+    # A join has no key until its blocked task is written.
     if join.state not in OPEN_JOIN_STATES or join.key is None:
         return JoinState(join.state)
     if join.state == JoinState.READY:

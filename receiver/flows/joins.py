@@ -1,8 +1,5 @@
 """Record which tasks have finished, and release the tasks that have waited for them, in the caller's transaction.
 
-`decision` has the rules. The main callers are `commit_hook`, in the transaction that stores the members' results, and
-`checks`, which polls the joins of tasks with `after`, but not those of chords.
-
 The caller holds the lock on the join until the COMMIT, so of members that finish together, exactly one is the last. A
 join is locked once for a whole batch of results, after their result functions ran.
 
@@ -40,8 +37,6 @@ MAX_MEMBERS_PER_STATEMENT: Final = 1000
 
 
 class MemberUpdate(NamedTuple):
-    """A member's new state, and its position in the header of a chord."""
-
     state: str
     position: int | None = None
 
@@ -55,8 +50,7 @@ async def count_members(
 ) -> list[Join]:
     """Apply the updates to the locked joins, and return those that have released their tasks.
 
-    `may_be_replay` says that the members' results may be processed for a second time, as after a restore from a backup.
-    A row that a replay has written then becomes `refused` at its release, because its work may have run before; see
+    `may_be_replay` says that the members' results may be processed for a second time; see
     `receiver.records.outbox.replayed`.
     """
     released = []
@@ -79,7 +73,6 @@ async def count_members(
 
 
 async def _record_updates(tx: Transaction, join: Join, updates: Mapping[str, MemberUpdate]) -> Join:
-    """Write the members whose states change, and return the join with its new counts."""
     rows = await tx.fetch(lookups.MEMBERS_BY_ID, {"id": join.id, "members": sorted(updates), "run": join.run})
     known = {member: (state, is_added) for member, state, is_added in rows}
     changed = []
@@ -98,11 +91,7 @@ async def _record_updates(tx: Transaction, join: Join, updates: Mapping[str, Mem
 
 
 async def _blocking_added_states(tx: Transaction, join: Join) -> Sequence[str]:
-    """Return the state of a member from `add_to_chord` that is pending or has failed, if there is one.
-
-    Such members are not in the join's counts. They are only queried once all the others have finished. The list is
-    for `next_state`, so that it does not release the chord by its counts alone.
-    """
+    """The members from `add_to_chord` are not in the join's counts, but must also succeed."""
     if join.is_chord and join.have_all_members_ended:
         for state in (PENDING, FAILED):
             if await tx.fetch(lookups.ANY_ADDED, {"id": join.id, "run": join.run, "state": state}):
@@ -118,7 +107,6 @@ async def release(tx: Transaction, join: Join, *, may_be_replay: bool) -> bool:
     """
     row = {"key": join.key, "queue_id": join.queue_id}
     if not (locked_rows := await tx.fetch(blocked.LOCK_TASK if join.is_chord else blocked.TRY_LOCK_TASK, row)):
-        # Either the row is locked, or it is not blocked any more, and then nothing is left to do.
         return not await tx.fetch(blocked.IS_BLOCKED, row)
     ((request, reason, created_at),) = locked_rows
     may_be_duplicate = may_be_replay and is_unchecked(reason)
@@ -136,9 +124,7 @@ async def release(tx: Transaction, join: Join, *, may_be_replay: bool) -> bool:
 async def _keep_cancellations(tx: Transaction, join: Join, since: datetime) -> None:
     """Keep the cancellations of a task valid, although its release has made its row look new.
 
-    A cancellation only applies to rows that are older than it. If a task is written at 10:00, cancelled at 10:05 and
-    released at 10:10, its row would escape. So the join keeps the row's original time, `since`; see
-    `receiver.outbox.revoked`.
+    A cancellation only applies to rows that are older than it. So the join keeps the row's original time, `since`.
 
     Committed cancellations also get a new time. Workers of release 0.6.0 need that, because they do not read the join's
     time. It also keeps retention from deleting a cancellation before its task.
@@ -152,7 +138,6 @@ async def send_failure(tx: Transaction, join: Join) -> None:
     """Tell Celery that a chord has failed, by sending a copy of its blocked task under another key.
 
     That key (`failure_key`) tells the copy to fail or revoke the chord's body, instead of starting it.
-    The original row stays blocked, so that a retry of the failed member can still release it.
     """
     row = {"key": join.key, "queue_id": join.queue_id}
     for request, _, _ in await tx.fetch(blocked.LOCK_TASK, row):
@@ -161,7 +146,6 @@ async def send_failure(tx: Transaction, join: Join) -> None:
 
 
 def _head_start_s(request: bytes, join: Join) -> int:
-    """Return by how many seconds a released row moves ahead in the order in which the relay submits rows."""
     try:
         return head_start_s(decode_request(request, join.queue_id), datetime.now(UTC).replace(tzinfo=None))
     except (InvalidJSON, msgspec.MsgspecError):

@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
 
 VERSIONS: Final = "celery-end"
-"""The name of this format. It follows the task's id in the value of the marker field."""
 _MARK: Final = "$exactly_once"
 
 Id = Annotated[str, Meta(pattern=r"\A[ -~]{1,128}\Z")]
@@ -44,7 +43,7 @@ class _StrictStruct(Struct, omit_defaults=True, forbid_unknown_fields=True):
 class BackendState(_StrictStruct):
     """A row of the result backend. It is visible for `expires_s`; with 0, only its chord reads it.
 
-    A state is `secondhand` unless it comes from that task's own run. Such a state never replaces a success.
+    A state is `secondhand` unless it comes from that task's own run.
     """
 
     id: Id
@@ -57,7 +56,7 @@ class BackendState(_StrictStruct):
 class MemberReport(_StrictStruct):
     """Says that a task of a chord's header has finished.
 
-    `chord` is the id of the header's group, and `position` is the task's index in it. `secondhand` is as for a state.
+    `chord` is the id of the header's group, and `position` is the task's index in it.
     """
 
     chord: Id
@@ -68,10 +67,7 @@ class MemberReport(_StrictStruct):
 
 
 class OutboxStep(_StrictStruct):
-    """A task to send, as a row of the outbox.
-
-    A step with a `reason` is not sent, but set aside as a possible duplicate; see `receiver.records.outbox.replayed`.
-    """
+    """A task to send, as a row of the outbox."""
 
     key: Id
     handler: Id
@@ -140,7 +136,6 @@ def build_result(outcome: TaskOutcome, task_id: str, **fields: object) -> dict[s
 
 
 def has_outcome(event: Event) -> bool:
-    """Whether a worker has put an outcome into the event's result."""
     return event.result is not None and event.result.startswith(f'{{"{_MARK}":"{event.task_id} {VERSIONS}"')
 
 
@@ -150,10 +145,7 @@ def parse_result(event: Event) -> ResultWithOutcome:
 
 
 def has_only_states(result: str) -> bool:
-    """Whether a marked result has an outcome that writes nothing but rows of the result backend.
-
-    The worker asks this to learn whether Orbit may delay the result, because no further task depends on it.
-    """
+    """Whether a marked result has an outcome that writes nothing but rows of the result backend."""
     try:
         outcome = _decode(result).end
     except msgspec.ValidationError:

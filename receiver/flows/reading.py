@@ -2,13 +2,10 @@
 
 A *flow* is one join together with its blocked row. A task with `after` has no join until its first check.
 
-Nothing here writes. However many joins there are, a statement reads a bounded number of rows: flows are counted up to
-MAX_ROWS, and a report normally gives details for only the first MAX_NAMED.
+However many joins there are, a statement reads a bounded number of rows: flows are counted up to MAX_ROWS, and a report
+normally gives details for only the first MAX_NAMED.
 
 A *lost* chord has a join, but no blocked row: its members have finished, but the chord itself was never written.
-
-An *announcement* is an internal task that either sends a chord's callback, or tells Celery of a task's end that Celery
-has not seen itself, such as a crash.
 
 This module treats rows and joins that name no queue as belonging to the reader's own.
 """
@@ -74,7 +71,7 @@ class Flow(NamedTuple):
 
     `name` is that of the task, or of a chord's body, whose id in Celery is `callback_id`. `held_by` has the first
     members that keep the task from starting until an operator acts; a lost chord has any of its members there.
-    `pending` has the first ones that have not finished. A chord learns of most members only when they finish.
+    `pending` has the first ones that have not finished.
     """
 
     join: Join
@@ -85,7 +82,6 @@ class Flow(NamedTuple):
 
     @property
     def chord(self) -> str | None:
-        """The id of a chord's group."""
         return self.join.id.removeprefix(CHORD_PREFIX) if self.join.is_chord else None
 
     @property
@@ -99,7 +95,6 @@ class Flow(NamedTuple):
 
 
 def _flow_of(row: blocked.BlockedNames, join: Join | None) -> Flow:
-    """Return the flow of a blocked row. If it has no open join, it gets a placeholder without members."""
     if join is None or join.state not in OPEN_JOIN_STATES:
         join = Join(
             id=row.join_id,
@@ -119,10 +114,9 @@ def _flow_of(row: blocked.BlockedNames, join: Join | None) -> Flow:
 class FlowOverview(NamedTuple):
     """The flows that have not finished. Each kind is counted up to a limit, and the newest are first.
 
-    `held` are the tasks with `after` that need an operator, `failed` the chords with a failed member, and `lost` those
-    whose members have finished without a chord. `unchecked_s` says by how many seconds the receiver is late with
-    its periodic check of a blocked row. `has_tables` is False if the tables for joins are missing, so that no row can
-    be checked.
+    `held` are tasks with `after`, while `failed` and `lost` are chords. `unchecked_s` says by how many seconds the
+    receiver is late with its periodic check of a blocked row. `has_tables` is False if the tables for joins are
+    missing, so that no row can be checked.
     """
 
     waiting: int = 0
@@ -137,7 +131,7 @@ class FlowReader:
     """Reads flows for the commands and pages of the receiver of the queue `queue_id`.
 
     Only `lost`, and `find` when it searches by a callback's id, are limited to that queue. All else covers every queue
-    in the database. So `overview` has the waiting, held and failed flows of all queues, but only this one's lost ones.
+    in the database.
 
     The methods raise NotCommitted, and are safe to cancel. Without the tables, they find no join.
     """
@@ -158,7 +152,6 @@ class FlowReader:
             return None
         stuck = await self._held_or_failed()
         ((waiting,),) = await self._fetch(lookups.COUNT_IN_STATE, state=JoinState.WAITING.value, most=MAX_ROWS)
-        # For each queue: the number of rows with `after` that have no join yet, and by how long a check is overdue.
         unchecked = [(await self._fetch(blocked.UNCHECKED, queue_id=queue_id, most=MAX_ROWS))[0] for queue_id in queues]
         return FlowOverview(
             waiting=min(waiting + sum(new_rows for new_rows, _ in unchecked), MAX_ROWS),
@@ -174,12 +167,10 @@ class FlowReader:
         return FlowOverview(waiting=min(waiting, MAX_ROWS), unchecked_s=float(age_s), has_tables=False)
 
     async def lost(self) -> tuple[Flow, ...]:
-        """Return this queue's chords whose members have ended, although the chord itself was never written."""
         flows = [Flow(row.join) for row in await lookups.fetch_newest(self._rows, JoinState.UNKNOWN, MAX_ROWS)]
         return tuple(flow for flow in flows if flow.chord and flow.join.queue_id in {self._queue_id, NO_QUEUE})
 
     async def held_keys(self) -> list[str]:
-        """Return the keys of the newest blocked rows whose flows are held or have failed."""
         return [flow.join.key for flow in await self._held_or_failed() if flow.join.key]
 
     async def _held_or_failed(self) -> list[Flow]:
@@ -189,7 +180,6 @@ class FlowReader:
         return [Flow(row.join) for row in held + failed if row.is_blocked and not row.is_cancelled]
 
     async def describe_first(self, flows: Sequence[Flow], count: int) -> tuple[Flow, ...]:
-        """Fill in the names and `held_by` of the first `count` flows. The others only have their joins."""
         named = await self._with_names([flow.join for flow in flows[:count]])
         first = [await self._with_holders(flow) for flow in named]
         return (*first, *flows[count:MAX_ROWS])
@@ -198,9 +188,7 @@ class FlowReader:
         """Return the flows of the blocked rows with these keys, with their names, but without their members."""
         rows = (await self._fetch_names(keys)).values()
         ids = [row.join_id for row in rows]
-        # A blocked row that is an announcement is a chord's. Its message normally has the chord's id, which gives
-        # `join_id`. But a large message is stored outside of the row. `row.chord` is then None, and the join must be
-        # searched by the row's key.
+        # The row of a chord with a large message does not name its join.
         large_chord_keys = [row.key for row in rows if row.handler in ANNOUNCEMENTS and row.chord is None]
         states = (JoinState.WAITING, JoinState.HELD, JoinState.FAILED)
         joins = await if_migrated(lookups.fetch_by_ids_or_keys(self._rows, ids, large_chord_keys, *states))
@@ -226,7 +214,6 @@ class FlowReader:
         return [_flow_of(row, join) if (row := rows.get((join.key, join.queue_id))) else Flow(join) for join in joins]
 
     async def with_members(self, flow: Flow) -> Flow:
-        """Return a flow with the members that hold it, and with those that it still waits for."""
         join = flow.join
         if join.run != _NO_RUN or join.is_chord:
             return (await self._with_holders(flow))._replace(pending=await self._fetch_members(join, [PENDING]))
@@ -260,16 +247,9 @@ class FlowReader:
     async def _with_failure_details(self, members: Sequence[FlowMember]) -> tuple[FlowMember, ...]:
         """Give each failed member of a chord the id of the task to retry, and a more exact state than FAILED.
 
-        `FAILED_STEPS` finds the task whose outcome has written the member's state.
-
-        That task can be an announcement of either kind: of a step's end, or of an inner chord's callback. The error
-        code that matters is then the one that it has announced. The member's state becomes
-
-        - DISCARDED if the task's function has raised an exception while its result was being stored, and was given up;
-        - CANCELLED if the task was revoked or has expired, or if the member is a cancelled inner chord;
-        - FAILED otherwise.
+        The task that has written the member's state can be an announcement, of a step's end or of an inner chord's
+        callback. The error code that matters is then the one that it has announced.
         """
-        # The query needs all receiver names and queues, because the primary keys of its tables begin with these.
         scopes = await self._fetch(SELECT_SCOPES)
         names, queues = [name for name, _ in scopes], [queue_id for _, queue_id in scopes]
         rows = await self._fetch(FAILED_STEPS, ids=[member.id for member in members], names=names, queues=queues)

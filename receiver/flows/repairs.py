@@ -1,10 +1,8 @@
 """An operator's actions on tasks that wait for other tasks: start one now, discard it, or dismiss a lost chord.
 
-The join of a task with `after` is created by `checks`, so it may not exist yet. `lock_or_create` then inserts one in
-the state UNKNOWN, which is also the state of a lost chord.
+The join of a task with `after` is created by `checks`, so it may not exist yet.
 
-All functions raise NotCommitted and CommitUnconfirmed. They are safe to cancel and to repeat. To avoid deadlocks, a
-join is always locked before its row in the outbox.
+All functions raise NotCommitted and CommitUnconfirmed. They are safe to cancel and to repeat.
 """
 
 from __future__ import annotations
@@ -41,10 +39,8 @@ async def start(lane: Lane | LanePool, join: Join) -> bool:
         row = {"key": join.key, "queue_id": join.queue_id}
         is_blocked = bool(await tx.fetch(blocked.LOCK_ROW, row))
         if is_blocked:
-            # Until a check has made the join, the members' keys are appended to the column `request`. Cut them off.
             await tx.execute(transitions.REMOVE_AFTER_KEYS, row)
-            # A replay may have written this row for work that Orbit already has. `release` would normally set such a
-            # row aside. Here, the operator has decided that it runs.
+            # The operator has decided that the task runs, even if a replay has written it.
             await joins.release(tx, locked._replace(key=join.key), may_be_replay=False)
         # An UNKNOWN join was only created for the lock above, and must not stay open.
         if is_blocked or locked.state == JoinState.UNKNOWN:
@@ -93,7 +89,6 @@ async def note_discarded_result(tx: Transaction, *, key: str, task_id: str, queu
 
 
 async def make_checks_due(tx: Transaction, *, key: str, queue_id: str) -> None:
-    """Make the next round of `checks` include the tasks that wait for a key."""
     rows = await tx.fetch(lookups.KEYS_WAITING_FOR, {"key": key, "most": _MAX_ROWS_TO_CHECK})
     if keys := [waiting_key for (waiting_key,) in rows]:
         await tx.execute(transitions.CHECK_NOW, {"keys": keys, "queue_id": queue_id})
@@ -114,14 +109,12 @@ async def check_soon(lane: Lane | LanePool, keys: Sequence[str], queue_id: str) 
 
 
 async def dismiss_lost(lane: Lane | LanePool, queue_id: str) -> list[str]:
-    """Close the lost chords that `status` names, and return the ids of their groups."""
     return await dismiss_chords(
         lane, [flow.join for flow in await FlowReader(lane, queue_id).lost()], JoinState.UNKNOWN
     )
 
 
 async def dismiss_chords(lane: Lane | LanePool, chords: Sequence[Join], state: JoinState) -> list[str]:
-    """Close these chords if they still have this state, and return the ids of their groups."""
     if chords:
         values: dict[str, Any] = {"ids": sorted(join.id for join in chords), "state": state.value}
         await lane.run(
