@@ -1,10 +1,7 @@
 """The task option `after=[key, ...]`, which holds a task back until other tasks have finished. No I/O.
 
-A task with `after` is written in the state `blocked`. The keys that it waits for are appended to its request, in the
-same column, because the application executes only one statement for a task, which can only write one table. Later,
-`receiver.flows.checks` moves them into a join.
-
-Rows of earlier releases have this format, so fields may only be added to it.
+`receiver.records.outbox.states` says where the keys are stored. Rows of earlier releases have the format of `After`, so
+fields may only be added to it.
 """
 
 from __future__ import annotations
@@ -29,7 +26,7 @@ _Key = Annotated[str, msgspec.Meta(pattern=r"\A[!-~]{1,128}\Z")]
 
 
 class After(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The keys of the tasks to wait for. With `any_end`, any outcome of them counts, and not only a success."""
+    """With `any_end`, any outcome of the awaited tasks counts, and not only a success."""
 
     keys: Annotated[tuple[_Key, ...], msgspec.Meta(min_length=1)]
     any_end: bool = False
@@ -40,7 +37,7 @@ decode_after: Final = msgspec.json.Decoder(After).decode
 
 
 def parse_after(key: str, option: object, any_end: object) -> After | None:
-    """Validate the two options of the task `key`. Return None if it need not wait. Raises InvalidRequest."""
+    """Return None if the task `key` need not wait. Raises InvalidRequest."""
     if any_end not in (True, False):
         raise InvalidRequest("after_any_end: must be True or False")
     if option is None:
@@ -62,7 +59,6 @@ def parse_after(key: str, option: object, any_end: object) -> After | None:
 
 
 def as_blocked_row(row: dict[str, Any], after: After) -> dict[str, Any]:
-    """Return the values for the INSERT of an outbox row, changed so that its task waits for `after`."""
     return row | {
         "request_hex": row["request_hex"] + msgspec.json.encode(after).hex(),
         "state": RowState.BLOCKED.value,

@@ -1,7 +1,6 @@
 """Tell whether a connection of SQLAlchemy is in autocommit mode, in which it commits each statement by itself.
 
-The outbox, `once` and `first_time` ask this, because on such a connection their rows cannot commit or roll back
-together with the application's.
+On such a connection, our rows cannot commit or roll back together with the application's.
 """
 
 from __future__ import annotations

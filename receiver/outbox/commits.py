@@ -1,7 +1,5 @@
 """Get notified of each COMMIT on the MySQL server, so that an idle relay need not poll the outbox.
 
-Only the leader runs this watch; see `leadership`.
-
 A server numbers its own transactions consecutively, with GTIDs (global transaction ids). WAIT_FOR_EXECUTED_GTID_SET
 returns when the transaction with a given number has committed, so waiting for the next number waits for any COMMIT.
 
@@ -24,9 +22,8 @@ if TYPE_CHECKING:
     from receiver.outbox.poll_timer import PollTimer
 
 WAIT_TIMEOUT_S: Final = 3
-"""The length of one wait. It is short, because MySQL keeps a wait running even after the process has stopped."""
+"""A wait is short, because MySQL keeps it running even after the process has stopped."""
 RETRY_AFTER_S: Final = 30.0
-"""After a wait has failed, the relay polls on a timer for this long."""
 MIN_CONNECTIONS: Final = 9
 """Storing results can use eight connections, and the watch keeps one more busy."""
 CALL_TIMEOUT_S: Final = 5.0
@@ -52,7 +49,7 @@ class GtidPosition(NamedTuple):
     def number(self) -> int:
         """The number of the server's own next transaction, which is the first one that it has not used.
 
-        For `uuid:1-41`, that is 42. For `uuid:1-41:50`, it is also 42, because the server fills gaps first.
+        For `uuid:1-41:50`, it is 42, because the server fills gaps first.
         """
         for part in self.executed.split(","):
             server, _, intervals = part.strip().partition(":")
@@ -62,7 +59,6 @@ class GtidPosition(NamedTuple):
         return 1  # the server has not used its number 1 yet
 
     def follows(self, before: GtidPosition) -> bool:
-        """Whether the same server has committed the transaction that `before` has predicted."""
         return (self.gtid_mode, self.server) == (before.gtid_mode, before.server) and self.number > before.number
 
 
@@ -72,10 +68,8 @@ async def find_obstacle(lane: Lane | LanePool, allowance: Allowance) -> str | No
 
 
 def find_connection_shortage(allowance: Allowance) -> str | None:
-    """Return why the receiver's connection limit leaves no connection for the watch, or None if it leaves one."""
     if allowance.most < MIN_CONNECTIONS:
         return f"RECEIVER_MAX_CONNECTIONS leaves the receiver fewer than {MIN_CONNECTIONS} connections"
-    # `crowded` means that MySQL has at some time refused this process a connection because it had too many.
     return "the server has had no connection left" if allowance.crowded else None
 
 
@@ -93,17 +87,14 @@ class CommitWatch:
         self._poll_timer = poll_timer
         self._position: GtidPosition | None = None
         self._fallback_reason: str | None = None
-        """Why the relay polls on a timer, as it was last logged."""
         self._retry_at = 0.0
         self._check_settings_at = 0.0
-        """Until this monotonic time, `start` does not query the server's settings again, because they were suitable."""
 
     @property
     def is_watching(self) -> bool:
         return self._position is not None
 
     async def start(self, lane: Lane) -> None:
-        """Start watching, unless the server cannot support that, or the watch has failed a short time ago."""
         if time.monotonic() < self._retry_at:
             return
         if time.monotonic() >= self._check_settings_at and (reason := await _find_unsuitable_setting(lane)):
@@ -115,10 +106,7 @@ class CommitWatch:
         )
 
     async def wait(self, lane: Lane) -> bool:
-        """Wait up to WAIT_TIMEOUT_S for the next COMMIT, and return whether it has come.
-
-        If the server's position has changed in any other way than predicted, give up.
-        """
+        """Wait up to WAIT_TIMEOUT_S for the next COMMIT, and return whether it has come."""
         before = self._position
         assert before is not None, "`start` has found it"
         parameters = {"next": f"{before.server}:{before.number}"}
@@ -144,7 +132,6 @@ class CommitWatch:
             self._position = seen if seen.follows(self._position) else self._position
 
     def stop(self) -> None:
-        """Stop watching, so that the relay polls on a timer."""
         self._position = None
         self._poll_timer.note_watch_stopped()
 

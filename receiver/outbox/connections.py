@@ -60,7 +60,7 @@ class OwnConnections(ABC):
         """Call `commit`, and raise the caller's exception class `failure` instead of the errors in `retry_on`."""
 
     def commit(self, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None:
-        """Commit the statements `before`, and a task's row if there is one. After an error, they may have committed."""
+        """After an error, the statements may have committed."""
 
         def write(connection: Any, _is_new: bool) -> None:
             statement_count = len(before) + (0 if row is None else 1)
@@ -88,8 +88,7 @@ class OwnConnections(ABC):
         needs_primary = waits_out_outages()
 
         def read(connection: Any, is_new: bool) -> list[tuple[Any, ...]]:
-            # An idle connection may lead to a server that a failover has made read-only. NoPrimary then makes `_borrow`
-            # try a new connection, whose server is accepted as it is unless the caller `needs_primary`.
+            # An idle connection may lead to a server that a failover has made read-only.
             must_check_primary, query_checks_primary = needs_primary or not is_new, IS_READ_ONLY in query
             if must_check_primary and not query_checks_primary and not is_on_primary(connection):
                 raise NoPrimary(_STALE_MESSAGE)
@@ -115,15 +114,11 @@ class OwnConnections(ABC):
         """Execute `before`, and the INSERT of a row if there is one."""
 
     def _run(self, function: Callable[[], T]) -> T:
-        """Call a function that runs SQL. Django's subclass uses another thread if this one runs an event loop."""
+        """Django's subclass uses another thread if this one runs an event loop."""
         return function()
 
     def _borrow(self, use: Callable[[Any, bool], T]) -> T:
-        """Call `use` with an idle or a new connection, and with whether it is new.
-
-        After an error in `retry_on`, there is a second try with a new connection. A task keeps its idempotency key, so
-        it is also safe to repeat an INSERT that got no answer.
-        """
+        """The second try is safe even for an INSERT that got no answer, because a task keeps its idempotency key."""
         idle = _idle_connections.setdefault((os.getpid(), self.database), LifoQueue(_MAX_IDLE))
         errors: tuple[type[Exception], ...] = (*self.retry_on, NoPrimary)
         for is_last_try in (False, True):

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Role(Enum):
-    """A relay's part in the leader election. STANDBY means that another relay is the leader."""
+    """STANDBY means that another relay is the leader."""
 
     LEADER = auto()
     STANDBY = auto()
@@ -31,21 +31,17 @@ class Role(Enum):
 
 class Action(Enum):
     SKIP = auto()
-    """Do nothing, because there are no rows, or they are the leader's."""
     SEND_UNCLAIMED = auto()
-    """Send the rows as the poll has read them."""
     CLAIM = auto()
     RESIGN_AND_CLAIM = auto()
     """Give the leadership to a relay whose worker is less busy, but still claim and send these rows."""
     RESIGN_AND_SKIP = auto()
-    """Give up the leadership, and leave the rows to the next leader."""
 
 
 class RelayStatus(NamedTuple):
     can_start_task: bool
     """Whether a task that it sends now can be expected to start at once."""
     max_unclaimed: int
-    """How many rows it may send without a claim now."""
     has_own_work: bool
     """Whether it has a reason to send even as a standby: its last batch was full, so there is a backlog, or its own
     process has just written a row that its worker could start sooner."""
@@ -55,7 +51,6 @@ class RelayStatus(NamedTuple):
 
 
 def determine_role(lock_holder: int | None, session_id: int | None) -> Role:
-    """Compare the MySQL session that holds the leader's lock, if any, with this relay's own session."""
     if lock_holder is None:
         return Role.NO_LEADER
     return Role.LEADER if lock_holder == session_id else Role.STANDBY
@@ -64,9 +59,7 @@ def determine_role(lock_holder: int | None, session_id: int | None) -> Role:
 def queues_with_one_sender(receiver_queues: Sequence[str], own_queue_id: str) -> set[str]:
     """Return the values of the column `queue_id` whose rows may be sent without a claim.
 
-    Several receivers can share a database, each under its own name. `receiver_queues` has one queue id for each name.
-    Without a claim, two relays may send the same row, which is only harmless if Orbit recognises the second as a
-    duplicate. So a row needs a claim in two cases:
+    `receiver_queues` has one queue id for each receiver name that uses the database. A row needs a claim in two cases:
 
     - Its queue has receivers of several names. They may belong to different applications in Orbit, and Orbit only
       recognises a key within one application.
@@ -78,16 +71,15 @@ def queues_with_one_sender(receiver_queues: Sequence[str], own_queue_id: str) ->
 
 
 class DispatchPolicy:
-    """Chooses the actions of one relay. It remembers the rows that it has left to other relays."""
+    """Chooses the actions of one relay."""
 
     def __init__(self) -> None:
         self._skipped_keys: Set[str] = frozenset()
         self._next_overdue_check_at = self._may_resign_at = 0.0
         self._handed_over_keys: Set[str] = frozenset()
-        """The keys of the rows for which this relay has last resigned, because its worker could run none of them."""
 
     def choose(self, polled: PollResult, role: Role, status: RelayStatus, now: float) -> Action:
-        """Return the action for the polled rows. `now` is a monotonic time in seconds.
+        """Return the action for the polled rows.
 
         After SEND_UNCLAIMED, the caller must still claim the rows unless `queues_with_one_sender` allows them.
         """
@@ -124,10 +116,7 @@ class DispatchPolicy:
         return Action.RESIGN_AND_CLAIM
 
     def _has_overdue_row(self, keys: Set[str], now: float) -> bool:
-        """Whether a row was already due STANDBY_PAUSE_S ago. A working leader would have marked it as sent by now.
-
-        Calls that come less than STANDBY_PAUSE_S after a check return false.
-        """
+        """Whether a row was already due STANDBY_PAUSE_S ago. A working leader would have marked it as sent by now."""
         if now < self._next_overdue_check_at:
             return False
         earlier_keys, self._skipped_keys, self._next_overdue_check_at = self._skipped_keys, keys, now + STANDBY_PAUSE_S

@@ -1,7 +1,4 @@
-"""Open blocking MySQL connections of our own, with the DSN in ORBIT_RECEIVER_DSN.
-
-Synchronous code uses these when it has no connection of the application, for example to send a Celery task.
-"""
+"""Open blocking MySQL connections of our own, with the DSN in ORBIT_RECEIVER_DSN."""
 
 from __future__ import annotations
 
@@ -34,7 +31,6 @@ class DSNConnections(OwnConnections):
         self.database = Environment(variables).secret(DSN_VARIABLE)
 
     def send(self, row: dict[str, Any] | None, failure: type[Exception], before: Sequence[CompanionWrite] = ()) -> None:
-        """Commit the statements in `before` with the outbox row, if there is one. Raise `failure` if MySQL fails."""
         try:
             self.commit(row, before)
         except pymysql.MySQLError as error:

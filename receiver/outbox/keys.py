@@ -4,9 +4,6 @@ A task without a key normally gets a random one, and so always runs. Tasks that 
 because a replay calls that function again. What it submits then must be the tasks that Orbit already has. So there, the
 key is *derived* from the event. It is not derived from the payload, because an `AUTO_INCREMENT` number or a time in the
 payload would differ in the replay.
-
-So the task of a replay can have the first task's key, but other arguments. It is not run, and the result remains that
-of the first arguments. `has_same_arguments` detects this, so that the replay can warn an operator.
 """
 
 from __future__ import annotations
@@ -65,7 +62,6 @@ def generate_key(name: str) -> str:
 
 
 def derive_key(text: str) -> DerivedKey:
-    """Return a key that depends only on `text`."""
     return DerivedKey(DERIVED_PREFIX + hashlib.sha256(text.encode()).hexdigest()[:24])
 
 
@@ -84,7 +80,6 @@ def share_digest(digests: str | None, other_digests: str | None) -> bool:
 
 
 def has_same_arguments(replayed: SubmitTask, first: Task) -> bool:
-    """Whether a task from a replay has the same arguments as the `first` task with its key, which Orbit has."""
     if share_digest((replayed.labels or {}).get(DIGEST_LABEL), (first.labels or {}).get(DIGEST_LABEL)):
         return True
     return canonical_arguments(replayed.handler, bytes(replayed.payload)) == canonical_arguments(

@@ -7,11 +7,7 @@ The lock only saves work, and correctness does not depend on it: whoever sends a
 recognises its idempotency key. So no transaction checks the lock, and any relay may send a row that the leader has
 left.
 
-On the connection that holds the lock, the leader also runs the commit watch (`commits`). The watch takes turns with the
-relay's loop; see `poll_timer`.
-
-A leader has no watch if the server does not suit it, or if the watch has failed a short time ago. After a failed
-statement, or without a connection to spare, a relay leaves the election for a while.
+On the connection that holds the lock, the leader also runs the commit watch (`commits`).
 """
 
 from __future__ import annotations
@@ -50,18 +46,15 @@ _RAISE_SLOW_LOG_LIMIT: Final = sql(f"SET SESSION long_query_time = {5 * WAIT_TIM
 _ACQUIRE_LOCK: Final = sql(
     "SELECT IF(IS_USED_LOCK($name) = CONNECTION_ID() OR GET_LOCK($name, $wait_s), CONNECTION_ID(), NULL)"
 )
-"""Return this session's id if it holds the lock or gets it, or else NULL. IS_USED_LOCK avoids taking the lock a second
-time, which would need a second release.
-"""
+"""IS_USED_LOCK avoids taking the lock a second time, which would need a second release."""
 _RELEASE_LOCK: Final = sql("SELECT RELEASE_LOCK($name)")
 _VERSION: Final = sql("SELECT VERSION()")
 
 
 class Leadership:
-    """One relay's part in the election. It has a connection of its own, on which the leader also watches for commits.
+    """One relay's part in the election.
 
-    `can_start_task` says whether a task that this relay sends could start at once. Such relays are preferred as
-    leaders.
+    A relay that `can_start_task` at once is preferred as the leader.
     """
 
     def __init__(
@@ -76,10 +69,8 @@ class Leadership:
         self.session_id: int | None = None
         """MySQL's id of the connection while it holds the lock, and None while this relay is not the leader."""
         self._prepared_connection_id = 0
-        """The connection on which `_RAISE_SLOW_LOG_LIMIT` was sent. After a reconnect, it must be sent again."""
         self._resigning = asyncio.Event()
         self._has_lost_lock = False
-        """Whether `note_lost` has caused the pending resignation, so that `_step` pauses before it competes again."""
 
     @property
     def can_resign_now(self) -> bool:
@@ -87,7 +78,6 @@ class Leadership:
         return self._poll_timer.holds_watch or not self.watch.is_watching
 
     def resign(self) -> None:
-        """Give up the leadership, so that a relay that waits for the lock gets it."""
         self.session_id = None
         self._resigning.set()
         self._poll_timer.release_watch()  # lets `_step` return from `notify_commit`
@@ -116,11 +106,10 @@ class Leadership:
                 await asyncio.sleep(commits.RETRY_AFTER_S)
 
     async def _run_election(self, allowance: Allowance, draining: asyncio.Event) -> str | None:
-        """Compete for the lock for as long as possible. Return why this relay cannot lead, or None after `draining`."""
+        """Return why this relay cannot lead, or None after `draining`."""
         ((version,),) = await self._lanes.read(lambda tx: tx.fetch(_VERSION), budget_s=CALL_TIMEOUT_S)
         if is_oceanbase(version):
             return "OceanBase announces no commits, and keeps the named locks of a lost session for a minute"
-        # The lock needs a connection of its own.
         async with self._lanes.separate("lead", waits_s=WAIT_TIMEOUT_S, silence_s=SESSION_TIMEOUT_S) as lane:
             # Keep one more idle connection open than usual. After a COMMIT of this process, the watch makes the relay
             # poll while the process is already reading on another connection. An idle receiver would otherwise open and
@@ -152,7 +141,6 @@ class Leadership:
                 budget_s=WAIT_TIMEOUT_S + CALL_TIMEOUT_S,
             )
             if self.session_id is None:
-                # Another relay leads. If we have waited in line for the lock, the next round can begin at once.
                 async with _keep_in_use(lane, allowance):
                     await asyncio.sleep(0 if can_start_task else LOCK_RETRY_S)
                 return
@@ -172,7 +160,6 @@ class Leadership:
                         await self._resigning.wait()
 
     async def _acquire_lock(self, transaction: Transaction, wait_s: int) -> int | None:
-        """Wait up to `wait_s` seconds for the lock. Return the id of the session if it now holds the lock."""
         if self._prepared_connection_id != transaction.connection_id:
             await transaction.execute(_RAISE_SLOW_LOG_LIMIT)
             self._prepared_connection_id = transaction.connection_id

@@ -1,10 +1,8 @@
 """Retry a database call while MySQL is unavailable, so that a running task or a scheduler waits instead of failing.
 
-The code that runs the task opens `waiting_out_outages`. Inside that block, `retry_during_outage` repeats a call if its
-error says that the server takes no writes now. Only calls that are safe to repeat use it. Any other error is the call's
-own fault, and is raised.
+Only calls that are safe to repeat may use `retry_during_outage`.
 
-Outside such a block, every error is raised, because somebody is waiting for the caller, as in a web request.
+Outside `waiting_out_outages`, every error is raised, because somebody is waiting for the caller, as in a web request.
 """
 
 from __future__ import annotations
@@ -23,8 +21,6 @@ class NoPrimary(Exception):
 
 
 class OutageWaiter(NamedTuple):
-    """The callbacks with which a caller waits between its tries."""
-
     sleep: Callable[[float], bool]
     """Sleeps for at most so many seconds, and returns whether to give up."""
     around_try: Callable[[bool], AbstractContextManager[object]] = nullcontext
@@ -43,7 +39,6 @@ _log: Final = getLogger("receiver.celery")
 
 @contextmanager
 def waiting_out_outages(waiter: OutageWaiter) -> Iterator[None]:
-    """Let each `retry_during_outage` in this block wait for the end of an outage."""
     token = _WAITER.set(waiter)
     try:
         yield
@@ -67,7 +62,6 @@ def is_outage(error: BaseException) -> bool:
 
 
 def retry_during_outage(call: Callable[[], T], can_repeat: Callable[[Exception], bool] = is_outage) -> T:
-    """Call a function, and repeat it after each error that `can_repeat` accepts, until the waiter gives up."""
     if (waiter := _WAITER.get()) is None:
         return call()
     failure: Exception | None = None

@@ -1,8 +1,4 @@
-"""Turn Orbit's answer to a submission into the next state of the task's row in the outbox. No I/O.
-
-DAMAGED, AMBIGUOUS_QUEUE and OLDER_THAN_RETENTION are for rows that the relay refuses without asking Orbit. An operator
-sees their reasons in `receiver outbox list`.
-"""
+"""Turn Orbit's answer to a submission into the next state of the task's row in the outbox. No I/O."""
 
 from __future__ import annotations
 

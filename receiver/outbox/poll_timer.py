@@ -46,14 +46,12 @@ if TYPE_CHECKING:
 
 MIN_PAUSE_S: Final = 0.003
 MAX_PAUSE_S: Final = 0.8
-"""The limits of a pause that is computed from the idle time."""
 DEBOUNCE_S: Final = 0.03
 """How long the watch usually stays held after a poll. Without it, the relay would poll nonstop on a busy server."""
 BACKLOG_PAUSE_S: Final = 0.25
-"""The upper limit of the minimum pause while the worker of this process has a backlog."""
 STANDBY_PAUSE_S: Final = 2 * GROUP_S
-"""The pause on standby. The leader marks the rows that it has sent in batches, every GROUP_S (half a second), and until
-then they can still look due. After twice that time, a working leader has marked them.
+"""The leader marks the rows that it has sent in batches, every GROUP_S (half a second), and until then they can still
+look due. After twice that time, a working leader has marked them.
 """
 WATCHING_PAUSE_S: Final = 5.0
 """The pause while the commit watch works. The timer is still needed, because a row can become due without a COMMIT:
@@ -63,7 +61,6 @@ when the claim of a relay that has failed to send it expires.
 _BACKLOG_CHECK_S: Final = 0.02
 
 _listeners: Final[set[Callable[[], object]]] = set()
-"""One callback for each running relay of this process; see `note_write`."""
 
 
 def note_write() -> None:
@@ -74,8 +71,6 @@ def note_write() -> None:
 
 
 class PollTimer:
-    """Times the pauses between the polls of one relay."""
-
     def __init__(self) -> None:
         self.has_backlog: Callable[[], bool] = lambda: False
         self.is_standby = False
@@ -84,21 +79,15 @@ class PollTimer:
         self._changed = asyncio.Event()
         """Wakes a pause, so that it computes its length again."""
         self._watch_hold: asyncio.Future[None] | None = None
-        """While the watch is held, the future on which `notify_commit` waits."""
         self._has_new_commit = False
-        """Whether a notification still needs its poll."""
         self._has_found_rows = False
         self._is_follow_up = False
-        """Whether the last pause has ended with the watch still held, so that the poll after it is a follow-up."""
         self._is_watching = False
-        """Whether notifications can be expected. True from the first one until `note_watch_stopped`."""
         self._woke_by_timer = False
         """Whether the last pause ended without a notification. The pause before a follow-up leaves this as it is."""
         self._watch_missed_rows = False
-        """The value of `_woke_by_timer` when rows were last found. While it is true, the watch is not relied on."""
 
     def note_activity(self) -> None:
-        """Record that a new row is likely, as after a write of this process. This shortens the current pause too."""
         self._written_at = time.monotonic()
         self._changed.set()
 
@@ -111,7 +100,6 @@ class PollTimer:
         return time.monotonic() - self._written_at < STANDBY_PAUSE_S
 
     def note_rows_found(self) -> None:
-        """Record that a poll has found rows, which are now being sent."""
         self._found_at, self._watch_missed_rows = time.monotonic(), self._woke_by_timer
         self._has_found_rows = True
 
@@ -124,23 +112,19 @@ class PollTimer:
 
     @property
     def holds_watch(self) -> bool:
-        """Whether `notify_commit` has not returned yet, so that the watch is not waiting for a COMMIT now."""
         return self._watch_hold is not None
 
     def release_watch(self) -> None:
-        """Let a pending `notify_commit` return now."""
         if self._watch_hold is not None:
             self._watch_hold.set_result(None)
             self._watch_hold = None
 
     def note_watch_stopped(self) -> None:
-        """Expect no more notifications, and go back to the timer."""
         self._is_watching = False
         self._changed.set()
 
     @contextmanager
     def listening(self) -> Iterator[None]:
-        """Within this context, each call of `note_write` makes the pauses short again."""
         listener = partial(asyncio.get_running_loop().call_soon_threadsafe, self.note_activity)
         _listeners.add(listener)
         try:
@@ -149,10 +133,7 @@ class PollTimer:
             _listeners.discard(listener)
 
     async def pause(self) -> None:
-        """Return when the relay should poll again. Safe to cancel.
-
-        If the watch is still held after the poll for its notification, this also decides when to release it.
-        """
+        """Return when the relay should poll again. Safe to cancel."""
         started_at = time.monotonic()
         await self._wait_during_backlog(started_at)
         has_found_rows, self._has_found_rows = self._has_found_rows, False
@@ -170,7 +151,7 @@ class PollTimer:
         self._woke_by_timer, self._has_new_commit = not self._has_new_commit, False
 
     async def _wait(self, started_at: float, length_s: Callable[[float], float]) -> None:
-        """Sleep until `length_s(started_at)` seconds after `started_at`. The length can change during the sleep."""
+        """The length can change during the sleep."""
         with suppress(TimeoutError):
             while (remaining_s := started_at + length_s(started_at) - time.monotonic()) > 0:
                 self._changed.clear()
@@ -178,7 +159,7 @@ class PollTimer:
                     await self._changed.wait()
 
     async def _wait_during_backlog(self, started_at: float) -> None:
-        """Sleep while the worker has a backlog, up to a limit. The worker is in another thread, so this polls it."""
+        """The worker is in another thread, so this polls it."""
         while loaded := self.has_backlog():
             remaining_s = started_at + self._load.wait_s - time.monotonic()
             if remaining_s <= 0:
@@ -200,7 +181,6 @@ class PollTimer:
         return debounce_s if was_write_found else min(debounce_s, _idle_pause_s(started_at - self._written_at))
 
     def _pause_s(self, started_at: float) -> float:
-        """Return the length of the pause that began at `started_at`, as far as is known now."""
         if self._has_new_commit:
             return 0.0
         if self.is_standby and not self.has_just_written:

@@ -35,12 +35,7 @@ class TaskResult(Generic[R]):
 
 
 def build_task_result(key: str, rows: Iterable[Sequence[Any]], decode: Callable[[Event], R]) -> TaskResult[R] | None:
-    """Build the result from the rows of the query, or return None if the key is unknown.
-
-    `decode` turns the event of a success into the function's return value. Its exceptions are raised.
-    """
-    # The outbox has a row for each queue with which the key was sent. Prefer one that was submitted to Orbit, and then
-    # one that still can be.
+    """Return None if the key is unknown. The exceptions of `decode` are raised."""
     if (progress := furthest_progress(rows)) is None:
         return None
     state: Any = progress.state.upper() if progress.is_set_aside else "PENDING"

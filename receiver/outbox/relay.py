@@ -1,23 +1,15 @@
 """The relay: a loop that finds the committed rows of the outbox, submits them to Orbit, and records the answers.
 
-A row's *outcome* is submitted, refused, or waiting for another try. Orbit recognises a row's idempotency key, so a row
-that is sent again does not run twice. Rows are sent in one of three ways:
+A row's *outcome* is submitted, refused, or waiting for another try. Rows are sent in one of three ways:
 
-1. *Claimed*: the relay first commits a short lease, by moving the rows' `due_at` into the future. That keeps other
-   relays away from them.
-2. *Unclaimed*: the relays of a queue elect a leader, which may send a few rows as its poll has read them. That saves a
-   COMMIT. It records their outcomes together, every GROUP_S (half a second).
+1. *Claimed*: the relay first commits a short lease; see `receiver.records.outbox.claims`.
+2. *Unclaimed*: the leader may send a few rows as its poll has read them, which saves a COMMIT; see `unclaimed`.
 3. *In place*: a fallback without a lease, while a lock of the application blocks both claims and outcomes.
 
-Even the leader claims a row that a receiver of another name could send too; see `queues_with_one_sender`. A new
-receiver of another application sends nothing; see `receiver.setup.senders`.
+A new receiver of another application sends nothing; see `receiver.setup.senders`.
 
 A row names its queue in Orbit, or has NO_QUEUE. Such a row belongs to the only queue whose receivers use this database.
-If there are several, it is *ambiguous*, and is refused. Otherwise, `record_queue` stores in the row to which queue it
-was sent, so that no relay sends it to another one later.
-
-A blocked row is normally released by the transaction that stores the last result for which it waits. The relay also
-starts periodic *checks* of these rows; see `receiver.flows.checks`.
+If there are several, it is *ambiguous*, and is refused.
 """
 
 from __future__ import annotations
@@ -57,12 +49,10 @@ if TYPE_CHECKING:
     from receiver.records.outbox.claims import DueTask, PollResult, SendResult
 
 MAX_CONCURRENT_BATCHES: Final = 2
-"""How many batches are under way at once. While Orbit works on one, the database works on the other."""
+"""While Orbit works on one batch, the database works on the other."""
 CALL_TIMEOUT_S: Final = 5.0
 MAX_ERROR_PAUSE_S: Final = 5.0
-"""The relay's longest pause: after repeated failures, and while the table is missing or may not be read."""
 FINISH_TIMEOUT_S: Final = 1.0
-"""How long a shutdown waits for the batches that are being sent."""
 BLOCKED_CHECK_INTERVAL_S: Final = 1.0
 """Each blocked row has a time for its next check. To notice a cancellation sooner, a poll that sees blocked rows also
 starts the checks before that time, but at most this often.
@@ -74,13 +64,9 @@ _log: Final = get_logger(__name__)
 class Relay:
     """Submits the tasks of the client's queue. Any number of relays can share a table.
 
-    - `removed_until` asks Orbit up to which time its retention has removed tasks. An older row is refused, because
-      Orbit may have forgotten its idempotency key, and would run the task a second time.
-    - Once `draining` is set, at a shutdown, no more rows are taken.
     - `check_blocked` checks the blocked rows that are due, and returns their number. Only an App's receiver has it.
     - `is_awaited` gets a task's handler name, and says whether its row must be marked as submitted at once, because the
-      application may soon look up the result by the task id in that row. An unclaimed row otherwise waits for up to
-      GROUP_S.
+      application may soon look up the result by the task id in that row.
 
     The caller also runs `leadership.run`. Without that, each batch is claimed.
     """
@@ -111,33 +97,27 @@ class Relay:
         self._worker: OwnWorker | None = None
         self._unclaimed = UnclaimedRows(partial(self._record_outcomes, is_claimed=False))
         self._can_record = True
-        """Whether the last attempt to record outcomes has succeeded. If not, no row is sent without a claim."""
         self._policy = DispatchPolicy()
         self._receiver_queues: Sequence[str] = []
-        """A cache with one queue id for each RECEIVER_NAME that uses this database."""
         self._receiver_queues_expire_at = 0.0
         self._send_tasks: set[asyncio.Task[None]] = set()
         self._batch_size = SUBMIT_MAX
         self._was_batch_full = False
-        """Whether the last batch was as large as it could be. More rows are then likely to be due."""
         self._failed_batches = 0
         """How many batches in a row Orbit has not accepted."""
         self._resend_at: dict[str, float] = {}
-        """By `queue_id`, when `_send_in_place` sends all due rows again."""
         self._logged_reason: str | None = None
         self.submitted = 0
         self.may_send = True
         """If false, this relay only checks the blocked rows, and `leadership` must not run."""
 
     def use_worker(self, worker: OwnWorker) -> None:
-        """Let the worker of this process start new tasks as they are submitted."""
         self._worker = worker
         self.poll_timer.has_backlog = lambda: worker.has_backlog
 
     async def run(self) -> Never:
         """Relay until this is cancelled. Rows that are claimed at that moment wait until their claim expires."""
-        # A replay after a restore may have submitted a task again with another payload than Orbit has for its key.
-        # Repeat the warning about such tasks at each start, until an operator dismisses them.
+        # Repeat the warning at each start, until an operator dismisses these tasks.
         with suppress(NotCommitted):  # the receiver reports an outage of its database itself
             changed_payloads.warn(await self._outbox.changed_keys())
         with self.poll_timer.listening():
@@ -162,7 +142,6 @@ class Relay:
                 await self._unclaimed.flush()
 
     def _can_start_task(self) -> bool:
-        """Whether a task that this relay sends now can be expected to start at once."""
         return not self._failed_batches and (self._worker is None or self._worker.free > 0)
 
     async def _step(self) -> None:
@@ -181,7 +160,6 @@ class Relay:
             if not self._was_batch_full:
                 await self.poll_timer.pause()
         except (NotCommitted, CommitUnconfirmed) as error:
-            # The receiver reports an outage of its database itself.
             if isinstance(error, NotCommitted) and not error.kind.is_transient:
                 self._log_wait_reason(f"the table receiver_outbox cannot be used: {error}")
                 await asyncio.sleep(MAX_ERROR_PAUSE_S)
@@ -192,7 +170,7 @@ class Relay:
             await asyncio.sleep(min(MAX_ERROR_PAUSE_S, reconnect_delay(self._failed_batches, random.random())))  # noqa: S311
 
     async def _poll(self) -> int:
-        """Start sending the rows that are due, if they are this relay's to send. Return their number."""
+        """Return the number of rows that this relay has begun to send."""
         session_id = self.leadership.session_id
         polled = await self._read_due(is_leader=session_id is not None)
         if polled is None:
@@ -220,7 +198,7 @@ class Relay:
         return 0 if action is Action.RESIGN_AND_SKIP else await self._claim(polled)
 
     async def _read_due(self, *, is_leader: bool) -> PollResult | None:
-        """Query the due rows. Return None if the table is missing or may not be read.
+        """Return None if the table is missing or may not be read.
 
         Shortly before the list for `_queues_with_one_sender` expires, the leader reads it again in the same query, so
         that no task has to wait for a separate one.
@@ -251,12 +229,11 @@ class Relay:
         )
 
     async def _queues_with_one_sender(self) -> set[str]:
-        """Return the values of `queue_id` whose rows need no claim, because only one RECEIVER_NAME can send them.
+        """Apply `queues_with_one_sender` to a list of receivers that is cached for GROUP_S.
 
-        The list of receivers is cached for GROUP_S. A newly started receiver usually leaves the leader's rows alone for
-        longer than that. But if it has work of its own (`has_own_work`), it claims the due rows at once, and these can
-        include one that the leader has sent without a claim and not yet marked. Within one application, that is
-        harmless.
+        A newly started receiver usually leaves the leader's rows alone for longer than that. But if it has work of its
+        own (`has_own_work`), it claims the due rows at once, and these can include one that the leader has sent without
+        a claim and not yet marked. Within one application, that is harmless.
         """
         if (now := time.monotonic()) >= self._receiver_queues_expire_at:
             self._receiver_queues = await self._outbox.receiver_queues()
@@ -274,7 +251,6 @@ class Relay:
         self._send_tasks.add(asyncio.create_task(sending, name="receiver-relay"))
 
     async def _claim(self, polled: PollResult) -> int:
-        """Claim a batch and start sending it, unless other relays have taken the rows. Return the number of rows."""
         for queue_id in polled.queues:
             # An ambiguous row is claimed too, so that the sender can refuse it.
             is_ambiguous = queue_id == NO_QUEUE and bool(await self._outbox.other_queues())
@@ -326,11 +302,8 @@ class Relay:
     ) -> None:
         """Send the due rows once, while a lock of the application keeps their claims and outcomes from being stored.
 
-        An open transaction of the application can hold a gap lock on the outbox's index of `state` and `due_at`. That
-        blocks changes to these columns, but not to `reason`. So a claim *in place* only writes LOCKED_REASON there.
-
-        The rows thus stay due, and the loop pages through them. As none can be marked as submitted, all are sent again
-        every LEASE_S seconds (`repeat`). In between, only new rows are sent, which have no reason yet.
+        As no row can be marked as submitted, all are sent again every LEASE_S seconds (`repeat`). In between, only new
+        rows are sent, which have no reason yet.
         """
         self._log_wait_reason(LOCKED_REASON)
         in_place = claims.InPlaceClaim(repeat=time.monotonic() >= self._resend_at.get(queue_id, 0))
@@ -349,7 +322,7 @@ class Relay:
         await self._record_outcomes(queue_id, await self._submit(rows, is_ambiguous=is_ambiguous), is_claimed=True)
 
     async def _send_unclaimed(self, queue_id: str, rows: list[DueTask]) -> None:
-        """Send rows without a claim. A failure is recorded at once, because its row may have to be sent again."""
+        """A failure is recorded at once, because its row may have to be sent again."""
         outcomes = await self._submit(rows, is_ambiguous=False)
         self._unclaimed.add(queue_id, outcomes)
         is_awaited = any(self._is_awaited(row.handler.decode(errors="replace")) for row in rows)
@@ -389,10 +362,7 @@ class Relay:
         return locked_rows
 
     def _adjust_batch_size(self, outcomes: dict[DueTask, SendResult]) -> None:
-        """Halve the batch size if Orbit has taken no row of the batch and all must be tried again. Otherwise double it.
-
-        A proxy can refuse a whole request because of one task, and smaller batches isolate that task.
-        """
+        """A proxy can refuse a whole request because of one task, and smaller batches isolate that task."""
         if all(outcome.state is RowState.WAITING for outcome in outcomes.values()):
             self._failed_batches, self._batch_size = self._failed_batches + 1, max(1, len(outcomes) // 2)
         else:
@@ -413,7 +383,6 @@ class Relay:
         )
 
     def _log_wait_reason(self, reason: str | None) -> None:
-        """Warn that tasks cannot be sent, unless the last warning had the same reason. None means that they can."""
         if reason not in {None, self._logged_reason}:
             _log.warning("tasks wait in the outbox", reason=reason)
         self._logged_reason = reason

@@ -1,7 +1,7 @@
 """Let a worker find out whether a task has been revoked (cancelled), before it starts the task.
 
-Revocations are rows in the application's database; see `receiver.records.revocations`. The worker has no connections of
-its own. It reads them through the lanes of its process's receiver, which has another event loop.
+The worker has no connections of its own. It reads revocations through the lanes of its process's receiver, which has
+another event loop.
 
 A *termination* is a revocation that also stops a running task, as with Celery's `revoke(terminate=True)`.
 """
@@ -38,12 +38,10 @@ class RevocationLookup(NamedTuple):
     """The question whether one task is revoked.
 
     - `key` is the task's key in the outbox, and `targets` are all identifiers by which it can be revoked.
-    - A revocation also applies to a task that was sent up to `reach_s` seconds after it. A task that was sent later
-      than that only reuses the id or the key, and runs. For a Celery task, this is Celery's REVOKE_EXPIRES.
+    - `reach_s` is for `Revocation.covers`. For a Celery task, it is Celery's REVOKE_EXPIRES.
     - The time of sending is that of the task's outbox row. `sent_by` is a time by which the task was certainly sent,
       for the case that this row is gone or was written again.
-    - `result_id` is the task's id in our Celery result backend. With it, the same query also finds out whether a caller
-      of `get()` waits for the result, which saves the worker a second query; see `RevocationReader.awaited`.
+    - `result_id` is the task's id in our Celery result backend; see `RevocationReader.awaited`.
     """
 
     key: str
@@ -61,15 +59,13 @@ class RevocationReader:
         self._loop = asyncio.get_running_loop()
         self._calls = GroupedCalls(self._read_in_own_loop, calls=_MAX_LOOKUPS_PER_QUERY)
         self._has_revocations = True
-        """Whether the table had any row at the last query."""
         self._retrying: set[RevocationLookup] = set()
         self.awaited: deque[str] = deque(maxlen=_MAX_AWAITED_IDS)
-        """The latest result ids for which a caller of `get()` was waiting. The worker does not let these results wait
-        for a batch. Any thread can test them with `in`."""
+        """The latest result ids for which a caller of `get()` was waiting. Any thread can test them with `in`."""
 
     @property
     def problem(self) -> str | None:
-        """Why new tasks cannot start now, or None. The worker's readiness check reports this."""
+        """Why new tasks cannot start now, or None."""
         return "revocations cannot be read" if self._retrying else None
 
     async def start(self) -> None:
@@ -108,7 +104,6 @@ class RevocationReader:
         result_ids = [lookup.result_id for lookup in lookups if lookup.result_id]
         stored, awaited = await find_revocations_and_awaited(self._rows, targets, result_ids)
         self.awaited.extend(awaited)
-        # `stored` is None if the table has no rows at all, and an empty list if it only has none for these targets.
         self._has_revocations = stored is not None
         return [await self._choose_revocation(lookup, stored or []) for lookup in lookups]
 

@@ -76,7 +76,6 @@ class Sender:
         self._queue_id = client.credentials.queue_id
 
     def are_for_other_workers(self, rows: list[DueTask], worker: OwnWorker | None) -> bool:
-        """Whether there are rows, and all of them are for workers with other queue names than `worker` has."""
         if worker is None or not rows:
             return False
         try:
@@ -89,18 +88,14 @@ class Sender:
     ) -> dict[DueTask, SendResult]:
         """Submit the rows, and return the outcome of each. Safe to cancel: Orbit recognises keys that are sent again.
 
-        `is_ambiguous` says that the rows name no queue, although receivers of several queues use this database. Such
-        rows are refused without being sent, unless a relay has chosen their queue before. So are damaged rows, and
-        those older than Orbit's retention: if a restore has brought such a row back, its task may have run already, and
-        Orbit would run it again.
+        `is_ambiguous` says that the rows name no queue, although receivers of several queues use this database.
         """
         outcomes = {row: AMBIGUOUS_QUEUE for row in rows if is_ambiguous and not row.has_chosen_queue}
         rows = [row for row in rows if row not in outcomes]
         try:
-            # `old_since` is a row's creation time, and is only set if that is over a day ago. No retention is shorter.
             removed_until = await self._removed_until() if any(row.old_since for row in rows) else None
         except OrbitError as error:
-            # The rows' age cannot be judged, so send none. They keep waiting, with this error as their reason.
+            # The rows' age cannot be judged, so send none.
             try_later = classify_answer(error, is_only_task=False)._replace(state=RowState.WAITING)
             return outcomes | dict.fromkeys(rows, try_later)
         tasks: _Tasks = {}
@@ -122,7 +117,6 @@ class Sender:
         return outcomes
 
     async def _submit_through_worker(self, worker: OwnWorker, tasks: _Tasks) -> dict[DueTask, SendResult]:
-        """Offer the tasks to the worker. Return the outcomes of those that Orbit has accepted in time."""
         with tracing.submission(self._queue_id):
             offers = {
                 row: asyncio.wrap_future(offer)
@@ -143,15 +137,14 @@ class Sender:
                 result, is_only_task=len(tasks) == 1, has_derived_key=is_derived(row.key), digest=digest
             )
             if digest is None and task.handler == DJANGO_TASK:
-                # `other_payload` would warn an operator that a replay of results has sent this task again with other
-                # arguments. But without a digest of the arguments, Orbit has compared the whole payload. That of a
-                # Django task has times, which always differ in a replay.
+                # Without a digest of the arguments, Orbit has compared the whole payload. That of a Django task has
+                # times, which always differ in a replay.
                 outcomes[row] = outcomes[row]._replace(other_payload=False)
         return outcomes
 
 
 def _is_older_than_retention(row: DueTask, removed_until: str | None) -> bool:
-    """Whether Orbit may have run this task and already forgotten its key."""
+    """A restore can bring back a row whose task has run and whose key Orbit has forgotten, so it would run again."""
     if not removed_until or not row.old_since:
         return False
     return row.old_since.replace(tzinfo=UTC) <= parse_time(removed_until, "removed_until")

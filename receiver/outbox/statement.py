@@ -48,16 +48,13 @@ NOT_EXECUTED_MESSAGE: Final = (
 
 _NO_SUCH_SAVEPOINT: Final = 1305
 _NEWEST_GUARD: Final[ContextVar[Callable[[], _ExecutionGuard | None]]] = ContextVar("newest task", default=lambda: None)
-"""A weak reference to the guard of the statement that was last built in this context.
-
-A strong one would keep the guard alive, and so delay its warning.
-"""
+"""A strong reference would keep the guard alive, and so delay its warning."""
 
 _log: Final = get_logger(__name__)
 
 
 class _ProgressQuery(TextClause):
-    """The query for a task's state. It has its own class, so that the wrapper of `get_bind` recognises it."""
+    """This has its own class, so that the wrapper of `get_bind` recognises it."""
 
     inherit_cache = True
 
@@ -72,7 +69,6 @@ class _CompanionStatement(TextClause):
 
 
 PROGRESS: Final = _ProgressQuery(to_named_style(progress_query()))
-"""The query with which `task.result(key)` reads a task's state."""
 
 
 def task(handler: str, payload: object, *, key: str, **options: Unpack[Options]) -> TaskInsert:
@@ -100,8 +96,8 @@ def build_insert(row: dict[str, Any]) -> TaskInsert:
             check()
     caller = sys._getframe(2)  # noqa: SLF001 - documented
     awaited_keys = after.required_keys(row)
-    # The value of the column `request` (the task's JSON, in hexadecimal) moves from the row into the guard. SQLAlchemy
-    # has to ask the guard for it when it executes the statement, and that is how the guard notices the execution.
+    # SQLAlchemy has to ask the guard for the request when it executes the statement, and that is how the guard notices
+    # the execution.
     guard = _ExecutionGuard(row.pop("request_hex"), caller.f_code.co_filename, caller.f_lineno)
     _NEWEST_GUARD.set(weakref.ref(guard))
     if call is not None:
@@ -112,7 +108,6 @@ def build_insert(row: dict[str, Any]) -> TaskInsert:
 
 
 def build_companion_statement(write: CompanionWrite) -> TextClause:
-    """Return a statement that runs before a task's INSERT. A session chooses its engine as it does for the task."""
     sql, values = write
     return _CompanionStatement(to_named_style(sql)).bindparams(
         **{name: value for name, value in values.items() if f"%({name})s" in sql}
@@ -120,20 +115,13 @@ def build_companion_statement(write: CompanionWrite) -> TextClause:
 
 
 class _ExecutionGuard:
-    """Notices whether its statement was executed, because a task that is built and dropped would be lost silently.
-
-    If the statement is never executed, one of two things happens:
-
-    - If a handler has built it, the end of that call fails the transaction, so that the result is not stored.
-    - Otherwise, the guard logs an error and warns when it is garbage collected, unless `excuse` was called.
-    """
+    """Notices whether its statement was executed, because a task that is built and dropped would be lost silently."""
 
     def __init__(self, request_hex: str, file: str, line: int) -> None:
         self._request_hex, self._file, self._line = request_hex, file, line
         self._is_unexecuted, self._is_excused = True, False
 
     def provide_request_hex(self) -> str:
-        """Return the value of the column `request`. SQLAlchemy calls this when it executes the statement."""
         self._is_unexecuted = False
         note_write()
         return self._request_hex
@@ -157,11 +145,7 @@ class _ExecutionGuard:
 
 
 def excuse_newest_statement() -> None:
-    """Turn off the "never executed" warning for the task statement that was last built in this context.
-
-    Call this when an error may have kept that statement from running. The application gets the error, so the task is
-    not lost silently, and the warning would only mislead.
-    """
+    """Call this when an error may have kept the task statement that was last built in this context from running."""
     if guard := _NEWEST_GUARD.get()():
         guard.excuse()
 
@@ -178,10 +162,7 @@ def _add_advice(context: ExceptionContext) -> None:
 
 @event.listens_for(Engine, "do_execute")
 def _require_transaction(cursor: Any, _text: str, _values: object, context: Any) -> None:
-    """Raise InvalidRequest if a task's INSERT is about to run outside a transaction.
-
-    With autocommit, the task would be submitted although the application rolls back, or fails a moment later.
-    """
+    """With autocommit, the task would be submitted although the application rolls back, or fails a moment later."""
     if isinstance(context.invoked_statement, TaskInsert | _CompanionStatement):
         if not has_autocommit(context.root_connection):
             return
@@ -200,7 +181,6 @@ def _require_transaction(cursor: Any, _text: str, _values: object, context: Any)
 
 @event.listens_for(Engine, "do_execute")
 def _require_awaited_keys(cursor: Any, _text: str, _values: object, context: Any) -> None:
-    """Raise InvalidRequest if a task is about to wait for a key that the outbox lacks."""
     if isinstance(insert := context.invoked_statement, TaskInsert) and insert.awaited_keys:
         cursor.execute(query_for_keys(insert.awaited_keys, insert.queue_id))
         after.check_keys_exist(insert.awaited_keys, cursor.fetchall())

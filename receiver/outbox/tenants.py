@@ -49,7 +49,6 @@ def is_shared(setting: object = None) -> bool | None:
 
 @lru_cache(256)  # each call of `once` needs the same two statements
 def qualify_tables(sql: str, database: str) -> str:
-    """Return one of our own statements with a database before each of its tables."""
     quoted = database.replace("`", "``")
     return _BEFORE_TABLE_NAME.sub(lambda match: f"{match[1]} `{quoted}`.", sql)
 
@@ -68,5 +67,5 @@ def is_wrong_database_error(error: BaseException) -> bool:
 
 @lru_cache(1024)
 def warn_once(current: str, configured: str) -> None:
-    """Warn that a task has gone into the outbox of `current`. The cache makes that once for each pair of databases."""
+    """The cache makes this warn once for each pair of databases."""
     _standard_log.warning(_WARNING, current, configured)

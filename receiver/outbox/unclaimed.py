@@ -35,7 +35,6 @@ class UnclaimedRows:
         self._record_outcomes = record_outcomes
         self._sent_at: dict[tuple[str, DueTask], float] = {}
         self._pending: dict[str, dict[DueTask, SendResult]] = {}
-        """The outcomes that wait for the next batch, by the column `queue_id`."""
         self._throttle = Throttle(self._start_write)
         self._write_tasks: set[asyncio.Task[None]] = set()
         self._write_lock = asyncio.Lock()
@@ -43,20 +42,16 @@ class UnclaimedRows:
 
     @property
     def keys(self) -> list[str]:
-        """The keys of the tracked rows, which a poll must skip."""
         return [row.key for _, row in self._sent_at]
 
     @property
     def free_capacity(self) -> int:
-        """How many more rows may be sent without a claim."""
         return MAX_UNCLAIMED_ROWS - len(self._sent_at)
 
     def track(self, queue_id: str, rows: Iterable[DueTask]) -> None:
-        """Remember rows that are about to be sent."""
         self._sent_at |= {(queue_id, row): time.monotonic() for row in rows}
 
     def add(self, queue_id: str, outcomes: Mapping[DueTask, SendResult]) -> None:
-        """Schedule the outcomes of tracked rows to be recorded, at once or with the next batch."""
         self._pending.setdefault(queue_id, {}).update(outcomes)
         self._throttle.request(queue_id)
 
@@ -81,7 +76,7 @@ class UnclaimedRows:
             task.add_done_callback(self._write_tasks.discard)
 
     async def _write(self, queue_id: str) -> None:
-        """Record one batch. A row that the application has locked is retried for as long as a claim would last."""
+        """A row that the application has locked is retried for as long as a claim would last."""
         to_retry: dict[DueTask, SendResult] = {}
         async with self._write_lock:
             if not (outcomes := self._pending.pop(queue_id, None)):
