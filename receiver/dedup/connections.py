@@ -16,19 +16,23 @@ import re
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from functools import lru_cache
 from typing import Any, Final, Protocol
 
 from receiver.django.installed import configured_database_name, database_alias, has_transaction
 from receiver.outbox.autocommit import has_autocommit
-from receiver.outbox.tenants import qualify_tables
+from receiver.receipts.statements import (
+    DUPLICATE_KEY,
+    NO_SUCH_TABLE,
+    TABLE_DENIED,
+    add_django_advice,
+    error_number,
+    in_database,
+)
 from receiver.records.messages import READ_RESULT_CHARSET, SET_RESULT_CHARSET
 
-_DUPLICATE: Final = 1062
-_NO_TABLE: Final = 1146
 _ADVICE: Final = {
-    1142: "first_time needs SELECT and INSERT on this table",
-    _NO_TABLE: "first_time needs this table; run `python manage.py migrate`, `receiver init` or `receiver migrate`",
+    TABLE_DENIED: "first_time needs SELECT and INSERT on this table",
+    NO_SUCH_TABLE: "first_time needs this table; run `python manage.py migrate`, `receiver init` or `receiver migrate`",
 }
 _NO_TRANSACTION: Final = "first_time needs an open transaction, so that its key commits together with your rows"
 
@@ -124,20 +128,19 @@ class _DjangoConnection:
             except DatabaseError as error:
                 if _is_duplicate(error.__cause__):
                     return False
-                if advice := self._advice_for(error):
-                    error.args = (error.args[0], f"{advice} ({error.args[1]})")
+                add_django_advice(error, self._advice_for(error))
                 raise
         return True
 
     def fetch(self, sql: str, values: Mapping[str, Any]) -> list[Any]:
         with self._connection.cursor() as cursor:
-            cursor.execute(_qualify_tables(sql, self._database), values or None)
+            cursor.execute(in_database(sql, self._database), values or None)
             return list(cursor.fetchall()) if cursor.description else []
 
     def _advice_for(self, error: Exception) -> str | None:
         alias = self._connection.alias
-        if alias == database_alias() or error.args[:1] != (_NO_TABLE,):
-            return _advice_for(error)
+        if alias == database_alias() or error_number(error) != NO_SUCH_TABLE:
+            return _ADVICE.get(error_number(error))
         from receiver.django.routing import advice_to_migrate
 
         return f"in {alias!r}, first_time needs a source and the table receiver_messages; {advice_to_migrate(alias)}"
@@ -174,7 +177,7 @@ class _SQLAlchemyConnection:
             except DBAPIError as error:
                 if _is_duplicate(error.orig):
                     return False
-                if advice := _advice_for(error.orig):
+                if advice := _ADVICE.get(error_number(error.orig)):
                     error.add_detail(advice)
                 raise
         return True
@@ -183,7 +186,7 @@ class _SQLAlchemyConnection:
         if self.is_sqlite:
             sql = re.sub(r"%\((\w+)\)s", r":\1", sql)
         else:
-            sql = _qualify_tables(sql, self._connection.engine.url.database)
+            sql = in_database(sql, self._connection.engine.url.database)
         result = self._connection.exec_driver_sql(sql, values)
         return list(result) if result.returns_rows else []
 
@@ -220,22 +223,7 @@ def _is_sqlite(vendor: str) -> bool:
     return vendor == "sqlite"
 
 
-@lru_cache(256)
-def _qualify_tables(sql: str, database: str | None) -> str:
-    """Prefix our table names with the configured database.
-
-    An application with a database for each tenant switches its connection with `USE`, but the keys must stay in one
-    place. A `%` in the name is doubled, because the driver would take it for a placeholder.
-    """
-    return qualify_tables(sql, database.replace("%", "%%")) if database else sql
-
-
 def _is_duplicate(error: BaseException | None) -> bool:
     """Whether an error of the MySQL or SQLite driver means a duplicate primary key."""
     is_of_sqlite = getattr(error, "sqlite_errorname", None) == "SQLITE_CONSTRAINT_PRIMARYKEY"
-    return is_of_sqlite or (error is not None and error.args[:1] == (_DUPLICATE,))
-
-
-def _advice_for(error: BaseException | None) -> str | None:
-    """Return the hint for MySQL's error number, which is the first argument of the driver's and of Django's errors."""
-    return _ADVICE.get(error.args[0]) if error is not None and error.args else None
+    return is_of_sqlite or error_number(error) == DUPLICATE_KEY

@@ -13,6 +13,7 @@ content          no I/O: the digest of the argument `content`, which detects a k
 notes            the note, a second row beside a receipt, with that digest and the name of the function
 keyless          which receipt a function without a key gets, if the task has several
 functions        names a function in a note, and tells whether the application still has it
+statements       no I/O: table names and MySQL's error numbers, shared with `first_time`
 transaction      the interface of a call's transaction
 atomic           that transaction on Django's connection
 sessions         that transaction on an engine of SQLAlchemy, with the next seven modules

@@ -27,12 +27,11 @@ from receiver.app.extension import EXTENSIONS
 from receiver.django.installed import configured_database_name, database_alias, has_transaction
 from receiver.django.routing import warn_of_routed_writes
 from receiver.outbox import outages
-from receiver.outbox.tenants import qualify_tables
+from receiver.receipts.statements import NO_SUCH_TABLE, TABLE_DENIED, add_django_advice, error_number, in_database
 
-# By MySQL's error number: 1142 is a missing privilege, and 1146 a missing table.
 _ADVICE: Final = {
-    1142: "once needs SELECT, INSERT and UPDATE on receiver_receipts",
-    1146: "once needs the table receiver_receipts; run `python manage.py migrate`",
+    TABLE_DENIED: "once needs SELECT, INSERT and UPDATE on receiver_receipts",
+    NO_SUCH_TABLE: "once needs the table receiver_receipts; run `python manage.py migrate`",
 }
 
 
@@ -59,9 +58,7 @@ class AtomicTransaction:
     @staticmethod
     def errno_of(error: Exception) -> int | None:
         """Return the number of an error, 0 if it has none, or None if it is no error of the database."""
-        if not isinstance(error, Error):
-            return None
-        return error.args[0] if error.args and isinstance(error.args[0], int) else 0
+        return error_number(error) if isinstance(error, Error) else None
 
     @staticmethod
     def is_outage(error: Exception) -> bool:
@@ -193,18 +190,12 @@ class AtomicTransaction:
         """Execute one of our statements, and yield its cursor. An error about a missing table or grant gets advice."""
         with self.connection.cursor() as cursor:
             try:
-                cursor.execute(qualify_tables(sql, self._database) if self._database else sql, values)
+                cursor.execute(in_database(sql, self._database), values)
             except Error as error:
-                if advice := _ADVICE.get(self.errno_of(error) or 0):
-                    error.args = (error.args[0], f"{advice} ({error.args[1]})")
+                add_django_advice(error, _ADVICE.get(error_number(error)))
                 raise
             yield cursor
 
     @cached_property
     def _database(self) -> str:
-        """The database from Django's settings, with `%` doubled, because the driver would take it for a placeholder.
-
-        An application with a database for each tenant can switch the connection to another one. Our statements name
-        this database in front of their tables, so that the receipts stay in it.
-        """
-        return configured_database_name(self.connection).replace("%", "%%")
+        return configured_database_name(self.connection)

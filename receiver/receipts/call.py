@@ -46,6 +46,7 @@ from receiver.receipts.lost_value import lost_value
 from receiver.receipts.notes import NO_NOTE, SEPARATE_KEY_PREFIX, Note, describe_key
 from receiver.receipts.runs import AFTER_END_MESSAGE, Run, logged_error
 from receiver.receipts.stale_sessions import kill_stale_session
+from receiver.receipts.statements import DEADLOCK, DUPLICATE_KEY, LOCK_WAIT_TIMEOUT
 from receiver.records import receipts
 
 if TYPE_CHECKING:
@@ -55,9 +56,6 @@ MAX_CALLS: Final = 5
 """How often one call of `once` calls its function at most."""
 _MAX_PAUSE_S: Final = 0.1
 
-_DUPLICATE: Final = 1062
-_LOCK_WAIT_TIMEOUT: Final = 1205
-_DEADLOCK: Final = 1213
 _NO_ANSWER: Final = 2013
 """The driver's error if the application's `read_timeout` ends a wait for a lock before MySQL's own limit does."""
 
@@ -254,12 +252,12 @@ class OnceCall:
                 # The function's own exceptions (no `errno`) and time limits are never retried.
                 if errno is None or self._interruption is not None:
                     raise
-                can_retry = self._has_sent_commit or errno == _DEADLOCK or self._transaction.is_outage(error)
+                can_retry = self._has_sent_commit or errno == DEADLOCK or self._transaction.is_outage(error)
                 if not can_retry:
                     raise
                 failures.append(error)
             # Only a deadlock before the COMMIT leaves a connection that is known to work.
-            self._transaction.roll_back(reconnect=errno != _DEADLOCK or self._has_sent_commit)
+            self._transaction.roll_back(reconnect=errno != DEADLOCK or self._has_sent_commit)
             outcome = "got no answer to its COMMIT" if self._has_sent_commit else "was rolled back"
             _standard_log.warning("once: %s %s (MySQL error %d)", name_of(self._function), outcome, errno)
             self._sleep(random.uniform(0, _MAX_PAUSE_S))  # noqa: S311 - keeps two transactions apart
@@ -356,7 +354,7 @@ class OnceCall:
         except Exception as error:
             self._transaction.roll_back(reconnect=self._transaction.is_outage(error))
             # The INSERT has waited in vain. The session of an earlier attempt, whose host has died, may hold the lock.
-            if self._transaction.errno_of(error) in {_LOCK_WAIT_TIMEOUT, _NO_ANSWER}:
+            if self._transaction.errno_of(error) in {LOCK_WAIT_TIMEOUT, _NO_ANSWER}:
                 kill_stale_session(self._transaction, self._parameters, name_of(self._function))
             raise
 
@@ -366,7 +364,7 @@ class OnceCall:
         try:
             self._transaction.execute(receipts.INSERT_WITH_NOTE if has_note else receipts.INSERT, self._parameters)
         except Exception as error:
-            if self._transaction.errno_of(error) != _DUPLICATE:
+            if self._transaction.errno_of(error) != DUPLICATE_KEY:
                 raise
         else:
             if self._entry is not None:
@@ -404,7 +402,7 @@ class OnceCall:
 
     def _is_temporary(self, error: Exception) -> bool:
         errno = self._transaction.errno_of(error)
-        return errno is not None and (errno in {_LOCK_WAIT_TIMEOUT, _DEADLOCK} or self._transaction.is_outage(error))
+        return errno is not None and (errno in {LOCK_WAIT_TIMEOUT, DEADLOCK} or self._transaction.is_outage(error))
 
     @reraising_interruption()
     def _skip_call(self, stored_value: str) -> Any:

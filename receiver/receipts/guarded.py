@@ -22,6 +22,7 @@ from sqlalchemy.exc import DBAPIError
 from receiver.receipts.commits import warn_about_commit
 from receiver.receipts.pending_work import WRITING_TRANSACTIONS
 from receiver.receipts.runs import logged_error
+from receiver.receipts.statements import DEADLOCK, error_number
 from receiver.records.receipts import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
 
 if TYPE_CHECKING:
@@ -30,7 +31,6 @@ if TYPE_CHECKING:
 ADVICE_IF_BROKEN: Final = "it must not catch a deadlock or a lost connection, after which once calls it again by itself"
 """The end of the error message for a function that has caught such an error. "It" is that function."""
 
-_DEADLOCK: Final = 1213
 _NO_SUCH_SAVEPOINT: Final = 1305
 _REPLACEMENTS: Final = dict.fromkeys(("BEGIN", "START TRANSACTION", "COMMIT"), SAVEPOINT) | {
     "ROLLBACK": ROLLBACK_TO_SAVEPOINT
@@ -42,10 +42,7 @@ _GUARDS: Final[dict[Connection | None, CommitGuard]] = {}
 
 def errno_of(error: BaseException | None) -> int | None:
     """Return the number of an error, 0 if it has none, or None if it is no error of the database."""
-    if not isinstance(error, DBAPIError):
-        return None
-    arguments = error.orig.args if error.orig else ()
-    return arguments[0] if arguments and isinstance(arguments[0], int) else 0
+    return error_number(error.orig) if isinstance(error, DBAPIError) else None
 
 
 class CommitGuard:
@@ -157,5 +154,5 @@ class CommitGuard:
 @event.listens_for(Engine, "handle_error")
 def _note_fatal_error(context: ExceptionContext) -> None:
     guard, error = _GUARDS.get(context.connection), context.sqlalchemy_exception
-    if guard is not None and (context.is_disconnect or errno_of(error) == _DEADLOCK):
+    if guard is not None and (context.is_disconnect or errno_of(error) == DEADLOCK):
         guard.fatal_error = guard.fatal_error or error

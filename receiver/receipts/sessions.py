@@ -45,6 +45,7 @@ from receiver.receipts import deferred_tasks, guarded, pending_work
 from receiver.receipts.binding import Binding, current_binding
 from receiver.receipts.default_bind import AmbiguousBind, bind_of
 from receiver.receipts.runs import current_run, logged_error
+from receiver.receipts.statements import NO_SUCH_TABLE, TABLE_DENIED, error_number
 from receiver.records.outbox.sqlalchemy_insert import to_named_style
 
 if TYPE_CHECKING:
@@ -54,10 +55,11 @@ if TYPE_CHECKING:
     from receiver.receipts.transaction import Transaction
 
 _ADVICE: Final = {
-    1142: "once needs SELECT, INSERT and UPDATE on receiver_receipts",
-    1146: "once needs a session for the receiver's database, in which `receiver init` has created receiver_receipts",
+    TABLE_DENIED: "once needs SELECT, INSERT and UPDATE on receiver_receipts",
+    NO_SUCH_TABLE: (
+        "once needs a session for the receiver's database, in which `receiver init` has created receiver_receipts"
+    ),
 }
-"""What is added to MySQL's errors for a missing privilege (1142) and a missing table (1146)."""
 
 _standard_log: Final = getLogger("receiver.once")
 
@@ -321,7 +323,7 @@ class SessionTransaction:
         try:
             return self._connection.execute(_statement(sql, self._bind.engine.url.database), values)
         except DBAPIError as error:
-            if advice := _ADVICE.get(self.errno_of(error) or 0):
+            if advice := _ADVICE.get(error_number(error.orig)):
                 error.add_detail(advice)
             raise
 
