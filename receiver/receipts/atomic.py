@@ -1,17 +1,7 @@
 """The transaction in which `once` runs a function and stores its receipt, on Django's connection.
 
-A receipt is the row by which a later attempt of the task knows that the function has committed, and skips it.
-
 The transaction is Django's own `atomic`. But `call.py` must tell an error of the function from one of the COMMIT, so
 `atomic` is entered and left by separate methods instead of a `with` statement.
-`call.py` uses them in this order:
-
-1. `begin`, and an INSERT of the receipt. If a committed receipt exists already, the function is skipped.
-2. `call` runs the user's function.
-3. `prepare_commit`, and an `execute` that stores the function's return value in the receipt.
-4. `commit`, and once that is known to have succeeded, `run_commit_hooks`.
-
-After a failure, it calls `roll_back`.
 """
 
 from __future__ import annotations
@@ -38,14 +28,13 @@ _ADVICE: Final = {
 class AtomicTransaction:
     """Implements `receiver.receipts.transaction.Transaction`. The methods raise Django's errors."""
 
-    # What the error messages of `once` tell the user if `is_open`, or `is_broken`, is true.
     advice_if_open = "remove the outer atomic"
     advice_if_broken = (
         "it must not close the connection, nor catch a deadlock, nor catch another database error without an inner"
         " atomic"
     )
     sleep_on_loop: Callable[[float], None] | None = None
-    """How to wait without blocking an event loop. Django's transactions never run on one, so they need no such way."""
+    """Django's transactions never run on an event loop."""
 
     def __init__(self, connection: Any = None) -> None:
         warn_of_routed_writes("once")
@@ -53,11 +42,9 @@ class AtomicTransaction:
         self._atomic: Any = None
         self._hooks: list[Any] = []
         self.wants_rollback = False
-        """Whether the application has called `set_rollback(True)` for the whole transaction."""
 
     @staticmethod
     def errno_of(error: Exception) -> int | None:
-        """Return the number of an error, 0 if it has none, or None if it is no error of the database."""
         return error_number(error) if isinstance(error, Error) else None
 
     @staticmethod
@@ -106,10 +93,6 @@ class AtomicTransaction:
         return isinstance(outer, AtomicTransaction) and outer.connection is self.connection
 
     def call_without_receipt(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Call a function in an ordinary transaction, or in a savepoint if one is open.
-
-        `once` does this outside of a task of our worker, and inside another `once`, whose receipt covers this call too.
-        """
         with transaction.atomic(self.connection.alias):
             return function(*args, **kwargs)
 
@@ -120,12 +103,10 @@ class AtomicTransaction:
         self._atomic, self.connection.rollback_exc = atomic, None
 
     def execute(self, sql: str, values: Mapping[str, Any]) -> int:
-        """Execute one of our statements, and return how many rows it has found."""
         with self._cursor_after(sql, values) as cursor:
             return int(cursor.rowcount)
 
     def fetch(self, sql: str, values: Mapping[str, Any]) -> list[Any]:
-        """Return the rows of one of our queries."""
         with self._cursor_after(sql, values) as cursor:
             return list(cursor.fetchall())
 
@@ -140,28 +121,22 @@ class AtomicTransaction:
         """
         hooks, self.connection.run_on_commit, self._hooks = self.connection.run_on_commit, [], []
         for savepoints, callback, robust in hooks:
-            # Celery's extension recognises the callback of `delay_on_commit`. An error of a `robust` callback must not
-            # fail the transaction, so such a callback always waits for the COMMIT.
+            # An error of a `robust` callback must not fail the transaction, so such a callback always waits for the
+            # COMMIT.
             if not robust and any(extension.only_sends_task(callback) for extension in EXTENSIONS):
                 callback()
             else:
                 self._hooks.append((savepoints, callback, robust))
 
     def commit(self) -> None:
-        """Send the COMMIT. After any error, the outcome is unknown."""
         atomic, self._atomic = self._atomic, None
         atomic.__exit__(None, None, None)
 
     def run_commit_hooks(self) -> None:
-        """Call the callbacks that `prepare_commit` has taken."""
         self.connection.run_on_commit = self._hooks
         self.connection.run_and_clear_commit_hooks()
 
     def roll_back(self, *, reconnect: bool = False) -> None:
-        """End the transaction if it is open. This raises no error of the database, which would hide the cause.
-
-        With `reconnect`, the connection is closed, and Django opens a new one at its next use.
-        """
         atomic, self._atomic = self._atomic, None
         if reconnect:
             self._disconnect()  # first, because a ROLLBACK would wait behind an interrupted statement
@@ -178,16 +153,11 @@ class AtomicTransaction:
 
     @contextmanager
     def separate_connection(self) -> Iterator[AtomicTransaction]:
-        """Yield a new connection whose settings can be changed.
-
-        `stale_sessions` uses it to find and kill an earlier attempt's session that still has the receipt locked.
-        """
         with closing(connections.create_connection(self.connection.alias)) as connection:
             yield AtomicTransaction(connection)
 
     @contextmanager
     def _cursor_after(self, sql: str, values: Mapping[str, Any]) -> Iterator[Any]:
-        """Execute one of our statements, and yield its cursor. An error about a missing table or grant gets advice."""
         with self.connection.cursor() as cursor:
             try:
                 cursor.execute(in_database(sql, self._database), values)

@@ -1,24 +1,11 @@
 """Makes the application's SQLAlchemy sessions use the connection of `once` while its function runs.
 
-The function's rows must commit in the same transaction as its receipt, the row by which a later attempt skips it. A
-session that uses this connection is called covered. Importing this module registers the listeners at its end for all
-sessions and engines. They do nothing outside of `once`.
-
-The *guard* (see `guarded`) holds the connection, and keeps the function from ending the real transaction: a COMMIT only
-sets a savepoint, and a ROLLBACK returns to the last such savepoint. It is *broken* once MySQL has rolled the real
-transaction back, as after a deadlock.
+The function's rows must commit in the same transaction as its receipt. A session that uses this connection is called
+covered. Importing this module registers the listeners at its end for all sessions and engines. They do nothing outside
+of `once`.
 
 The connection takes the place of its engine after a session has chosen that engine. So `get_bind` can be anything, and
 a scoped session stays covered when `remove()` or another app context of Flask replaces it.
-
-`receiver.receipts.sessions` makes one `Binding` for each call of the function. It calls `cover` for the function's
-session, runs the function inside `activate`, and calls `reset_after_rollback` if the real transaction does not commit.
-While the function runs, the listeners pass SQLAlchemy's events on to the binding:
-
-    a session needs a connection    connect               gives a covered session the guard's connection
-    a session adds an instance      on_instance_added     refuses one that a rolled-back call has added
-    a statement is sent             check_statement       refuses a session's write on another connection
-    a session's transaction ends    on_transaction_end    protects what an inner session has committed
 """
 
 from __future__ import annotations
@@ -56,7 +43,6 @@ class Binding:
         self.guard, self.is_active = guard, False
         self._engine, self._owner = guard.connection.engine, _thread_and_task()
         self._sessions: list[Session] = []
-        """The covered sessions."""
         self._registries: set[scoped_session[Any]] = set()
         """The application's scoped sessions. Whichever session one of them hands out in our thread is covered too."""
         self._other_connections: WeakSet[Connection] = WeakSet()
@@ -151,8 +137,7 @@ class Binding:
             if is_covered and not isinstance(bind, Connection):
                 self._other_connections.add(other)
             return other
-        self.guard.require_intact()  # raises if the guard is broken
-        # WRITING_TRANSACTIONS has the transactions that have written or locked rows since the guard's last savepoint.
+        self.guard.require_intact()
         others_have_only_read = (
             not connection.in_nested_transaction() and connection.get_transaction() not in WRITING_TRANSACTIONS
         )
@@ -203,7 +188,6 @@ class Binding:
 
 
 def current_binding() -> Binding | None:
-    """Return the binding of the function that is running."""
     binding = _CURRENT_BINDING.get()
     return binding if binding is not None and binding.is_active else None
 
@@ -232,8 +216,7 @@ def _on_end(_session: Session, transaction: SessionTransaction) -> None:
 
 @event.listens_for(Session, "after_commit")
 def _on_commit(session: Session) -> None:
-    # Tell the user that the function's own `commit()` has only set a savepoint. The end of `begin_nested()` sends this
-    # event too, but needs no warning.
+    # The end of `begin_nested()` sends this event too, but needs no warning.
     if (binding := current_binding()) and not session.in_nested_transaction() and binding.covers(session):
         warn_about_commit()
 

@@ -1,27 +1,13 @@
 """Runs one call of a function that `once` wraps, so that its transaction commits only once for its task.
 
-The transaction begins by inserting a receipt, a row that commits together with the function's rows:
-
-1. If the INSERT succeeds, the function is called, its return value is stored in the receipt, and all is committed.
-2. If the INSERT finds a duplicate key (error 1062), the function has committed before. It is skipped, and the value
-   from the receipt is returned.
-
-Only the INSERT can tell these apart, because it waits for a transaction that is still open, which a SELECT would not.
-So whatever goes wrong, the call begins again with that INSERT:
+Only the receipt's INSERT can tell whether the function has committed before, because it waits for a transaction that is
+still open, which a SELECT would not. So whatever goes wrong, the call begins again with that INSERT:
 
 | what happened                                      | the next INSERT                                        |
 | -------------------------------------------------- | ------------------------------------------------------ |
 | a deadlock, or a lost connection before the COMMIT | succeeds, and the function is called again             |
 | anything but OK after the COMMIT was sent          | has a new connection, and gets 1062 if that did commit |
 | MySQL is unavailable, or the receipt is locked     | is repeated until the attempt must stop                |
-
-An attempt is one execution of the task by a worker. It must stop if the task is cancelled or its lease is over, for
-example. `Run`, the state that the attempt's calls of `once` share, checks that before each call of the function and
-before each COMMIT.
-
-A task with several calls of `once` gives each a `key`, and each is then a *step* with a receipt of its own. The user
-can also pass `content`, the data that the call works on. A receipt's *note* is a second row, with the digest of that
-data and, without a key, the function's name. By it, a later attempt checks that it is skipping the same work.
 """
 
 from __future__ import annotations
@@ -85,17 +71,9 @@ def _warn_of_unstorable_value(name: str, loss: str) -> None:
 
 
 class OnceCall:
-    """One call of `once` that needs a receipt. Use it through `call_or_skip`.
+    """One call of `once` that needs a receipt.
 
     `key` is the text of the key that the user has given to this step, or is empty.
-
-    There are two retry loops. `_begin_with_retries` repeats BEGIN and the INSERT until MySQL says whether a receipt
-    exists. Around it, `_commit_with_retries` calls the function whenever none exists, at most MAX_CALLS times. Both end
-    with a committed receipt, and `call_or_skip` then asks who has written it:
-
-    - Another attempt: the function is skipped, and the stored value is returned. Other `content` is an error.
-    - This call, even if the answer to its COMMIT was lost: the function's own value is returned.
-    - An earlier call in this attempt: the task has used one key twice, or made two calls without one. That is an error.
     """
 
     def __init__(
@@ -124,8 +102,6 @@ class OnceCall:
 
     def call_or_skip(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Return the function's value, from a call that has committed now or in an earlier attempt."""
-        # This raises if Orbit is too old to send the task's idempotency key, under which receipts are stored, or if we
-        # are in a hook of a failed Celery task, whose receipt would make a retry skip the task's work.
         self._run.check_can_have_receipt()
         if self._transaction.is_open:
             raise self._usage_error(
@@ -135,9 +111,9 @@ class OnceCall:
         # after 1000 steps does not need a transaction for each step that it skips.
         cache = self._run.receipt_cache
         if self._key and (cached_value := cache.value_of(self._step)) is not None:
-            # `_skip_call` compares the stored note's `content` with ours. Notes are rows of the same table, and their
-            # `step` begins with a hyphen, so the cache, which is filled in the order of `step`, gets them before any
-            # receipt. If it has this receipt but no note, then none was stored.
+            # Notes are rows of the same table, and their `step` begins with a hyphen, so the cache, which is filled in
+            # the order of `step`, gets them before any receipt. If it has this receipt but no note, then none was
+            # stored.
             if self._note.content is not None:
                 self._stored_note = Note.parse(cache.value_of(receipts.note_step_of(self._step)))
             return self._skip_call(cached_value)
@@ -161,7 +137,6 @@ class OnceCall:
         return self._finish_committed_call()
 
     def _finish_committed_call(self) -> Any:
-        """Run the callbacks that wait for this call's own COMMIT, and return the function's value."""
         assert self._last_result is not None
         if self._last_result.loss is not None:  # the reason why a later attempt could not restore the value
             _warn_of_unstorable_value(name_of(self._function), self._last_result.loss)
@@ -174,7 +149,6 @@ class OnceCall:
         """Call `_commit_with_retries`, and roll back whatever is still open afterwards.
 
         Meanwhile, the attempt counts this call among its open transactions. It refuses a new one after it has ended.
-        `sleep_on_loop` is only set for an async transaction.
         """
         try:
             with self._run.attempt.transactions.one_open(is_async=self._transaction.sleep_on_loop is not None):
@@ -193,14 +167,10 @@ class OnceCall:
     def _handle_stop(self, error: BaseException) -> None:
         """If a stop or a time limit has caused this error, record in the attempt how it must end.
 
-        `CancelledOnRequest` tells Orbit that the task was cancelled with nothing half done. `Stopped` tells it that the
-        task's effect is unknown.
-
         If a database error has hidden the time limit's exception, raise that exception instead.
         """
         interruption = self._interruption
         was_interrupted = interruption is not None or not isinstance(error, Exception)
-        # `reason_to_stop` returns the class of the exception that must end the attempt, or None if it may go on.
         if was_interrupted and (stop := self._run.reason_to_stop()):
             # A cancelled task with steps may stop after any of them, so it does not matter whether this one has
             # committed. But a call without a key is the task's whole work. If its COMMIT was sent, the task may have
@@ -219,7 +189,6 @@ class OnceCall:
 
     @property
     def _interruption(self) -> Interruption | None:
-        """The time limit that has interrupted this call, if any."""
         return self._run.attempt.interruption_since(self._earlier_interruption)
 
     @property
@@ -264,7 +233,6 @@ class OnceCall:
         return receipt
 
     def _call_and_commit(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
-        """Call the function in the open transaction, store its return value in the receipt, and commit."""
         token = CURRENT_TRANSACTION.set(self._transaction)
         try:
             value = self._transaction.call(self._function, args, kwargs)
@@ -276,9 +244,8 @@ class OnceCall:
         if self._transaction.wants_rollback:
             raise _RolledBack(stored.value)
         if not self._transaction.is_broken:
-            # `is_broken` means that the function has caught a database error after which nothing may be committed.
-            # `prepare_commit` inserts the tasks that the function has sent into the outbox. If that fails inside one of
-            # Celery's signals, the signal catches the error, so `is_broken` is checked again below.
+            # If `prepare_commit` fails inside one of Celery's signals, the signal catches the error, so `is_broken` is
+            # checked again below.
             self._transaction.prepare_commit()
         # MySQL rolls back after a deadlock even if the function catches the error. What it has written since then is
         # another transaction, which has no receipt. STORE_VALUE, an UPDATE of our receipt, then finds no row.
@@ -344,8 +311,8 @@ class OnceCall:
 
     def _begin_and_insert(self) -> receipts.Receipt | None:
         """Begin the transaction, and insert the receipt. Return None if it is new, or else the committed one."""
-        # `check_before_call` raises if the attempt must stop. After a COMMIT without an answer, even such an attempt
-        # makes this INSERT, to learn whether that COMMIT has succeeded.
+        # After a COMMIT without an answer, even an attempt that must stop makes this INSERT, to learn whether that
+        # COMMIT has succeeded.
         if not self._has_sent_commit:
             self._run.check_before_call(is_step=bool(self._key))
         try:
@@ -359,7 +326,7 @@ class OnceCall:
             raise
 
     def _insert_receipt(self) -> receipts.Receipt | None:
-        """Return None if the INSERT succeeds. After a duplicate key, read the committed receipt and its note."""
+        """Return None if the INSERT succeeds, and otherwise the committed receipt."""
         has_note = any(self._note)  # a Note is a tuple, and an empty one is not stored
         try:
             self._transaction.execute(receipts.INSERT_WITH_NOTE if has_note else receipts.INSERT, self._parameters)
@@ -412,7 +379,6 @@ class OnceCall:
         if not self._run.receipt_cache.mark_used(self._step):  # this attempt has already skipped a call with this key
             raise self._reused_key_error()
         description = f"once: {name_of(self._function)} got {describe_key(self._key)}"
-        # This raises, and stops the attempt, if the earlier attempt has committed the step with other `content`.
         self._run.require_same_content(self._stored_note.content, self._note.content, description)
         try:
             return values.load(stored_value, self._function)

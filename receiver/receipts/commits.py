@@ -1,9 +1,6 @@
 """Warns about a function that calls SQLAlchemy's `commit()` inside `once`, where that only sets a savepoint.
 
-`once` is the decorator that commits a function's writes exactly once. It commits the real transaction after the
-function has returned, so a `commit()` in the function may not do what its author expects.
-
-The warning comes once for each function and process, and names the line of the commit, which it finds in the stack.
+The real COMMIT comes after the function has returned, so the function's own may not do what its author expects.
 """
 
 from __future__ import annotations
@@ -53,7 +50,7 @@ def warn_about_commit() -> None:
         return
     user_frames = []
     # From the inside out, the stack has our hook, then SQLAlchemy and the user's code, and then our code that has
-    # called the function. Collect the middle part. A frame `is_ours` if it is in the package `receiver` or `orbit`.
+    # called the function. Collect the middle part.
     for frame in dropwhile(is_ours, _caller_frames()):
         if is_ours(frame):
             # Our own code has made this commit, as at the end of an inner call of `once`, so the user is not to blame.
@@ -105,6 +102,6 @@ def _package_of(frame: FrameType) -> str:
 
 
 def _definition_of(function: Callable[..., Any]) -> str:
-    """Return the `file:number` at which a function is defined. `called` unwraps a partial or a callable object."""
+    """Return the `file:number` at which a function is defined."""
     code = getattr(inspect.unwrap(called(function)), "__code__", None)
     return "an unknown place" if code is None else f"{code.co_filename}:{code.co_firstlineno}"

@@ -1,15 +1,8 @@
 """Compares the return value of a function of `once` with the value that is read back from its stored form. No I/O.
 
-A later attempt of the task skips the function and gets the stored value, so that must be the same value. The module
-`receiver.receipts.values` writes a candidate form, reads it back, and calls `changes`. It accepts the form if every
-difference is a *conversion*, one that the manual allows. For example, an OrderedDict that comes back as a dict is a
-conversion, but a tuple that comes back as a list is not.
-
-A *record* here is an instance of a dataclass, an attrs class, a Struct or a Pydantic model. A `Place` is a position
-inside a value, with its path, such as `$.items[0]`, and the types that its annotation allows (`hints`).
-`place.declares(value)` says that these name the value's exact class, and `place.is_open()` that they allow anything.
-`place.converted` is true inside a record, whose class converts its fields when it is read. `place.below` gives the
-place of an item or a field.
+A later attempt of the task skips the function and gets the stored value, so that must be the same value. A *conversion*
+is a difference that the manual allows. For example, an OrderedDict that comes back as a dict is a conversion, but a
+tuple that comes back as a list is not.
 
 `==` cannot tell: a class can leave fields out of it, NaN differs from itself, and a float equals a Decimal. So the two
 values are compared part by part. This is stricter than for a task's result, for which a list counts as a tuple.
@@ -83,7 +76,6 @@ def as_base(value: Any) -> Any:
 
 
 def _compare(original: Any, loaded: Any, place: Place) -> Iterator[Change]:
-    """Yield the differences at one place and below it."""
     if is_record(original):
         yield from _compare_records(original, loaded, place)
         return
@@ -136,8 +128,7 @@ def _compare_records(original: Any, loaded: Any, place: Place) -> Iterator[Chang
             needs_record = any(isinstance(hint, type) and fields_of(hint) is not None for hint in place.hints)
             yield _class_change(original, loaded, place, is_conversion=not needs_record)
             return
-        # It has come back as another record class. If that is a base class, and the annotation does not name the
-        # original's own class, this is a conversion, and the base's fields are compared. Otherwise, stop here.
+        # A record that comes back as a base class is a conversion, unless the annotation names its own class.
         if place.declares(original) or not isinstance(original, cls):
             yield _class_change(original, loaded, place, is_conversion=_is_declared_conversion(original, loaded, place))
             return
@@ -158,7 +149,7 @@ def _is_declared_conversion(original: Any, loaded: Any, place: Place) -> bool:
     """Whether a value has only changed its class because the annotation asks for that, and has lost nothing.
 
     An example is an `int` in a record's field of type `float`. This only applies to a record or to a value inside of
-    one. `first_change` is the more lenient comparison for a task's result, and returns None if it finds no loss.
+    one.
     """
     if not (place.converted or is_record(original)) or place.is_open() or place.declares(original):
         return False

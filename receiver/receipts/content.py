@@ -1,8 +1,7 @@
 """Computes the digest of the argument `content` of `once` and `first_time`. No I/O.
 
-Both functions skip work whose key has already committed. With `content`, the caller also says which data that work was
-for, and its digest is stored with the key. If the key comes again with another digest, the call is not a repetition,
-and raises Conflict instead of being skipped. Because digests are stored, each must match its content for ever.
+If a key comes again with another digest, the call is not a repetition, and raises Conflict instead of being skipped.
+Because digests are stored, each must match its content for ever.
 """
 
 from __future__ import annotations

@@ -1,13 +1,4 @@
-"""The public decorator `once`, which lets a function's transaction commit only once for the task that calls it.
-
-This module checks the arguments, chooses between Django and SQLAlchemy, and decides whether a call needs a receipt: the
-row that commits with the function's rows, and by which a later attempt skips it. `call.py` runs the calls that do.
-
-A `Run` is the current attempt of a task in our worker. A `Note` is stored beside a receipt and describes the call, so
-that a later attempt can check that it is making the same call. A `Transaction` hides whether Django or SQLAlchemy is
-used. A `SessionSource` wraps the argument `session`; with Django, there is none. A call with a `key` is called a *step*
-of its task.
-"""
+"""The public decorator `once`, which lets a function's transaction commit only once for the task that calls it."""
 
 from __future__ import annotations
 
@@ -97,8 +88,7 @@ def once(
             " `await sync_to_async(once(function))(...)`"
         )
     step_key = "" if key is UNSET else key_text(key)
-    # The note stores this hash of `content`, so that a later attempt notices if the same key has other data. It is
-    # computed before the call, because the function may change the object in `content`.
+    # The digest is computed before the call, because the function may change the object in `content`.
     digest = digest_of(content)
 
     def call(*args: Any, **kwargs: Any) -> Any:
@@ -106,7 +96,6 @@ def once(
             return _dispatch_call(_atomic_class()(), function, args, kwargs, key=step_key, digest=digest)
         from receiver.receipts.sessions import SessionTransaction
 
-        # `passed` is a session that the caller has given as an argument, or None.
         passed, args, kwargs = source.extract_passed_session(args, kwargs)
         return _dispatch_call(SessionTransaction(source, passed), function, args, kwargs, key=step_key, digest=digest)
 
@@ -160,13 +149,9 @@ def _dispatch_call(
     digest: str | None,
 ) -> Any:
     """Call the function with a receipt if this is the outermost `once` of a running task, and otherwise without one."""
-    # `outer` is the transaction of an enclosing call of `once` that has a receipt, or None.
     run, outer = current_run(), CURRENT_TRANSACTION.get()
-    # Outside of a task of our worker, there is no receipt, and the call is a plain transaction.
     if run is None:
         _warn_under_celery_worker(function)
-        # An eager Celery task runs in its caller's process, as in tests. If this call would get a receipt in a worker,
-        # also warn if the worker could not store the return value as it is.
         if eager.is_outermost_call():
             if not key:
                 eager.check_call_without_key(function)
@@ -174,7 +159,6 @@ def _dispatch_call(
                 partial(transaction.call_without_receipt, function, args, kwargs), function
             )
     elif outer is None:
-        # The outermost call in a task gets the receipt.
         _refuse_iterators(function, (*args, *kwargs.values()))
         # The note only needs to name the function if several functions could compete for the task's one receipt without
         # a key. That is impossible with a key, or if the task's whole function is inside `once`.

@@ -1,9 +1,8 @@
 """Collects the tasks that a function of `once(session=...)` sends, so that they are written just before its COMMIT.
 
-A task is sent by writing a row to the outbox table. The function's own `session.commit()` only ends a savepoint,
-because `once` makes the real COMMIT. Suppose that the function runs `session.commit(); task.delay(order.id);
-session.close()`. If the row were written at once through the session, `close()` would roll it back. So the sender calls
-`defer_task` instead, and `receiver.receipts.sessions` runs the collected writers before the real COMMIT.
+The function's own `session.commit()` only ends a savepoint, because `once` makes the real COMMIT. Suppose that the
+function runs `session.commit(); task.delay(order.id); session.close()`. If the task's row were written at once through
+the session, `close()` would roll it back.
 """
 
 from __future__ import annotations
@@ -42,7 +41,6 @@ def deferring_tasks() -> Iterator[list[Writer]]:
 
 
 def is_deferring_tasks() -> bool:
-    """Whether the caller is inside of `deferring_tasks`."""
     return (deferred := _DEFERRED.get()) is not None and deferred.is_open
 
 

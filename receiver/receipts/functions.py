@@ -14,8 +14,7 @@ from orbit.sdk.usercode.functions import called
 
 def identity_of(function: Callable[..., Any]) -> str:
     """Return the module and the name of the function below all decorators and partials."""
-    # `called` looks through partials, caches and callable objects, and `unwrap` through decorators. A decorator can be
-    # above or below a partial, so `called` is applied on both sides.
+    # A decorator can be above or below a partial, so `called` is applied on both sides.
     inner = called(inspect.unwrap(called(function)))
     name = _name_of(inner.__code__) if hasattr(inner, "__code__") else inner.__qualname__
     return f"{getattr(inner, '__module__', None)}:{name}"

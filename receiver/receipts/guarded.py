@@ -1,7 +1,7 @@
 """Keeps the function that `once` runs from ending its transaction on a connection of SQLAlchemy.
 
-The function's rows must commit together with its receipt, the row by which a later attempt skips it. But application
-code often calls `commit()` itself. So while it runs, a COMMIT only sets a savepoint, and a ROLLBACK returns to that.
+The function's rows must commit together with its receipt. But application code often calls `commit()` itself. So while
+it runs, a COMMIT only sets a savepoint, and a ROLLBACK returns to that.
 
 This happens below the session, so `commit()`, `rollback()` and `close()` do everything else as usual: they flush,
 expire instances, and call listeners.
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from sqlalchemy.engine import ExceptionContext
 
 ADVICE_IF_BROKEN: Final = "it must not catch a deadlock or a lost connection, after which once calls it again by itself"
-"""The end of the error message for a function that has caught such an error. "It" is that function."""
 
 _NO_SUCH_SAVEPOINT: Final = 1305
 _REPLACEMENTS: Final = dict.fromkeys(("BEGIN", "START TRANSACTION", "COMMIT"), SAVEPOINT) | {
@@ -41,7 +40,6 @@ _GUARDS: Final[dict[Connection | None, CommitGuard]] = {}
 
 
 def errno_of(error: BaseException | None) -> int | None:
-    """Return the number of an error, 0 if it has none, or None if it is no error of the database."""
     return error_number(error.orig) if isinstance(error, DBAPIError) else None
 
 
@@ -55,7 +53,7 @@ class CommitGuard:
     def __init__(self, connection: Connection, *, had_autocommit: bool) -> None:
         self.connection = connection
         self.fatal_error: BaseException | None = None
-        """The first deadlock or lost connection. `_note_fatal_error` sets it."""
+        """The first deadlock or lost connection."""
         self._pooled = connection.connection
         self._had_autocommit = had_autocommit
 
@@ -107,8 +105,7 @@ class CommitGuard:
         """Protect what has been written so far from the application's rollbacks."""
         self.connection.exec_driver_sql(SAVEPOINT)
         if (root := self.connection.get_transaction()) is not None:
-            # `pending_work` keeps this set, to tell whether a session has writes that the application has not
-            # committed. From the application's point of view, this transaction has none now.
+            # From the application's point of view, this transaction has no uncommitted writes now.
             WRITING_TRANSACTIONS.discard(root)
 
     def require_intact(self) -> None:
@@ -119,7 +116,7 @@ class CommitGuard:
             ) from self.fatal_error
 
     def _commit(self) -> None:
-        warn_about_commit()  # tells the user, once for each function, that this commit is no real one
+        warn_about_commit()
         self.set_savepoint()
 
     def _roll_back_to_savepoint(self) -> None:

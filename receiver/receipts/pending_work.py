@@ -1,7 +1,6 @@
 """Tells whether a session of SQLAlchemy has uncommitted work, or a result that it is still reading.
 
-The decorator `once`, which commits a function's writes exactly once, must end the session's transaction before it
-begins its own. It may only do so if that disturbs nothing.
+`once` must end the session's transaction before it begins its own. It may only do so if that disturbs nothing.
 
 A session also begins a transaction to read, and neither it nor MySQL tells whether that has written since. So importing
 this module starts to watch the statements of all engines.
@@ -25,10 +24,7 @@ _WRITE: Final = re.compile(
 WRITING_TRANSACTIONS: Final[WeakSet[Any]] = WeakSet()
 """The transactions of connections that have written or locked rows."""
 SESSION_CONNECTIONS: Final[WeakSet[Connection]] = WeakSet()
-"""The connections that sessions have taken from their engines, unlike those of `engine.begin()`.
-
-The module `binding` reads this, to refuse a write through a second session while a function of `once` runs.
-"""
+"""The connections that sessions have taken from their engines, unlike those of `engine.begin()`."""
 _STREAMS: Final[WeakKeyDictionary[Any, Any]] = WeakKeyDictionary()
 """The latest unbuffered cursor of a transaction. Any other statement would discard the rest of its rows."""
 

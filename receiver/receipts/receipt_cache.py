@@ -1,7 +1,6 @@
 """A local cache of the receipts that earlier attempts of a task have left, so that skipping a step needs no query.
 
-A step is a call of `once` with a key, and its receipt is the row in MySQL that proves that it has committed. When an
-attempt finds its first committed step, it copies the other attempts' receipts here, if their values are short.
+When an attempt finds its first committed step, it copies the other attempts' receipts here, if their values are short.
 
 The cache also remembers which receipts this attempt has used. Otherwise, a key that a task uses twice would be an error
 in the first attempt, and be skipped in silence in the second. It is a temporary SQLite database, whose memory is

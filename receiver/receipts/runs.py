@@ -1,21 +1,11 @@
 """`Run`, the state that all calls of `once` and `first_time` share during one attempt of a task.
 
-`once` and `first_time` make a piece of work commit only once, although its task can be attempted several times. A call
-commits a *receipt*, a row in the application's database, and a call that finds its receipt there skips the work. `Run`
-says under which name the receipts are stored, and when the attempt must stop instead of committing more.
+Receipts belong to a history. A history is named by the operation key (the idempotency key) of its first task, which is
+`task_key` here, and is not the key of a step. An operator's retry keeps that key, and so does a task that is submitted
+again because Orbit has lost it. An id of Celery would not do, because an application can use it again.
 
-Here, only a call to which the application gives a key of its own is a *step*, and each key has its own receipt. Calls
-without a key share one receipt, so once one has committed, later ones are skipped; `keyless` has the exceptions.
-
-Receipts belong to a history: a task together with all its retries. A history is named by the operation key (the
-idempotency key) of its first task, which is `task_key` here, and is not the key of a step. An operator's retry keeps
-that key, and so does a task that is submitted again because Orbit has lost it. An id of Celery would not do, because an
-application can use it again.
-
-Each call asks `check_before_call` before it begins, and `check_before_commit` before it commits. These stop the attempt
-with one of the following exceptions, except for the last, which comes from `require_same_content`.
-`attempt.record_stop` returns the exception, and also records its class in `attempt.stop`, so that it decides the
-attempt's outcome even if the task catches it.
+The checks stop an attempt with one of these exceptions. It is also recorded on the attempt, so that it decides the
+outcome even if the task catches it.
 
 - GaveWay: the worker is shutting down, nothing is half done, and another worker will go on.
 - CancelledOnRequest: somebody has cancelled the task, and nothing is half done.
@@ -184,15 +174,14 @@ class Run:
         # An earlier stop still holds. But GaveWay only forbids new calls, and lets running ones commit.
         if self.attempt.stop not in {None, GaveWay}:
             return self.attempt.stop
-        # The worker sets `context.cancelled` to tell the task to stop, for whatever reason.
         if self.context.cancelled.reason is StopReason.CANCEL_REQUESTED:
             return CancelledOnRequest
         # The main thread of this child process has got WorkerInterrupted, and the other threads will end with it.
         if self.attempt.ends_its_process:
             return WorkerInterrupted
-        # The lease is the time for which Orbit has given the task to this worker. A process that was suspended can run
-        # on before it is told that its lease is over, so `is_overdue` also asks the clock. It must not commit then,
-        # because the task's receipts may already have been deleted as old, and a step would be repeated.
+        # A process that was suspended can run on before it is told that its lease is over, so `is_overdue` also asks
+        # the clock. It must not commit then, because the task's receipts may already have been deleted as old, and a
+        # step would be repeated.
         return Stopped if self.context.cancelled.is_set() or self.attempt.is_overdue() else None
 
     def _variables(self) -> Mapping[str, str]:
@@ -207,8 +196,7 @@ class Run:
 def current_run(used_by: str = "once") -> Run | None:
     """Return the run of the calling task, or None outside of a task. Raises RuntimeError if that is in doubt."""
     if (attempt := ATTEMPT.get()) is None:
-        # ORIGIN is set in a result function, the application's function that runs in the transaction which stores a
-        # task's result. It needs no receipt, because the inbox commits that transaction only once anyway.
+        # A result function needs no receipt, because the inbox commits its transaction only once anyway.
         is_result_function = ORIGIN.get() is not None
         # A new thread does not inherit ATTEMPT. So while any attempt is RUNNING in this process, a call from another
         # thread may belong to it, and must not go without a receipt.
@@ -217,7 +205,6 @@ def current_run(used_by: str = "once") -> Run | None:
         return None
     if attempt not in RUNNING:
         raise logged_error(AFTER_END_MESSAGE.format(used_by))
-    # `attempt.state` is a dict for whatever lasts as long as the attempt. The run is kept there under the class `Run`.
     if Run not in attempt.state:
         # A Celery task has its Run before its function is called. So a Celery message without one is an internal task
         # that only runs the hooks of a task that has ended.

@@ -1,22 +1,6 @@
 """The transaction in which `once(session=...)` runs a function and stores its receipt, on an engine of SQLAlchemy.
 
-It takes a connection from the application's pool, and begins the real transaction on it. While the function runs, a
-`Binding` makes its sessions use that connection, which is called *covering* them, and a `CommitGuard` turns their
-commits into savepoints. (`_bind` is something else: SQLAlchemy's word for the engine or connection of a session.) A
-receipt is the row that commits with the function's rows, so that a later attempt skips the function.
-
-`receiver.receipts.call` drives a `SessionTransaction` in this order:
-
-    begin            takes the connection
-    execute          inserts the receipt
-    call             runs the function, with the `Binding` and the guard in force
-    prepare_commit   inserts into the outbox the tasks that the function has sent
-    execute          stores the return value in the receipt
-    commit           sends the real COMMIT
-    roll_back        always comes last, also after a COMMIT, because it gives the connection back
-
-After a deadlock or a lost connection, the caller skips to `roll_back`, and starts again with `begin` on the same
-object. A call that needs no receipt uses only `call_without_receipt`.
+`roll_back` must always come last, also after a COMMIT, because it gives the connection back.
 
 With an async engine, this code runs in SQLAlchemy's greenlet, where each statement awaits. It is safe to cancel:
 SQLAlchemy discards a connection whose statement was interrupted, and after an interrupted COMMIT, the receipt shows
@@ -67,8 +51,7 @@ _standard_log: Final = getLogger("receiver.once")
 class SessionTransaction:
     """Implements `receiver.receipts.transaction.Transaction`.
 
-    `source` wraps what the application has given as `session=`: a sessionmaker, or a scoped session. `passed` is the
-    session that the function's caller has given it, or None.
+    `passed` is the session that the function's caller has given it, or None.
     """
 
     wants_rollback = False  # SQLAlchemy has nothing like Django's `set_rollback`
@@ -79,7 +62,6 @@ class SessionTransaction:
 
     def __init__(self, source: SessionSource, passed: Any = None) -> None:
         self.sleep_on_loop: Callable[[float], None] | None = _sleep if source.is_async else None
-        """How the caller waits between two tries without blocking the event loop. None for a blocking engine."""
         self._source, self._passed_session = source, passed
         self._owns_session = passed is None and not source.is_scoped
         """Whether this object makes the session from a sessionmaker, and so must close it."""
@@ -89,11 +71,9 @@ class SessionTransaction:
         self._binding: Binding | None = None
         """Set from `call` until a confirmed COMMIT. If `roll_back` still finds it, work has to be undone."""
         self._had_autocommit = False
-        """Whether `begin` has switched autocommit off, so that `_release` must switch it on again."""
-        # The functions that write the tasks which the function has sent. They run just before the COMMIT.
         self._task_writers: list[deferred_tasks.Writer] = []
         self._stale_instances: WeakSet[Any] = WeakSet()
-        """The ORM instances that rolled-back tries have added. The `Binding` of a later try refuses them."""
+        """The ORM instances that rolled-back tries have added."""
 
     @property
     def is_open(self) -> bool:
@@ -107,16 +87,13 @@ class SessionTransaction:
 
     @property
     def is_broken(self) -> bool:
-        """Whether the function has caught a deadlock, or lost the connection."""
         return self._binding is not None and self._binding.guard.is_broken
 
     @property
     def caught_error(self) -> BaseException | None:
-        """The error that has ended the transaction."""
         return self._binding.guard.fatal_error if self._binding else None
 
     def errno_of(self, error: Exception) -> int | None:
-        """Return the number of the driver's error."""
         return guarded.errno_of(error)
 
     def is_outage(self, error: Exception) -> bool:
@@ -130,10 +107,8 @@ class SessionTransaction:
         return isinstance(outer, SessionTransaction) and self._outer_binding() is not None
 
     def call_without_receipt(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Call a function that needs no receipt, as outside of a task, or inside another `once` that has one."""
         try:
             if (outer := self._outer_binding()) is not None:
-                # Inside another `once`, join its transaction.
                 outer.cover(self._session, self._source.factory)
                 with self._in_session(is_nested=True):
                     return self._source.call(function, self._session_argument, args, kwargs)
@@ -141,7 +116,6 @@ class SessionTransaction:
                 # We cannot begin a transaction of our own, so use the session's.
                 with self._in_session(is_nested=False):
                     return self._source.call(function, self._session_argument, args, kwargs)
-            # Otherwise, do the same as in a task, only without the receipt.
             self.begin()
             value = self.call(function, args, kwargs)
             self.prepare_commit()
@@ -152,10 +126,9 @@ class SessionTransaction:
 
     @reraising_interruption()
     def begin(self) -> None:
-        """Take a connection from the application's pool, and begin the real transaction on it."""
         if not self._has_mysql_engine:
             raise logged_error("once needs a session that is bound to an Engine for MySQL, to commit a task's receipt")
-        if (run := current_run()) is not None:  # the attempt of a task, if our worker is running one
+        if (run := current_run()) is not None:
             _warn_if_other_database(self._bind.engine.url.database, run.database)
         if self._session.in_transaction():
             # The session has only read. End that transaction, because it has an old snapshot, and may hold the only
@@ -171,11 +144,9 @@ class SessionTransaction:
             self._connection.exec_driver_sql("SET autocommit = 0")
 
     def execute(self, sql: str, values: Mapping[str, Any]) -> int:
-        """Execute one of our statements, and return how many rows it has found."""
         return self._execute(sql, values).rowcount
 
     def fetch(self, sql: str, values: Mapping[str, Any]) -> list[Any]:
-        """Return the rows of one of our queries."""
         return [tuple(row) for row in self._execute(sql, values)]
 
     def call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -188,14 +159,12 @@ class SessionTransaction:
             return self._source.call(function, self._session_argument, args, kwargs)
 
     def prepare_commit(self) -> None:
-        """Write the tasks that the function has sent."""
         assert self._binding is not None
-        self._binding.guard.require_intact()  # raises if MySQL has rolled the transaction back
+        self._binding.guard.require_intact()
         for write in self._task_writers:
             write(self._connection)
 
     def commit(self) -> None:
-        """Send the COMMIT. After any error, the outcome is unknown."""
         assert self._connection is not None
         try:
             # For SQLAlchemy, the transaction may already be over, although the guard has kept MySQL's open. SQLAlchemy
@@ -273,8 +242,7 @@ class SessionTransaction:
         """
         session = self._session
         is_mysql = self._bind.dialect.name == "mysql"
-        # The open transaction of an outer `once`, or of a caller that has work in it, is not ours to end. The block
-        # then gets a savepoint in it. Otherwise, the block commits the session's whole transaction.
+        # The open transaction of an outer `once`, or of a caller that has work in it, is not ours to end.
         caller_owns_transaction = session.in_transaction() and (is_nested or (self._has_mysql_engine and self.is_open))
         savepoint = session.begin_nested() if caller_owns_transaction else None
 
@@ -286,7 +254,7 @@ class SessionTransaction:
                 tasks = stack.enter_context(deferred_tasks.deferring_tasks()) if is_mysql else []
                 yield
             for write in tasks:
-                # An enclosing `once` takes the task over for its own COMMIT. Without one, write it now.
+                # An enclosing `once` takes the task over for its own COMMIT.
                 if not deferred_tasks.defer_task(write):
                     write(self._session.connection(bind_arguments={"bind": self._bind}))
             innermost().commit()

@@ -1,8 +1,7 @@
 """Handles the argument `session` of `once`, which is the application's factory of SQLAlchemy sessions.
 
-`once` is the decorator that runs the application's function in a transaction which commits only once for its task. With
-a `scoped_session`, that function finds its session by itself. With a `sessionmaker` or an `async_sessionmaker`, `once`
-creates the session, and passes it to the function's parameter `session`.
+With a `scoped_session`, the function finds its session by itself. With a `sessionmaker` or an `async_sessionmaker`,
+`once` creates the session, and passes it to the function's parameter `session`.
 """
 
 from __future__ import annotations
@@ -34,7 +33,6 @@ class SessionSource:
         self.factory: Callable[[], Any] = factory
         self.is_scoped = isinstance(factory, scoped_session)
         self.is_async = isinstance(factory, async_sessionmaker)
-        # `called` finds the real function behind a partial or a callable object.
         if self.is_async and not inspect.iscoroutinefunction(called(function)):
             raise TypeError(f"once: {name_of(function)} must be an async def, because it has an async_sessionmaker")
         self.signature: inspect.Signature | None = None
@@ -71,7 +69,6 @@ class SessionSource:
             args = (*args[: self._position], session, *args[self._position :])
         elif not self.is_scoped:
             kwargs = kwargs | {_PARAMETER_NAME: session}
-        # Inside `once`, `session.commit()` only sets a savepoint. This lets the warning about that name the function.
         with commits.attribute_commits_to(function):
             value = function(*args, **kwargs)
             return await_only(value) if self.is_async else value

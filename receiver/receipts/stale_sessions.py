@@ -1,9 +1,7 @@
 """Kills the MySQL session of an earlier attempt of a task that still locks a receipt of `once`.
 
-`once` commits a function's rows only once. For that, it inserts a row, the receipt, at the start of its transaction. A
-*session* here is a connection as the MySQL server sees it. If the worker's host goes silent, MySQL keeps that
-transaction open for hours, and the next attempt's INSERT waits for it. `call.py` calls this when such a wait has timed
-out. A time limit on the session would not do, because it would also end a function that is only slow.
+If the worker's host goes silent, MySQL keeps the transaction open for hours, and the next attempt's INSERT waits for
+it. A time limit on the session would not do, because it would also end a function that is only slow.
 """
 
 from __future__ import annotations

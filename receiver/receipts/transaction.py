@@ -1,8 +1,4 @@
-"""The interface through which `once` controls a transaction, whichever database library the application uses.
-
-`call.py` begins the transaction, inserts a receipt (the row that proves that the function has committed), calls the
-user's function, and commits. `atomic` implements this interface for Django, and `sessions` for SQLAlchemy.
-"""
+"""The interface through which `once` controls a transaction, whichever database library the application uses."""
 
 from __future__ import annotations
 
@@ -79,7 +75,4 @@ class Transaction(Protocol):
         """
 
     def separate_connection(self) -> AbstractContextManager[Transaction]:
-        """Provide another connection. It is closed afterwards, so its settings may be changed.
-
-        `stale_sessions` uses it to find and kill the MySQL session of an earlier attempt that still locks the receipt.
-        """
+        """Provide another connection. It is closed afterwards, so its settings may be changed."""

@@ -1,8 +1,5 @@
 """Records which fields of the Pydantic models in a return value of `once` were never set. No I/O.
 
-`once` stores a function's return value as JSON, and gives it to a later attempt of the task instead of calling the
-function again. The module `values` stores the result of `unset_fields` beside it, and calls `mark_unset` after reading.
-
 Pydantic takes every field that is in the JSON as set. So without this record, `model_dump(exclude_unset=True)` would
 omit the defaults in the first attempt, but include them in a later one. Leaving these fields out of the JSON would not
 do, because a default can have another value in the next attempt.

@@ -1,7 +1,5 @@
 """Serializes the keys and the return values of `once`. No I/O.
 
-`once` commits a function's rows only once, although its task can be attempted several times. The key and the value are
-stored in a receipt, the row from which a later attempt of the task gets the value instead of calling the function.
 Later releases read old receipts, so forms may be added, but never changed.
 
 A return value has one of three fates:
@@ -151,8 +149,8 @@ def declared_class(function: Callable[..., object]) -> type | None:
 def difference_in_worker(value: object, function: Callable[..., object]) -> str | None:
     """Return the end of a sentence about what a worker would do to this value, or None if it would keep it.
 
-    An eager task, which runs in its caller's process as in a test, stores no receipt, and just gets the original value.
-    So a test could pass although a worker would refuse, lose or convert the value. `once` warns of that with this text.
+    An eager task stores no receipt, and just gets the original value. So a test could pass although a worker would
+    refuse, lose or convert the value.
     """
     reader = _Reader(function)
     try:
@@ -181,7 +179,6 @@ class _Reader:
 
     @property
     def returns_nothing(self) -> bool:
-        """Whether the function says that it has no value."""
         return self.hint in (None, type(None))
 
     @cached_property
@@ -281,7 +278,6 @@ def _candidate_forms(value: object, reader: _Reader) -> list[object]:
     forms: list[object] = []
     problem = _TOO_LARGE
     try:
-        # `payload_of` writes a value as JSON like a task's payload, and raises Unfit if a part of it has no JSON.
         if _fits_size_limit(text := payload_of(value).decode()):
             forms.append(["json", text])
     except Unfit as error:
@@ -300,7 +296,6 @@ def _check_round_trip(value: object, form: object, reader: _Reader) -> Stored | 
     try:
         loaded = reader.read(json.loads(_compact_json(form)))
         for change in changes(value, loaded, reader.hint):
-            # A documented conversion, such as a subclass that becomes its base, is accepted.
             if not change.is_conversion:
                 return change
     except Unreadable as error:
@@ -341,7 +336,6 @@ def _tag_complex(value: Any, reader: _Reader) -> object:
     cls = type(value)
     if isinstance(value, Enum):
         return ["enum", cls.__module__, cls.__qualname__, value.name]
-    # `as_base` converts an instance of a subclass of a plain class, or a stand-in such as a lazy text, to that class.
     if not is_record(value) and (base := as_base(value)) is not value:
         return _tag(base, lambda part: _tag_complex(part, reader))
     # A record is read back as its nearest class that the return annotation names, or else as plain JSON.
