@@ -1,8 +1,7 @@
 """Wraps the connection on which `first_time` inserts its key, so that Django's and SQLAlchemy's have one interface.
 
-`first_time` tells whether a message is new, by inserting its key into a table: a duplicate key means that it was
-handled before. The key must commit with the caller's rows, so the connection must be in the caller's open transaction.
-Neither library is imported unless the caller has done so.
+The key must commit with the caller's rows, so the connection must be in the caller's open transaction. Neither library
+is imported unless the caller has done so.
 
 After a duplicate key (error 1062), MySQL only rolls back the failed statement, so the INSERT needs no savepoint.
 
@@ -224,6 +223,5 @@ def _is_sqlite(vendor: str) -> bool:
 
 
 def _is_duplicate(error: BaseException | None) -> bool:
-    """Whether an error of the MySQL or SQLite driver means a duplicate primary key."""
     is_of_sqlite = getattr(error, "sqlite_errorname", None) == "SQLITE_CONSTRAINT_PRIMARYKEY"
     return is_of_sqlite or error_number(error) == DUPLICATE_KEY

@@ -1,14 +1,7 @@
 """Detects whether a task's function runs without any worker: in an eager test, or because somebody has called it.
 
-An application writes `if first_time(...):` around database writes that must commit only once. With the arguments
-`source` and `key`, it says which message these writes belong to. Without `source`, they are a step of the running task,
-and what happens depends on where the call is:
-
-- In a task under `receiver work`, `first_time` records the step in a row, its *receipt*, so that a retry skips it.
-- In a function that runs in the transaction that stores a task's result, no receipt is needed, because that transaction
-  commits only once anyway.
-- Anywhere else, no receipt can be written, and `first_time` asks this module. Nothing repeats a direct or eager call of
-  a task, so that may go on without one. Any other call is an error, because it would be unprotected.
+Outside of our worker, `first_time` without a `source` can write no receipt. Nothing repeats a direct or eager call of a
+task, so that may go on without one. Any other call is an error, because it would be unprotected.
 """
 
 from __future__ import annotations
@@ -35,7 +28,6 @@ def is_direct_call(caller: FrameType) -> bool:
             return False
         # Celery has a "worker task" under a worker and in `apply()`, but only a "current task" in a plain `task()`.
         if state.get_current_worker_task() is not None:
-            # The call is only direct if no task on Celery's stack was started by a worker.
             return all(task.request.is_eager or task.request.called_directly for task in _running_celery_tasks(state))
         if state.get_current_task() is not None:
             return True

@@ -1,11 +1,4 @@
-"""The public function `first_time`, which tells whether a message, or a step of a task, is new or a duplicate.
-
-A *step* is one transaction of a task, which a later attempt of that task must skip if it has committed.
-
-`first_time` only dispatches: it makes a `Message` if it gets a `source`, and otherwise a `Step`. The method `record` of
-either inserts a row for the key in the caller's transaction, and returns False if that row already exists. It takes the
-connections of Django and SQLAlchemy in a common wrapper, from `connections`.
-"""
+"""The public function `first_time`, which tells whether a message, or a step of a task, is new or a duplicate."""
 
 from __future__ import annotations
 
@@ -58,8 +51,8 @@ def first_time(
     if source is _NOT_GIVEN:
         from receiver.dedup.steps import Step  # imported late, because it loads the code that runs tasks
 
-        # A task has only one step without a key, so a second one would look like a duplicate. `Step` gets the caller's
-        # frame to note which function has made the call, and to refuse such a call from a second line.
+        # `Step` gets the caller's frame to note which function has made the call, and to refuse such a call from a
+        # second line.
         caller = sys._getframe(1)  # noqa: SLF001 - documented
         record = Step(() if key is _NOT_GIVEN else (key,), digest_of(content), caller).record
     elif key is _NOT_GIVEN:
@@ -68,7 +61,6 @@ def first_time(
         record = Message(source, key, digest_of(content)).record
     if connection is _NOT_GIVEN:
         return record(connections.default_django_connection())
-    # An async connection has `run_sync`, which calls a blocking function with its plain counterpart.
     if (run_sync := connections.run_sync_of(connection)) is not None:
         return _MustBeAwaited(lambda: run_sync(lambda plain: record(connections.wrap_connection(plain))))
     return record(connections.wrap_connection(connection))

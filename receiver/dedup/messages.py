@@ -1,8 +1,6 @@
 """`first_time` with a `source`: records a message of any sender, such as a webhook or a broker, in `receiver_messages`.
 
-The source and the key identify the message. Its row is inserted in the caller's transaction, so a duplicate key means
-that an earlier delivery has been committed. If two deliveries come at once, the second waits at its INSERT until the
-first one's transaction has ended. `Connection` wraps the application's own database connection.
+If two deliveries come at once, the second waits at its INSERT until the first one's transaction has ended.
 """
 
 from __future__ import annotations
@@ -52,7 +50,6 @@ class Message:
             row = {"source": self._source, "key": self._key, "content": row["content"]}
         if connection.insert(insert, row, has_ascii_key=self._source.isascii() and self._key.isascii()):
             return True
-        # Digests are only compared if both deliveries have one, because a deploy can begin or cease to pass `content`.
         if self._content is not None and any(
             differs(stored, self._content) for (stored,) in connection.fetch(read, row)
         ):

@@ -1,20 +1,6 @@
 """`first_time` without a `source`: records a step of the running task, so that a later attempt skips it.
 
-The record is a receipt: the same row in `receiver_receipts` that `once` writes (see `receiver.receipts`). It is
-inserted in the caller's own transaction. A duplicate key means that an earlier attempt of the task has committed the
-step.
-
-    with transaction.atomic():
-        if first_time(key=order.id):  # attempt 1 inserts the receipt, gets True, commits, and later crashes
-            charge(order)  # attempt 2 finds the receipt, gets False, and skips this
-
-A `Run` is the state that all calls of `first_time` and `once` share during one attempt of a task under `receiver work`.
-A receipt is identified by the task's idempotency key and the column `step`, a digest of the caller's key and of
-`run.scope`. That *scope* is the task's name and the digest of its payload, so that two different tasks with the same
-idempotency key do not share receipts.
-
-Normally, all calls without a key share one receipt. A second row, the receipt's *note*, lets a later attempt check that
-it skips the same work: it names the function that has called without a key, and has the digest of the call's content.
+The record is a receipt: the same row in `receiver_receipts` that `once` writes (see `receiver.receipts`).
 """
 
 from __future__ import annotations
@@ -45,8 +31,7 @@ _GIVE_KEYS: Final = "use first_time(key=...), with the same key for alternatives
 class Step:
     """One call of `first_time` in a task.
 
-    `key` is `(the_key,)`, or `()` if the caller has given none. `content` is the digest of the data that the step works
-    on, if the caller has given any. `caller` is the frame that has made the call.
+    `key` is `(the_key,)`, or `()` if the caller has given none. `content` is a digest.
     """
 
     def __init__(self, key: tuple[object, ...], content: str | None, caller: FrameType) -> None:
@@ -56,8 +41,8 @@ class Step:
         self._follows_failure = sys.exception() is not None
         self._run = current_run(used_by="first_time")
         # Without a run, no receipt can be written. That is harmless in two cases. If ORIGIN is set, the caller is a
-        # result handler, which runs in the transaction that stores a task's result, and that commits only once anyway.
-        # And if the application has called a task directly or eagerly instead of sending it, nothing repeats that call.
+        # result handler, whose transaction commits only once anyway. And if the application has called a task directly
+        # or eagerly instead of sending it, nothing repeats that call.
         if self._run is None and ORIGIN.get() is None and not is_direct_call(caller):
             # Not a RuntimeError, which the caller may catch as a conflict of contents, and so miss the mistake.
             raise TypeError(_NEEDS_SOURCE)
@@ -70,7 +55,6 @@ class Step:
         """
         if (run := self._run) is None:
             return True
-        # This refuses if Orbit is too old to send the task's idempotency key, or in a hook of a failed Celery task.
         run.check_can_have_receipt("first_time")
         # A task has one receipt without a key. If the work has failed and an `except` block took that receipt to record
         # the failure, a retry would skip the work.
@@ -81,8 +65,6 @@ class Step:
             raise logged_error(f"first_time got no key in two places of this task; {_GIVE_KEYS}")
         if self._note.function is not None:
             self._note = KeylessCalls.of(run).begin(self._note.function, self._note.content)
-        # A call with a key is one of several steps. So if the worker is shutting down, an idempotent task can stop
-        # here, and go on in another worker.
         run.check_before_call(is_step=bool(self._key))
         return self._insert(run, connection, Choice(self._key), self._note)
 
@@ -96,11 +78,9 @@ class Step:
             if entry is not None:
                 connection.fetch(receipts.INSERT, entry)  # here, a duplicate key is an error
             # A worker that was frozen may have lost the task long ago, and retention may have deleted the receipts of
-            # the attempt that finished it. So the INSERT only proves anything if this attempt still has its lease now,
-            # the time for which Orbit has given it the task. Otherwise, this check raises.
+            # the attempt that finished it. So the INSERT only proves anything if this attempt still has its lease now.
             run.check_before_commit()
             return True
-        # The receipt exists already. Read it and its note.
         rows = connection.fetch(receipts.READ_LOCKING, row | {"note_step": receipts.note_step_of(step)})
         attempt_by_step = {row_step: attempt_id for row_step, attempt_id, _ in rows}
         value_by_step = {row_step: value for row_step, _, value in rows}
@@ -111,13 +91,10 @@ class Step:
             if other.key:
                 return self._insert(run, connection, other, Note(content=note.content))
         # This attempt has already written or skipped the step, so the task uses one key for two pieces of work.
-        # `mark_used` remembers that the step is skipped now, and returns False if it was skipped before.
         if is_from_this_attempt or not run.receipt_cache.mark_used(step):
             raise logged_error(
                 f"first_time got {describe_key(key)}, like an earlier call of it or of once in this attempt;"
                 f" {_GIVE_KEYS}"
             )
-        # If the key was committed with other data, as when "batch 2" now means other rows, further steps could repeat
-        # rows. So this ends the attempt.
         run.require_same_content(stored.content, note.content, f"first_time got {describe_key(key)}")
         return False
