@@ -1,8 +1,6 @@
 """Back-pressure for `exactly_once` tasks: keep their backlog in Orbit, where queues take turns and can be paused.
 
-The worker does not run such a task. It *hands the payload back* as the task's result, and a receiver then runs the
-task's function, its *body*, in the transaction that stores that result. Handing back is much faster than most bodies,
-so the backlog would pile up at the receiver.
+Handing a payload back is much faster than most bodies, so the backlog would pile up at the receiver.
 
 So a task keeps its worker slot, and its report to Orbit waits, while the receiver of this process has two *rounds* of
 work: one that runs, and one that is ready. In a round, each of the receiver's connections runs one slow body, or short
@@ -109,7 +107,6 @@ class BackPressure:
             self._sent_bodies = {
                 task_id: body for task_id, body in self._sent_bodies.items() if not self._is_overdue(body, now)
             }
-            # A worker with no body under way may always send one, however full the receiver is.
             if self._sent_bodies and (
                 self._is_full(self._sent_bodies, now) or self._is_full(self._received_bodies, now)
             ):

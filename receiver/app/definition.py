@@ -10,31 +10,15 @@
 
     session.execute(charge.statement(Charge(1999), key="order-17"))
 
-An App has two roles.
+As a `WorkerRunner`, an App runs the tasks. Each function is registered as a *handler* under a *capability*: the task's
+name and its two *versions*, which are the options `version` and `payload_version`. Orbit only gives a task to a worker
+that has declared all three, so a new version keeps a changed task away from old workers.
 
-As a `WorkerRunner`, it runs the tasks. Each function is registered as a *handler* under a *capability*: the task's name
-and its two *versions*, which are the options `version` and `payload_version`. Orbit only gives a task to a worker that
-has declared all three, so a new version keeps a changed task away from old workers. A `queue_name`, such as "mail", is
-not a queue of Orbit (a `queue_id`). A process serves it by declaring only the handlers that have this `queue_name`.
-
-As a `Router`, it chooses the *result function*, such as `paid`, which the receiver calls in the transaction that stores
-a result event. Two kinds of result are special:
-
-- A worker does not run a task with the option `exactly_once`, but *hands back* its payload as the result. The task's
-  function, its *body*, then runs as the result function, and so commits exactly once; see the module `exactly_once`.
-- A Celery task's result can carry an *outcome*: the states for Celery's result backend, and the next tasks of its chain
-  or chord. The same transaction writes those too; see `receiver.flows.outcome`.
+As a `Router`, it chooses the result function, such as `paid`.
 
 Every Celery message has the payload version `hand_backs.CELERY`, even if its task is not `exactly_once`.
 
-Methods that say "Not for applications" have public names only because other modules of the receiver call them. Several
-private methods are called from other modules too:
-
-- `_function_for`, `_prepare_event`, `_follow_up_writer` and `_schedule_follow_ups` override those of `Router`. While a
-  result is stored, the first chooses its function, the second makes the event that this function gets, and one of the
-  last two arranges for the outcome and the next tasks to be written before the COMMIT.
-- `Task` calls `_cancel_task`, `_read_task`, their async forms, and `_receiver_name`. Django's App overrides the methods
-  that raise TypeError here.
+Methods that say "Not for applications" have public names only because other modules of the receiver call them.
 """
 
 from __future__ import annotations
@@ -133,8 +117,6 @@ class App(Router, WorkerRunner):
         """The queue of each handler. None means that the workers of all queues run it."""
         self._defined_tasks: set[tuple[str, str]] = set()
         """The name and the queue name of each task that the application has defined."""
-        # `_registry` is WorkerRunner's table of handlers. It declares to Orbit only those for which its callback
-        # `wanted` is true. The other two callbacks tell it which handlers take turns, and what their queues are called.
         self._registry.wanted = self._serves_capability
         self._registry.group_of = self._group_of
         self._registry.queue_names = self.queues_by_capability
@@ -143,7 +125,6 @@ class App(Router, WorkerRunner):
         self._celery_names: set[str] = set()
         """The names of the handlers that run Celery's messages."""
         self._per_key_handlers = encrypted.PerKeyHandlers()
-        """Registers each handler again for each encryption key, so that a worker only gets tasks it can decrypt."""
         self._resolution_functions: dict[str, UserFunction] = {}
         """By the task's name, the function to call if an operator declares a task successful after a review."""
         self.celery: Any = None
@@ -197,16 +178,15 @@ class App(Router, WorkerRunner):
             self._per_key_handlers.add_missing()
 
     def _serves_capability(self, capability: Capability) -> bool:
-        """Whether a handler is in this process's `queues`, and so belongs in `taken`."""
         queue_name = self._queue_by_capability.get(capability, DEFAULT_QUEUE)
         return self._queues is None or queue_name is None or queue_name in self._queues
 
     def _group_of(self, capability: Capability) -> str | None:
         """Return the group of a handler. When tasks of several groups wait, the groups get free slots in turn.
 
-        A worker has `concurrency` slots, and each running task occupies one. Each of Celery's queues is a group. So is
-        each queue of `exactly_once` tasks, because these compete for slots too: while the receiver has a backlog of
-        bodies, such a task waits in its slot before it hands back its payload (see `back_pressure`).
+        Each of Celery's queues is a group. So is each queue of `exactly_once` tasks, because these compete for slots
+        too: while the receiver has a backlog of bodies, such a task waits in its slot before it hands back its payload
+        (see `back_pressure`).
 
         All other tasks are in the one group None, because their `queue_name` only says which workers take them.
         """
@@ -311,13 +291,6 @@ class App(Router, WorkerRunner):
     def _function_for(self, event: Event) -> UserFunction | None:
         """Return the function to call for a result event, or None if the event is only stored.
 
-        The first case that applies decides:
-
-        1. The result carries a Celery task's outcome: see `_function_for_outcome`.
-        2. It is not a handed-back payload: the task's result function for this state. If an operator has declared the
-           success, a function from `add_resolution` takes its place.
-        3. It is a handed-back payload: the body with the task's name (`event.handler`) and the payload's versions.
-
         Raises NoRoute for a handed-back payload whose body this process lacks, unless the application has called
         `ignore` for that task. The task has not run yet, so the event must wait for a process that has the body.
         """
@@ -384,7 +357,6 @@ class App(Router, WorkerRunner):
         """
         from receiver.flows.commit_hook import FlowCommitHook  # a process that only defines tasks need not load this
 
-        # The argument says whether another task can wait for an event's task.
         return FlowCommitHook(lambda event: event.handler not in self._celery_names)
 
     def _schedule_follow_ups(self, transaction: mysql.Transaction, event: Event) -> None:
@@ -401,7 +373,6 @@ class App(Router, WorkerRunner):
             add_outcome(transaction, event, parse_result(event).end)
 
     def _task_defaults(self) -> TaskDefaults:
-        """Return the options that every definition starts with."""
         return self._defaults
 
     async def run(self, client: OrbitClient) -> RunnerCounts:
@@ -423,7 +394,6 @@ class App(Router, WorkerRunner):
         raise TypeError(f"{name}: give cancel() your session; only `from receiver.django import app` needs none")
 
     async def _acancel_task(self, name: str, key: str, queue_id: str | None) -> None:
-        """`_cancel_task` for async code."""
         self._cancel_task(name, key, queue_id)
 
     def _read_task(self, name: str, key: str) -> Sequence[Sequence[Any]]:
@@ -431,9 +401,7 @@ class App(Router, WorkerRunner):
         raise TypeError(f"{name}: give result() your session; only `from receiver.django import app` needs none")
 
     async def _aread_task(self, name: str, key: str) -> Sequence[Sequence[Any]]:
-        """`_read_task` for async code."""
         return self._read_task(name, key)
 
     def _receiver_name(self) -> str:
-        """Return the name under which the results are stored."""
         return os.environ.get("RECEIVER_NAME") or DEFAULT_NAME

@@ -1,10 +1,7 @@
 """Encrypt and decrypt the payload and the result of an App's task that has the option `encrypted`.
 
-An `App` is our own way to define tasks, without Celery.
-
-The stored payload is a JSON object whose only field has the ciphertext. A worker registers each task function, its
-*handler*, under a name and a version (its `capability`), and Orbit only gives it tasks for those. The id of the
-encryption key is made part of that version, so a task only goes to a worker that has the key.
+The stored payload is a JSON object whose only field has the ciphertext. The id of the encryption key is made part of
+the handler version, so a task only goes to a worker that has the key.
 
 The encrypted result is wrapped with `build_result(TaskOutcome(), ...)`. That format of `receiver.flows.outcome` is
 meant for results with follow-up work, and is used here without any. The reason is that a receiver of release 0.6.0,
@@ -71,7 +68,6 @@ class PerKeyHandlers:
         """For each key id, how many of the functions have been called with it."""
 
     def register(self, add_handler: Callable[[str], None]) -> None:
-        """Remember a function that adds a handler for the encryption key whose id it gets."""
         self._add_functions.append(add_handler)
 
     def add_missing(self) -> None:
@@ -203,7 +199,7 @@ def encrypting_failures(task_id: str) -> Iterator[None]:
     try:
         yield
     except BaseException as error:
-        for member in members(error):  # the exceptions in an ExceptionGroup, or else the exception itself
+        for member in members(error):
             if isinstance(member, WorkerFailure | WorkerCancelled) and member.details is not None:
                 with suppress(TooLarge, Unfit):  # the runner refuses such details
                     member.details = build_result(TaskOutcome(), task_id, **encrypt_failure_details(member.details))

@@ -1,15 +1,9 @@
 """The option `exactly_once`, for a task that only changes the receiver's own database.
 
-The worker does not run the task's function, its *body*. It *hands the payload back*: it returns the payload as the
-task's result. The receiver then calls the body in the transaction that stores this result. Each result is stored
-exactly once, so the body's writes commit exactly once. The body thus takes the place of the task's *result function*,
-the function such as `on_success` that the receiver would otherwise call in that transaction.
-Most tasks should use `@once` instead. This option is for a short task whose writes a separate Orbit must be able to
-replay after the database is restored from a backup.
-
-An *App* is our own registry of tasks, for use without Celery. A *handler* (`RegisteredHandler`) here is a task's
-function as a worker registers it with Orbit, and not the function for its result. Its `capability` has the task's name
-(in the field `handler`) and the two versions.
+The worker hands the payload back as the task's result, and the receiver calls the body in the transaction that stores
+this result. Each result is stored exactly once, so the body's writes commit exactly once. Most tasks should use `@once`
+instead. This option is for a short task whose writes a separate Orbit must be able to replay after the database is
+restored from a backup.
 """
 
 from __future__ import annotations
@@ -83,7 +77,6 @@ def _fits_in_result(result: object) -> bool:
 
 
 def takes_tx(function: Callable[..., Any]) -> bool:
-    """Whether a body has a parameter `tx`, which gets the transaction."""
     return "tx" in inspect.signature(function).parameters
 
 
@@ -133,15 +126,12 @@ def make_worker_handler(handler: RegisteredHandler) -> RegisteredHandler:
 def as_result_function(body: Callable[..., Any], handler: RegisteredHandler) -> UserFunction:
     """Wrap the body as a function of `(tx, event)`, which the receiver calls with the handed-back payload."""
     signature = inspect.signature(body)
-    # The payload goes to the first parameter other than `tx`. So this list has one name, or none.
     payload_parameters = [] if handler.ignores_payload else [name for name in signature.parameters if name != "tx"][:1]
 
     @wraps(body)
     def call(tx: object, event: Event) -> object:
-        # Log lines of the body name this task.
         enter_task(event.task_id, event.handler, event.labels)
-        # The handler version of an encrypted task has the id of its encryption key. `note_decrypted` records that the
-        # body gets decrypted data, so that the tasks that it sends are encrypted too.
+        # The body gets decrypted data, so the tasks that it sends must be encrypted too.
         if key_id_in(handler.capability.handler_version) is not None:
             note_decrypted()
         bound = signature.bind_partial()

@@ -1,10 +1,5 @@
 """The internal plugin interface by which another framework adds its tasks to an App. Celery and `django.tasks` use it.
 
-An App is our own registry of tasks. It is what the worker of `receiver work` runs, and it is also a result handler: the
-receiver calls it for each result that it stores. So to run a Celery app, the extension supplies an App that stands for
-it. A Django project has one App, which *discovery* fills by importing the project's modules with tasks.
-
-`receiver/__init__.py` registers both extensions. The App, Django's discovery and `receiver work` then call their hooks.
 Every process that imports `receiver` loads the extensions, so each imports its framework only when that is in use.
 """
 
@@ -49,10 +44,7 @@ class IgnoredSetting(NamedTuple):
 
 
 class Companion(Protocol):
-    """A framework's own services, such as Celery's beat, which run beside the worker of `receiver work`.
-
-    The parameter `lanes` is a pool of MySQL connections to the application's database.
-    """
+    """A framework's own services, such as Celery's beat, which run beside the worker of `receiver work`."""
 
     hostname: str
     """The worker's name in the framework."""
@@ -113,10 +105,6 @@ EXTENSIONS: Final[list[Extension[Any]]] = []
 
 
 def register(extension: Extension[Any]) -> None:
-    """Let every App call this extension's hooks, and let users name the framework's objects in RECEIVER_HANDLER.
-
-    That setting names the result handler. If it names a Celery app, for example, the functions in `ADAPTERS` are asked
-    to convert it, and `app_for` answers with the App that stands for it.
-    """
+    """Let every App call this extension's hooks, and let users name the framework's objects in RECEIVER_HANDLER."""
     EXTENSIONS.append(extension)
     ADAPTERS.append(extension.app_for)

@@ -1,19 +1,10 @@
 """The *gate* of an App's worker: the hooks that Orbit's runner calls before and after each task.
 
-An App is the object on which an application defines its tasks, and the runner is the loop that takes them from Orbit,
-the task server. The hooks do three things:
+The hooks do three things:
 
 - They keep a revoked (cancelled) task from running.
 - They apply `back_pressure` to `exactly_once` tasks.
 - They tell Orbit which results nobody waits for, so that it can deliver those later, in batches.
-
-The *receiver* is the part of the process that stores results in the application's database. The function of an
-`exactly_once` task, its *body*, runs there, in the storing transaction. The worker only *hands back* the task's payload
-as its result. Back pressure makes the worker wait with that while the receiver has too many bodies to run. The backlog
-thus stays in Orbit, where queues take turns and can be paused.
-
-A *result function* is any function that the App has for a task's result, such as one with `@task.on_success`. It runs
-in the storing transaction too.
 
 Revocations are only checked in the worker, never before a body. The reason is that bodies run again when results are
 replayed after a restore of the database. If a revocation had come after the body's first run, a check would skip the
@@ -69,7 +60,6 @@ class AppGate:
 
     async def check(self, task: AssignedTask) -> HandlerOutcome | None:
         """Return the outcome "cancelled" for a revoked task, so that it does not run, or else None. Safe to cancel."""
-        # `Withdrew` is the outcome of a cancelled attempt. With `asks`, the runner also asks Orbit to cancel the task.
         return Withdrew(REVOKED, None, asks=True) if await self._revocation_of(task) else None
 
     async def admit(self, task: AssignedTask) -> HandlerOutcome | None:
@@ -79,7 +69,6 @@ class AppGate:
         """Do nothing. This hook notes that a task has begun, but an App's `cancel` does not stop a running task."""
 
     def ended(self, call: AnyCall) -> HandlerOutcome | None:
-        """Return the outcome of the task's function (`call.outcome`) unchanged."""
         return call.outcome
 
     def try_report(self, task: AssignedTask, result: str | None) -> bool:

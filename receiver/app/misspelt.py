@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 def find_ignored(variables: Mapping[str, str], project: object, handler: object) -> list[IgnoredSetting]:
     """Return a warning for each setting or task option that has no effect.
 
-    `variables` is the environment, and `project` is Django's settings or None. `handler` is the object that the
-    receiver is configured with. If it is an `App`, which holds task definitions, the options of those are checked too.
+    `variables` is the environment, and `project` is Django's settings or None. If `handler` is an `App`, the options of
+    its tasks are checked too.
     """
     project_settings = {
         name: getattr(project, name) for name in dir(project) if name.isupper() and similar_setting(name)
@@ -32,8 +32,6 @@ def find_ignored(variables: Mapping[str, str], project: object, handler: object)
     ignored = [*_misspelt_settings(environment_settings, project_settings), *_invalid_encryption()]
     if is_app(handler):
         checked = project_settings.keys() | environment_settings.keys()
-        # The plugins for Celery and `django.tasks` check their own settings and options. They get the names in
-        # `checked`, which were already dealt with above.
         for extension in EXTENSIONS:
             ignored += extension.ignored(handler, checked)
     return ignored

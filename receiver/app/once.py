@@ -1,7 +1,6 @@
 """Recognise a task whose whole function is decorated with `once`.
 
-`once` runs a function in a database transaction that commits only once for each task, however often the task is
-retried. Such a task is therefore safe to repeat, and its definition makes it idempotent by default.
+Such a task is safe to repeat, so its definition makes it idempotent by default.
 """
 
 from __future__ import annotations
@@ -12,7 +11,6 @@ MARKER_ATTRIBUTE: Final = "_receiver_once"
 """The attribute in which the function that `once` returns refers to itself."""
 
 DEFAULT_MAX_ATTEMPTS: Final = 10
-"""The default of `max_attempts` for such a task."""
 
 
 def is_wholly_once(function: object) -> bool:

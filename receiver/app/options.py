@@ -2,9 +2,6 @@
 
 An option can come from three places, and a later one wins: the App's `defaults`, the task's definition, and the call
 that submits it. Definitions are checked when they are imported, so that a mistake shows before any task is sent.
-
-A *submission* is one call that sends a task. A *schedule* makes Orbit, the task server, create such a task regularly.
-`after.OPTIONS` are `after` and `after_any_end`, which make one submission wait for other tasks.
 """
 
 from __future__ import annotations
@@ -149,10 +146,8 @@ def _check_timing(name: str, options: TaskOptions) -> None:
     try:
         timing = timing_of(**{key: value for key, value in options.items() if key in _TIMING_OPTIONS})  # type: ignore[arg-type]
         if (cron := options.get("cron")) is not None:
-            # `plain` turns a subclass of `str`, or an object that stands in for one, into an ordinary string.
             check_cron(cron.value if isinstance(cron, Enum) else plain(cron))
         # Encode a request for this schedule, with a made-up queue id, and parse it as Orbit does, only for its errors.
-        # `written` makes the JSON, `convert` parses it, and `task_of` describes the task to be created.
         convert(written(DeclareSchedule(task=task_of("0" * 32, name, None), **timing)), DeclareSchedule)
         if timing["zone"] and cron is None:
             raise InvalidRequest("zone: is only for cron")

@@ -2,9 +2,6 @@
 
 After any other exception, Orbit cannot know what the task has already done. This module wraps a task's function so that
 the listed exceptions become a retryable `WorkerFailure`, which tells Orbit that it may try again.
-
-The *runner* is the part of Orbit's worker that calls a task's function and reports how it has ended. A
-`RegisteredHandler` is that function together with its definition.
 """
 
 from __future__ import annotations
@@ -107,8 +104,8 @@ def _raise_if_declared(
 ) -> None:
     """If `retry_on` lists the exception, log it as the runner logs any other, and raise a `DeclaredFailure`.
 
-    `members` gives the exceptions in an exception group, or else the exception itself. A group can mix WorkerFailures,
-    which the task has raised on purpose, with other exceptions. All the others must be listed in `retry_on`.
+    An exception group can mix WorkerFailures, which the task has raised on purpose, with other exceptions. All the
+    others must be listed in `retry_on`.
     """
     worker_failures: list[Any] = [member for member in members(error) if is_a(member, WorkerFailure)]
     others = [member for member in members(error) if not is_a(member, WorkerFailure)]

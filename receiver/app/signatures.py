@@ -1,13 +1,9 @@
 """Use a task's type annotations to decode its payload and its result, and to warn of values that JSON would change.
 
 Payloads and results travel as JSON, and are decoded into the annotated types. So a value can *arrive changed*, for
-example if its type has no annotation. `Task` calls these functions when a task is defined, when it is submitted, and
-when its function returns. A *handler* is a task's function in the form that a worker calls. Its `payload` is the
-decoder for the function's first parameter, and `capability.handler` is the task's name. A decoder's `kind` is its type.
+example if its type has no annotation.
 
-Three more terms occur here. `on_success` is the user's function that the receiver calls with a task's result, in the
-transaction that stores it. A *reader* is a decoder for one of the types that a result is read as. A *label* is a name
-and a text that travel with a task, beside its payload.
+A *reader* is a decoder for one of the types that a result is read as.
 """
 
 from __future__ import annotations
@@ -53,8 +49,7 @@ def make_handler(function: Callable[..., Any], name: str, version: str, payload_
 
     What may be a mistake, but can also work, causes a RuntimeWarning.
     """
-    # `register` checks the function as Orbit's SDK does. If it has no parameters, `_accepting_payload` wraps it, and
-    # then `handler.function is not function`.
+    # If the function has no parameters, `_accepting_payload` wraps it, and then `handler.function is not function`.
     handler = register(_accepting_payload(function), name, version, payload_version)
     if handler.takes_context:
         second_parameter = list(inspect.signature(function).parameters.values())[1]
@@ -65,7 +60,7 @@ def make_handler(function: Callable[..., Any], name: str, version: str, payload_
                 f"task {name}: {second_parameter.name} gets the task's context, because a task has only one payload;"
                 f" put {second_parameter.name} into the payload, or annotate it as TaskContext"
             )
-    # Warn of a return type that cannot be written as JSON or read back. One that cannot be resolved yet is skipped.
+    # A return type that cannot be resolved yet is skipped.
     with suppress(InvalidConfiguration, TypeError):  # the annotation is only needed once something reads the result
         return_type = result_type(function)
         # Do not warn twice: `register` has already warned if the type cannot be written (`unwritable`). But if it got
@@ -119,10 +114,7 @@ def check_payload(name: str, handler: RegisteredHandler, payload: object) -> Non
 
 
 def with_decoded_result(function: Callable[..., Any], task_function: Callable[..., Any]) -> Callable[..., Any]:
-    """Adapt an `on_success(tx, event, result)` to the Router, by decoding the event's result for it.
-
-    The Router is the table of the functions for each task's results, and calls them with only `tx` and `event`.
-    """
+    """Adapt an `on_success(tx, event, result)` to the Router, by decoding the event's result for it."""
     if (name := _result_parameter(function)) is None:
         return function
     if (result_annotation := _get_type_hint(function, name, inspect.Parameter.empty)) is inspect.Parameter.empty:
@@ -217,7 +209,6 @@ def _find_result_change(value: object, readers: Callable[[], Iterable[Decoder]])
     with suppress(Exception):
         text = payload_of(value)
         for reader in readers():
-            # As in `check_payload`, a dict's keys are only named if the operator has allowed details in the log.
             if change := first_change(value, reader.decode(text), reader.kind, name_keys=logs_details()):
                 return change
     return None
@@ -242,13 +233,13 @@ def _make_decoder(annotation: object) -> Callable[[str | None], Any]:
 def result_type(task_function: Callable[..., Any]) -> Any:
     """Return the type that a function returns, or Any. Raises InvalidConfiguration if it cannot be resolved.
 
-    `awaited` turns an annotation such as `Awaitable[int]` into `int`, because a worker awaits the value.
+    An annotation such as `Awaitable[int]` gives `int`, because a worker awaits the value.
     """
     return awaited(_get_type_hint(task_function, "return", Any))
 
 
 def _check_result_type(owner: str, annotation: Any) -> None:
-    """Warn if the type cannot be written as JSON, or not be read from it. Each check returns a reason or None."""
+    """Warn if the type cannot be written as JSON, or not be read from it."""
     if reason := unwritable(annotation) or unreadable(annotation) or _find_lost_field(annotation):
         warn(f"{owner}: a result of this type cannot be stored as JSON and read again ({reason})")
 

@@ -1,8 +1,4 @@
-"""The requests that `receiver work` makes to Orbit at startup, before it takes any work.
-
-It checks the permissions of its credential, finds or creates the *subscription* through which Orbit delivers results,
-and brings Orbit's schedules in line with the App's definitions.
-"""
+"""The requests that `receiver work` makes to Orbit at startup, before it takes any work."""
 
 from __future__ import annotations
 
@@ -48,23 +44,19 @@ async def ensure_subscription(app: App, settings: ConsumeSettings) -> ConsumeSet
     needed: list[Permission] = list(_REQUIRED_PERMISSIONS)
     if needs_subscription:
         needed.append(Permission.EVENTS_MANAGE)
-    # An extension, such as the one for Celery, can need permissions of its own.
     for extension in EXTENSIONS:
         needed += extension.permissions(app)
     if any(task.schedule for task in app.tasks):
         needed.append(Permission.SCHEDULES_MANAGE)
-    # `with_option` names a permission together with the option of `orbit-admin` that grants it.
     if missing := [with_option(permission) for permission in needed if permission not in granted]:
         raise InvalidConfiguration(
             f"the credential lacks {', '.join(missing)}; make a new one with `orbit-admin credentials create`, and add"
             " these options"
         )
     if not needs_subscription:
-        # Unless the settings name a subscription, this asks Orbit for that of the receiver's name, and raises if there
-        # is none.
         return await with_subscription(settings)
     subscription_id = (await subscribe(settings)).subscription_id
-    # An embedded Orbit runs inside the application's database. Its user never deals with subscriptions.
+    # The user of an embedded Orbit never deals with subscriptions.
     if settings.embedded:
         _log.debug("subscription created", subscription_id=subscription_id)
     else:

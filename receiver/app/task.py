@@ -1,10 +1,6 @@
 """`Task`: the object that `@app.task` returns for a function.
 
-An application uses it to submit the task, to read its result, to cancel it, and to register its *result functions*. To
-submit is to insert a row into the *outbox*, a table in the application's database, from which it is sent to Orbit.
-
-A *worker* runs the task's function. The *receiver*, which consumes results, stores the result in the application's
-database, and calls the result function in that transaction. The App takes one callable for each from this object:
+The App takes two callables from it:
 
 |                     | `handler`, which the worker calls       | `body`, which the receiver calls |
 | ------------------- | --------------------------------------- | -------------------------------- |
@@ -12,9 +8,6 @@ database, and calls the result function in that transaction. The App takes one c
 | with `exactly_once` | only returns the payload, as its result | runs the function                |
 
 Several definitions can have the same name, with different values of the option `version`.
-
-A task's *key* is its idempotency key, by which the application also finds it later. (Only `for_key` is about an
-encryption key.) Cancelling a task writes a *revocation*, a row that keeps the task from starting.
 """
 
 from __future__ import annotations
@@ -165,12 +158,9 @@ class Task(Generic[T, R, F]):
 
     def _build_handler_and_body(self, base_handler: RegisteredHandler) -> tuple[RegisteredHandler, UserFunction | None]:
         if self.exactly_once:
-            # The worker only returns the payload as the task's result, and the receiver calls the function with it.
             handler = exactly_once.make_worker_handler(base_handler)
             return handler, exactly_once.as_result_function(self._function, base_handler)
-        # The result will be decoded into the function's return type, and into the type that `on_success` declares. The
-        # worker warns if that would change the value. The types are looked up later, because `on_success` is only
-        # registered after the task.
+        # The result's types are looked up later, because `on_success` is only registered after the task.
         handler = with_result_check(base_handler, cache(self._result_readers))
         return with_retry_on(handler, self._retry_on), None
 
@@ -276,7 +266,6 @@ class Task(Generic[T, R, F]):
         base_handler = self._base_handler
         if is_encrypted:
             payload, options = encrypted.encrypt_submission(self.name, payload, str(plain(key)), options)
-            # The first of the configured encryption keys is the one that encrypts.
             base_handler = encrypted.handler_for_key(base_handler, configured_keys()[0].id)
         if self.exactly_once:
             # The payload will come back as the task's result, so it must also fit into a result.
@@ -330,7 +319,6 @@ class Task(Generic[T, R, F]):
         return execute(PROGRESS, parameters)
 
     def _decode(self, event: Event) -> R:
-        # `strip_outcome` takes the task's own value out of a result that is wrapped or encrypted.
         with reraising_interruption():
             return self._decoder(strip_outcome(event).result)
 
