@@ -60,8 +60,8 @@ def decrypt(ciphertext: str) -> bytes:
         # If a result cannot be stored because of an exception, the receiver does not log the exception's message. It
         # only logs a note of the type `Advice`, a text that is known to have no user data.
         missing.add_note(Advice(f"it needs the encryption key {key_id!a}"))
-        # The receiver also tells Orbit why that delivery has failed. For a `HasSubject`, that text has the `subject`,
-        # as in `KeyMissing(1a2b3c4d)`. A damaged ciphertext can begin with anything, so only a plausible id is shown.
+        # The receiver also tells Orbit the `subject`. A damaged ciphertext can begin with anything, so only a plausible
+        # id is shown.
         missing.subject = key_id if key_id.isalnum() else ""
         raise missing
     try:
@@ -72,7 +72,6 @@ def decrypt(ciphertext: str) -> bytes:
 
 
 def key_id_of(ciphertext: str) -> str:
-    """Return the id of the key that a ciphertext needs."""
     return ciphertext[:8]
 
 
@@ -95,6 +94,5 @@ def argument_digests(task_key: str, arguments: bytes) -> str:
 
 def _require_keys() -> tuple[Key, ...]:
     if not (keys := configured_keys()):
-        # `as_typed` rewrites a command in the message as this user must type it, such as with `manage.py`.
         raise InvalidConfiguration(as_typed(f"{KEYS_SETTING}: an encrypted task needs a key; {HOW_TO_MAKE}"))
     return keys

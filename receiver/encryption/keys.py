@@ -60,7 +60,7 @@ class Key:
 
 
 def configured_keys() -> tuple[Key, ...]:
-    """Return the keys of this process. The first one encrypts. Raises InvalidConfiguration."""
+    """Return the keys of this process. Raises InvalidConfiguration."""
     try:
         return read_keys()
     except SettingsError as error:
@@ -103,8 +103,8 @@ def should_encrypt(name: str, option: object) -> bool:
 def _from_environment(values: tuple[str, ...]) -> tuple[Key, ...]:
     """Return the keys for the values of `KEYS_VARIABLES`: the keys themselves, or the path of a file with them.
 
-    The result is cached, so a file is read only once. That is intended: a worker tells Orbit, the task server, at its
-    start which keys it has, so its keys must not change afterwards.
+    The result is cached, so a file is read only once. That is intended: a worker tells Orbit at its start which keys it
+    has, so its keys must not change afterwards.
     """
     text = Environment(dict(zip(KEYS_VARIABLES, values, strict=True))).optional_secret(KEYS_SETTING)
     return _parse_keys(tuple(text.split(",")) if text else ())
@@ -127,7 +127,6 @@ def _parse_keys(texts: tuple[str, ...]) -> tuple[Key, ...]:
     for number, text in enumerate(map(str.strip, texts), start=1):
         if not _KEY_PATTERN.fullmatch(text):
             problem = f"key {number} is not {_KEY_BYTES} bytes in URL-safe base64; {HOW_TO_MAKE}"
-            # `as_typed` rewrites the command in the text to the form that works here, such as that with `manage.py`.
             raise SettingsError(KEYS_SETTING, as_typed(problem))
         key = Key(urlsafe_b64decode(text.rstrip("=") + "="))
         keys.setdefault(key.id, key)
