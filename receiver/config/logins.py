@@ -56,7 +56,6 @@ def load_dsn(variables: Mapping[str, str]) -> DSN:
             f" ({PREFIXED_URL_SETTING}), and name the app with -A before the command",
         )
     if has_login_backend(variables):
-        # `following` returns a DSN whose connections call this function for their credentials.
         return DSN.parse(dsn_text, source=DSN_VARIABLE).following(
             _login_backends[variables[DSN_VARIABLE]], BACKEND_DESCRIPTION
         )

@@ -1,8 +1,4 @@
-"""Parse the retention settings, which say how long old rows are kept before workers delete them. No I/O.
-
-One setting is for tasks that have ended. The other is for the *messages* that `first_time` has recorded in order to
-recognise a duplicate.
-"""
+"""Parse the retention settings, which say how long old rows are kept before workers delete them. No I/O."""
 
 from __future__ import annotations
 
@@ -55,11 +51,7 @@ def parse_message_retention(text: str) -> timedelta | Literal["off"]:
 
 
 def default_message_retention(task_retention: Retention | None) -> timedelta | None:
-    """Return how long a worker keeps messages if RECEIVER_MESSAGE_RETENTION is not set, or None for ever.
-
-    If tasks are kept for ever (None), so are messages. Otherwise, they stay for 35 days, or as long as failed tasks if
-    that is longer.
-    """
+    """Return how long a worker keeps messages if RECEIVER_MESSAGE_RETENTION is not set, or None for ever."""
     return None if task_retention is None else max(_DEFAULT_FOR_MESSAGES, task_retention.failed)
 
 
