@@ -1,6 +1,6 @@
 """Run an embedded Orbit: the task server as a child of this process, with its tables in the application's database.
 
-The alternative is a separate Orbit, which is deployed on its own. A running server process is called a node.
+Installing it writes the id of its queue into `receiver_state`, and it is then called *recorded*.
 
 child     starts the server's program, which the receiver never imports, reads its answer, and gives it the MySQL login
 node      keeps a node running on a socket of this process

@@ -1,9 +1,4 @@
-"""Decide whether a command uses an embedded or a separate Orbit, and give it the settings for the embedded one.
-
-An embedded Orbit is the task server as a child process (a node), with its tables in the application's database.
-Installing it writes the id of its queue into the table `receiver_state`, and it is then called *recorded*. A separate
-Orbit is named by settings such as its URL. `variables` are the environment variables, or a mapping like them.
-"""
+"""Decide whether a command uses an embedded or a separate Orbit, and give it the settings for the embedded one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Start and stop the child process of an embedded Orbit, which is the task server on the application's database.
+"""Start and stop the child process of an embedded Orbit.
 
 The child gets one request: to migrate Orbit's tables (see `install`), or to serve (see `node`). The request and its
 answer pass through a socket pair, the *link*. The child exits when the link is closed, so it also ends when this
@@ -68,7 +68,6 @@ def _close_inherited() -> None:
         sock.close()
 
 
-# This makes `close_in_forks` work: from the import on, every fork of this process closes the registered sockets.
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_close_inherited)
 
@@ -88,7 +87,6 @@ class ServerProcess:
         descriptors = [child_link.fileno(), *([request.listener] if isinstance(request, Serve) else [])]
         with ExitStack() as child_sockets:
             child_sockets.enter_context(child_link)
-            # If Django's database backend supplies the MySQL login, the child asks for it through a second socket pair.
             if has_login_backend(variables):
                 dsn = load_dsn(variables)
                 login_link, child_login_link = _make_socket_pair()

@@ -1,8 +1,8 @@
 """End a process with an embedded Orbit at once when its database is restored from a backup.
 
-An embedded Orbit is the task server with its tables in the application's database. Those tables are restored together
-with all others, so there are no results to replay. But the tasks, results and outbox rows that the process has in
-memory are newer than the backup. A graceful shutdown (drain) would write them into the restored database.
+Orbit's tables are restored together with all others, so there are no results to replay. But the tasks, results and
+outbox rows that the process has in memory are newer than the backup. A drain would write them into the restored
+database.
 """
 
 from __future__ import annotations

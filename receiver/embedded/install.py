@@ -1,10 +1,7 @@
-"""Install, upgrade or stop using an embedded Orbit: the task server with its tables in the application's database.
+"""Install, upgrade or stop using an embedded Orbit.
 
-`receiver init`, `receiver migrate` and Django's `migrate` call these functions. The server's own program, in a child
-process, creates the tables. Then the id of its queue is recorded in `receiver_state`, so the receiver's own tables must
-exist. `variables` are the environment variables, or a mapping like them. The alternative is a *separate* Orbit, which
-runs as a service with its own database. The *outbox* is the table in which the application's tasks wait until a worker
-submits them to Orbit.
+The server's own program, in a child process, creates the tables. Then the id of its queue is recorded in
+`receiver_state`, so the receiver's own tables must exist.
 
 The functions block, and are safe to repeat. They raise EmbeddedFailed, DatabaseError, and the errors of wrong settings.
 """
@@ -123,7 +120,6 @@ def _commit(variables: Mapping[str, str], work: Callable[[Transaction], Awaitabl
 
 
 def _with_connection(variables: Mapping[str, str], use: Callable[[Lane], Awaitable[T]]) -> T:
-    """Call an async function with a new connection (a `Lane`), and block until it returns."""
 
     async def run() -> T:
         async with Lane(load_dsn(variables), name="receiver-mode") as lane:

@@ -1,7 +1,4 @@
-"""Run the server of an embedded Orbit (a *node*) as a child process, and restart it whenever it exits.
-
-Commands such as `receiver work` start one if Orbit's tables are in the application's database, and then talk to it by
-HTTP on the loopback address.
+"""Run the node of an embedded Orbit as a child process, and restart it whenever it exits.
 
 This process holds the listening socket. So the address stays the same when the node is restarted, connections wait
 meanwhile instead of being refused, and no other program can take the port and get the token.
@@ -49,7 +46,6 @@ class EmbeddedNode:
         close_in_forks(self._listener)
         self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
         self.token = Secret.new()
-        # This is sent to each child as it starts, and tells it to serve on our socket.
         self._request = Serve(
             dsn_variable=DSN_VARIABLE,
             log_level=log_level,
@@ -87,7 +83,7 @@ class EmbeddedNode:
     def _start(self, give_up: Callable[[], object]) -> str:
         child = ServerProcess(self._request, self._variables)
         try:
-            queue_id = child.answer(give_up)  # waits until the child is ready, or has failed
+            queue_id = child.answer(give_up)
             with self._lock:
                 if self._stopping.is_set():
                     raise GivenUp
@@ -102,8 +98,6 @@ class EmbeddedNode:
             exit_code = self._child.wait()
             if self._stopping.is_set():
                 return
-            # The node has found that the database was restored from a backup. `halt_after_restore` ends this process
-            # at once, because a graceful shutdown would write its newer tasks and results into the restored database.
             if exit_code == RESTORED:
                 halt_after_restore()
             self._child.stop()
