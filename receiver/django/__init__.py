@@ -1,8 +1,7 @@
 """The Django app: add "receiver.django" to INSTALLED_APPS.
 
 It connects the receiver to a Django project: the receiver takes its settings from Django's, `migrate` creates its
-tables, and tasks commit with Django's transactions. Below, a *handler* is the application's function that runs in the
-transaction that stores a task's result (an *event*), and the *App* is our registry of the project's tasks.
+tables, and tasks commit with Django's transactions.
 
 apps          installs the hooks and checks when Django starts
 lending       makes Django's ORM use the event's transaction inside a handler

@@ -2,9 +2,6 @@
 
 Every process of the project imports this module, including web servers. So the larger modules are only imported by the
 hooks that need them.
-
-A *handler* is the project's function that the receiver calls for each task's result (an *event*), inside the
-transaction that stores the event. That transaction is on the receiver's own connection, not on Django's.
 """
 
 from __future__ import annotations
@@ -35,7 +32,6 @@ class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no type
     verbose_name = "Result Inbox"
 
     def ready(self) -> None:
-        """Install the hooks for handlers, migrations and tests, and the checks for mistakes in the project."""
         BEFORE_CALL_HOOKS.add(_share_transaction)
         BEFORE_SUBMIT_CHECKS.add(_refuse_statements_in_atomic)
         checks.register(_check_spelling)
@@ -46,7 +42,6 @@ class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no type
 
 
 def _check_spelling(**_: object) -> list[Any]:
-    """The system check that warns of settings and options that were meant for us, but have no effect."""
     from receiver.django.checks import collect_warnings  # a web process runs no checks
 
     return collect_warnings()
@@ -66,11 +61,7 @@ def _create_tables_first(sender: AppConfig, using: str, plan: Sequence[tuple[Any
 
 
 def _share_transaction(call: CallScope, earlier_calls: Sequence[CallScope]) -> Awaitable[None]:
-    """Before each call of the handler, route Django's ORM to the event's transaction; see `receiver.django.lending`.
-
-    A `CallScope` has the state of one call. One transaction can store many events, and `earlier_calls` are those of its
-    finished calls that have callbacks waiting for its commit or rollback.
-    """
+    """Before each call of the handler, route Django's ORM to the event's transaction; see `receiver.django.lending`."""
     return _install_sharing()(call, earlier_calls)
 
 

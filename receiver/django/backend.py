@@ -1,7 +1,6 @@
 """The backend for Django's tasks framework, `django.tasks`, and for its backport.
 
-`enqueue` writes a task into the outbox table in the caller's transaction, from where a worker submits it to Orbit. In
-Orbit, all Django tasks share one handler name, and the payload (`TaskCall`) has the import path of the real task. So
+In Orbit, all Django tasks share one handler name, and the payload (`TaskCall`) has the import path of the real task. So
 the project's App gets one "dispatcher" task for each queue, which imports the real task and calls it (`_run_attempt`).
 
 Importing this module defines the dispatcher of the default queue, on which `enqueue` falls back for an unknown queue.
@@ -70,7 +69,6 @@ _TRACEBACK_EDGE_LENGTH: Final = 10_000
 """How many characters are kept at each end of a long traceback, so that the traceback fits into a result."""
 
 _DISPATCHERS: Final[dict[str, AppTask[TaskCall, AttemptOutcome, Any]]] = {}
-"""The App's dispatcher task for each queue name."""
 _DISPATCHERS_LOCK: Final = threading.Lock()
 """Django creates its backends anew in each thread, so several threads can define a dispatcher at once."""
 
@@ -123,7 +121,7 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
         if not apps.is_installed(RECEIVER_APP):
             return [checks.Error(f'TASKS[{self.alias!r}] needs "{RECEIVER_APP}" in INSTALLED_APPS', id="receiver.E001")]
         try:
-            # Build the outbox row of a made-up task, only to validate the options. Nothing is written.
+            # Build the outbox row of a made-up task, only to validate the options.
             build_row(DJANGO_TASK_HANDLER, None, "key", self._submit_options("task", "queue"))
         except (sdk.InvalidRequest, TypeError) as error:
             return [checks.Error(f"TASKS[{self.alias!r}]['OPTIONS']: {error}", id="receiver.E002")]
@@ -211,9 +209,8 @@ def _get_dispatcher(queue_name: str) -> AppTask[TaskCall, AttemptOutcome, Any]:
 def _make_key(path: str) -> str:
     """Return the idempotency key of a new task.
 
-    The key is normally random. But `enqueue` may be called by a result handler, the application's function that
-    processes another task's result. After a restore, that handler can be called again for the same result, and must not
-    submit a second task. So `generate_key` then derives the key from that result's event.
+    The key is normally random. But after a restore, a result handler that calls `enqueue` can be called again for the
+    same result, and must not submit a second task. So there the key is derived from the event.
 
     A handler for a batch of results has no single event, and `generate_key` raises NotDerivable. Such a handler should
     pass a key, but `enqueue` has no parameter for one. So this only warns, and returns a random key.
@@ -231,16 +228,10 @@ def _to_orbit_priority(priority: int) -> int:
 
 
 def _run_attempt(call: TaskCall, context: sdk.TaskContext) -> AttemptOutcome:
-    """Run one attempt of a Django task, in a worker. It ends in one of these ways:
+    """Run one attempt of a Django task, in a worker. Raises WorkerFailure with the traceback.
 
-    - The task returns a value, and this returns it in an `AttemptOutcome`, which becomes the task's result.
-    - The task cannot be imported. This raises a retryable WorkerFailure, by which Orbit learns that an attempt failed.
-    - The task raises an exception, or its value cannot be stored. This raises WorkerFailure with the traceback in its
-      `details`. It is retryable if the backend's OPTIONS say `idempotent`, or list the exception in `retry_on`. If the
-      task has itself raised WorkerFailure, its code and its choice about a retry are kept.
-    - The worker stops the task. That exception passes through, and `task_finished` is not sent.
-
-    An exception of a signal's listener is logged, and does not fail the task.
+    If the worker stops the task, that exception passes through, and `task_finished` is not sent. An exception of a
+    signal's listener is logged, and does not fail the task.
     """
     now = timezone.now()
     outcome = AttemptOutcome(attempt=context.attempt_number, started_at=now, finished_at=now)
@@ -254,16 +245,14 @@ def _run_attempt(call: TaskCall, context: sdk.TaskContext) -> AttemptOutcome:
         raise sdk.WorkerFailure("TASK_NOT_LOADED", retryable=True, details=outcome) from error
     backend = result.task.get_backend()
     if (attempt := ATTEMPT.get()) is not None:
-        # `attempt` is the worker's record of the running attempt, which `@once` reads. All Django tasks share the
-        # dispatcher, so the dispatcher's own options cannot say whether this task may be repeated.
+        # All Django tasks share the dispatcher, so the dispatcher's own options cannot say whether this task may be
+        # repeated.
         attempt.is_idempotent = backend.options.get("idempotent", False)
     api.signals.task_started.send_robust(type(backend), task_result=result)
     try:
         context_args = [api.base.TaskContext(task_result=result)] if result.task.takes_context else []
         # While MySQL is unavailable, an `enqueue` in the task waits for it, until the task is told to stop.
         with outages.waiting_out_outages(outages.OutageWaiter(context.cancelled.wait)):
-            # `call_to_end` calls the task. It then waits for the transactions of `@once` that are still open in the
-            # task's threads, and lets no new one begin.
             value = call_to_end(attempt, partial(result.task.call, *context_args, *result.args, **result.kwargs))
         if attempt is not None:
             attempt.transactions.reopen()  # listeners of the signal `task_finished` may begin transactions again

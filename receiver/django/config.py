@@ -1,13 +1,9 @@
 """Translate a Django project's settings into the environment variables that the receiver reads.
 
 A setting that starts with RECEIVER_ or ORBIT_ becomes the variable of the same name, unless that is already set or is
-in `_UNEXPORTED_SETTINGS`. The project's entry in DATABASES becomes the DSN in ORBIT_RECEIVER_DSN. The helpers at the
-end give `receiver.testing` the database of a running Django test.
+in `_UNEXPORTED_SETTINGS`. The project's entry in DATABASES becomes the DSN in ORBIT_RECEIVER_DSN.
 
 Django is only imported if the process already uses it, so this module also works in projects without Django.
-
-The *handler* (RECEIVER_HANDLER) is the function or App that gets each result, and writes the user's rows for it. The
-*project's App* has the tasks from the `tasks.py` of each Django app. Our Django app is "receiver.django".
 """
 
 from __future__ import annotations
@@ -75,7 +71,6 @@ def set_up_django_and_read_variables(
     Settings that cannot be imported are only an error if the command has no DSN without them, or if they are
     `required`.
     """
-    # MODULE_VARIABLE is DJANGO_SETTINGS_MODULE. "Ready" means that Django is set up, and has our Django app.
     if variables.get(MODULE_VARIABLE) and not is_django_app_ready():
         _set_up_django(variables, stores_results=stores_results, required=required)
     django_variables = from_running_django(variables, needs_handler=stores_results)
@@ -95,7 +90,6 @@ def _set_up_django(variables: Mapping[str, str], *, stores_results: bool, requir
         load_handler(variables.get(HANDLER_VARIABLE, ""))
     if (folder := str(Path.cwd())) not in sys.path:
         sys.path.insert(0, folder)
-    # These stay false if the settings cannot be imported.
     is_installed = names_handler = False
     try:
         names_handler = bool(getattr(django_settings(), HANDLER_VARIABLE, None))
@@ -109,8 +103,8 @@ def _set_up_django(variables: Mapping[str, str], *, stores_results: bool, requir
             problem = f"Django cannot be set up: {class_name(error)} at {line_of(error)}; run: manage.py check"
             raise SettingsError(MODULE_VARIABLE, str(NotFound(problem, error))) from None
     if is_installed:
-        # Our messages suggest commands, which begin with `advice.program`. These must set DJANGO_SETTINGS_MODULE,
-        # because the user may type them into a shell that lacks it.
+        # The commands that our messages suggest must set DJANGO_SETTINGS_MODULE, because the user may type them into a
+        # shell that lacks it.
         advice.program = f"{MODULE_VARIABLE}={variables[MODULE_VARIABLE]} receiver"
     if stores_results and names_handler and not is_installed and not variables.get(HANDLER_VARIABLE):
         raise SettingsError(HANDLER_VARIABLE, f'is a setting of Django, which needs "{RECEIVER_APP}" in INSTALLED_APPS')

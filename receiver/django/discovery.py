@@ -1,8 +1,4 @@
-"""Import the module `tasks` of each installed Django app, so that its tasks are registered with the project's App.
-
-The App is our registry of the tasks that `receiver work` runs. It calls `discover` when it is first used to run
-something. The *extensions* are the internal plugins that add the tasks of Celery and of `django.tasks` to it.
-"""
+"""Import the module `tasks` of each installed Django app, so that its tasks are registered with the project's App."""
 
 from __future__ import annotations
 
@@ -41,8 +37,7 @@ def discover(project: App) -> None:
 def _import_tasks(module: str, *, is_library: bool) -> None:
     """Import a tasks.py. A library's failure is only logged: its module may need Celery, which the project may lack."""
     try:
-        # `load_named` takes `module:attribute`, and every module has `__name__`. It turns any error of the import into
-        # NotFound.
+        # `load_named` takes `module:attribute`, and every module has `__name__`.
         load_named(f"{module}:__name__")
     except NotFound as error:
         if not is_library:

@@ -1,7 +1,7 @@
 """Small queries about the Django project in this process: whether it has our apps, and which database they use.
 
-Many modules behave differently in a Django project, and ask here. Importing this module does not import Django, and the
-three functions that test for our apps are safe to call without it.
+Importing this module does not import Django, and the three functions that test for our apps are safe to call without
+it.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ EMBEDDED_APP: Final = "receiver.django.embedded"
 ALIAS_SETTING: Final = "RECEIVER_DATABASE"
 DEFAULTS_SETTING: Final = "RECEIVER_TASK_DEFAULTS"
 DJANGO_TASK_HANDLER: Final = "django.task"
-"""The name that all tasks of `django.tasks` share in Orbit, the task queue, which calls a task's name its *handler*.
+"""The handler name that all tasks of `django.tasks` share in Orbit.
 
 A worker must list the names that it can run when it connects, and Django has no list of its tasks.
 """
@@ -78,5 +78,4 @@ def is_django_app_configured() -> bool:
 
 
 def django_settings() -> Any:
-    """Return Django's settings."""
     return (sys.modules.get("django.conf") or import_module("django.conf")).settings  # fast, for each handler call

@@ -1,36 +1,16 @@
 """Let a handler use Django's ORM inside the transaction that stores its event.
 
-The handler is the user's function that the receiver calls for each result. Its writes must commit together with the
-event, on the receiver's own connection. So during a call (`CallScope`), `django.db.connection` is a special
-DatabaseWrapper that sends its SQL through that connection, inside a real `atomic` block. Several calls can share one
-transaction. The block is left when the receiver knows whether it has committed, so Django runs `on_commit` itself.
-
-One call goes through these steps:
-
-1. Before the handler runs, `_share_transaction` gives the call an `_AtomicBlock`.
-2. The handler uses the ORM. `_ConnectionStore` gives it the block's wrapper, while all other code gets the usual one.
-   The first use enters the block. Below the wrapper, `_DriverConnection` and `_Cursor` stand in for the driver.
-3. The handler ends. `_AtomicBlock.end_call` fails the event if Django wants a rollback, and collects the *hooks*, which
-   are the functions that the handler has passed to `on_commit`.
-4. The receiver commits or rolls back, without Django.
-5. `_AtomicBlock._leave` leaves the block with that outcome. Django then calls `commit` or `rollback` on
-   `_DriverConnection`, which sends nothing. After a commit, it calls the wrapper's `run_and_clear_commit_hooks`.
+The handler's writes must commit together with the event, on the receiver's own connection. So during a call
+(`CallScope`), `django.db.connection` is a special DatabaseWrapper that sends its SQL through that connection, inside a
+real `atomic` block. Several calls can share one transaction. The block is left when the receiver knows whether it has
+committed, so Django runs `on_commit` itself.
 
 Some Django plugins, such as query caches, replace the methods of `Atomic`, and keep what they know about the
 transaction in thread-local values. With such a plugin, the calls of one transaction share one block and one thread.
 Otherwise, a cache would not know that an earlier call has changed a row.
 
-Django has no interface for using a foreign connection, so this relies on its internals. `make test-django` runs it with
-the oldest and the newest supported version.
-
-Of a `CallScope`, this module uses:
-
-- `dbapi`, the receiver's connection. Its `fail` keeps the event from being stored, and `refuse` also raises NotAllowed.
-  Its `application` describes the MySQL session, such as the name of its database.
-- `returned`, true if the handler has raised nothing, and `succeeded`, true if nothing else has failed the event either.
-- `thread`, in which the call's blocking code runs. With `keep_alive`, it stays for the work after the COMMIT.
-- `django_state`, in which this module keeps the call's `_AtomicBlock`.
-- `end_callbacks`, which run when the handler has ended, and `outcome_callbacks`, which run when the transaction has.
+Django has no interface for using a foreign connection, so this relies on its internals. The nox sessions
+`oldest_django` and `newest_django` run it with the oldest and the newest supported version.
 """
 
 from __future__ import annotations
@@ -311,7 +291,6 @@ def _make_wrapper_class(original_class: type) -> type:
 
         def on_commit(self, func: Any, robust: bool = False) -> None:
             call = self._block.call
-            # `called` unwraps a partial or a callable object, and returns the function that would really run.
             if callable(func) and (iscoroutinefunction(inner := called(func)) or isinstance(inner, SyncToAsync)):
                 call.dbapi.refuse(_ASYNC_HOOK)
             super().on_commit(func, robust)

@@ -1,11 +1,7 @@
 """The App of a Django project: `from receiver.django import app`. Its tasks are in each installed app's tasks.py.
 
-An `App` is our registry of task definitions, through which the application also submits, cancels and looks up tasks.
 `DjangoApp` overrides the methods with which an `App` reaches the database, so that they use Django's connection, and so
 its open transaction.
-
-To submit a task is to insert a row into the *outbox*, the table from which a receiver sends tasks to Orbit. In these
-methods, `name` is the task's name, and `key` is its idempotency key.
 """
 
 from __future__ import annotations
@@ -47,10 +43,7 @@ class DjangoApp(App):
         outbox.write(with_payload_comparison(outbox.build_project_row(name, payload, key, options), key))
 
     def _cancel_task(self, _name: str, key: str, queue_id: str | None) -> None:
-        """Write a revocation with Django's connection, in its transaction if it has one.
-
-        A *revocation* is a row that cancels the task with this key. A worker looks for one before it runs a task.
-        """
+        """Write a revocation with Django's connection, in its transaction if it has one."""
         values = build_revocation(key, queue_id, getattr(settings, QUEUE_VARIABLE, None))
         outbox.execute([(revocations.INSERT, values)], connections[database_alias()])
 
@@ -59,7 +52,6 @@ class DjangoApp(App):
         await sync_to_async(self._cancel_task)(name, key, queue_id)
 
     def _read_task(self, name: str, key: str) -> Sequence[Sequence[Any]]:
-        """Read a task's progress with Django's connection."""
         return outbox.read_progress(progress_query(), name, key)
 
     async def _aread_task(self, name: str, key: str) -> Sequence[Sequence[Any]]:

@@ -37,8 +37,6 @@ def create_tables(version: int, _apps: Any, editor: Any) -> None:
     if connection.alias != database_alias() or connection.vendor != "mysql":
         return
     existing_tables = connection.introspection.table_names()
-    # `ddl()` creates the tables of the first schema, and each of the `STEPS` adds a table of a later version. `ddl_for`
-    # adapts a statement to a server that is only compatible with MySQL.
     later_tables = [step.statement.sql().decode() for step in STEPS if step.version <= version]
     for sql in (*ddl(), *later_tables):
         if table_created_by(sql) not in existing_tables:

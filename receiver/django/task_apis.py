@@ -25,7 +25,6 @@ class TasksApi:
     """What the backend needs of one package, under the same names for both."""
 
     def __init__(self, package: str) -> None:
-        """Import the package."""
         self.task_backends: Any = import_module(package).task_backends
         self.base: Any = import_module(f"{package}.base")
         self.signals: Any = import_module(f"{package}.signals")

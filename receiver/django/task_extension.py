@@ -1,9 +1,5 @@
 """The extension that adds the tasks of `django.tasks` to a Django project's App.
 
-The *App* is this package's registry of the tasks that a worker can run. An *extension* is a set of hooks by which
-another framework adds its tasks to it. The hook `before_discovery` runs just before the project's modules with tasks,
-such as each `tasks.py`, are imported.
-
 Every process that imports `receiver` loads this module, so Django is only imported inside the hook.
 """
 

@@ -1,12 +1,6 @@
 """Convert between Orbit's stored form of a `django.tasks` task and Django's `TaskResult`.
 
-`TaskCall` is the payload that `enqueue` writes, and `AttemptOutcome` is the result that a worker reports. The functions
-build a `TaskResult` for each stage of a task, and `read_result` does so from the receiver's tables. `api` is the
-package whose classes they use: `django.tasks`, or its backport `django_tasks` for Django before version 6.
-
-`enqueue` writes a task into the *outbox*, the table from which it is submitted to Orbit, the task queue. Its row has
-the task's key (its idempotency key) and the *request* to submit. In Orbit, all these tasks are named
-DJANGO_TASK_HANDLER.
+`api` is the package whose classes are used: `django.tasks`, or its backport.
 """
 
 from __future__ import annotations
@@ -142,14 +136,12 @@ def read_result(api: TasksApi, result_id: str) -> TaskResult:
     Raises TaskResultDoesNotExist, and what `import_task` and `decrypt_payload` raise.
     """
     key = str(result_id)
-    # The result's id is the task's key in the outbox. The query reads that row, and the stored result event if there is
-    # one. Of several rows with the key, one that was submitted is preferred.
+    # The result's id is the task's key in the outbox.
     task_progress = progress.furthest_progress(read_progress(_RESULT_QUERY, DJANGO_TASK_HANDLER, key))
     if task_progress is None:
         raise api.TaskResultDoesNotExist(result_id)
     # The empty text is the queue's id, which does not matter here, because only the payload is needed.
     request = decode_request(task_progress.request or "", "")
-    # `handler_version` tells whether the payload is encrypted, because it then has the id of the encryption key.
     call = msgspec.json.decode(decrypt_payload(request.handler_version, bytes(request.payload)), type=TaskCall)
     result = ready_result(api, key, call)
     if (event := task_progress.event) is not None:

@@ -1,8 +1,6 @@
 """Create and empty the receiver's tables in Django's test database.
 
-Django only does that for the tables of models, and the receiver has none. So `apps.py` connects `create_test_tables` to
-the signal `pre_migrate`, and `empty_test_outbox` to `post_migrate`, which Django also sends after it has flushed the
-database between tests. `using` is the alias of the database.
+Django only does that for the tables of models, and the receiver has none.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ def create_test_tables(using: str, **_: object) -> None:
 
 
 def empty_test_outbox(using: str, **_: object) -> None:
-    """Empty our tables between tests, which may reuse idempotency keys. Django only empties those of models."""
+    """Empty our tables between tests, which may reuse idempotency keys."""
     connection = connections[using]
     if _is_mysql_test_database(using) or _is_sqlite_test_database(using):
         tables = set(DELETE_ALL) if using == database_alias() else {"receiver_messages"}

@@ -1,7 +1,5 @@
 """Add the entry "Tasks" to Django's admin, which leads to the task dashboard.
 
-The admin only has entries and permissions for models, so `Tasks` is a placeholder model without a table.
-
 Django imports this module at its start, so the dashboard's pages are only imported by the first request for them.
 """
 

@@ -21,7 +21,6 @@ class DashboardConfig(AppConfig):  # type: ignore[misc]  # - Django ships no typ
     verbose_name = "Result Inbox"
 
     def ready(self) -> None:
-        """Register the check."""
         checks.register(_check_requirements)
 
 

@@ -1,8 +1,4 @@
-"""The Django view of the task dashboard. `admin.py` calls it after it has checked the user's permissions.
-
-It passes the request to `receiver.dashboard`, which knows no web framework, and renders the answer inside the admin's
-layout. Each change that the user makes is recorded in the admin's history.
-"""
+"""The Django view of the task dashboard. `admin.py` calls it after it has checked the user's permissions."""
 
 from __future__ import annotations
 
@@ -44,8 +40,6 @@ def respond(request: Any, page: str, admin_site: Any, *, may_change: bool) -> An
         csrf=("csrfmiddlewaretoken", get_token(request)),
         zone=get_current_timezone(),
     )
-    # `project_variables` returns the receiver's settings, from the environment and from Django's settings. The answer
-    # is an error, a `Page`, or else a fragment of HTML for the admin's layout.
     answer = hosted.respond(page_request, project_variables)
     _log_changes(request.user, page_request.change_log)
     if isinstance(answer, hosted.ServerError):
@@ -63,7 +57,6 @@ def respond(request: Any, page: str, admin_site: Any, *, may_change: bool) -> An
 
 
 def _log_changes(user: Any, changes: list[str]) -> None:
-    """Add an entry to the admin's history for each change."""
     for change in changes:
         LogEntry.objects.create(
             user_id=user.pk,

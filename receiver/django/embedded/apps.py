@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class EmbeddedConfig(AppConfig):  # type: ignore[misc]  # - Django ships no types
-    """Having this app in INSTALLED_APPS says that Orbit, the task queue, is *embedded* in the project's database.
+    """Having this app in INSTALLED_APPS says that Orbit is embedded in the project's database.
 
     It does not make a web process import any more code.
     """
@@ -29,7 +29,6 @@ class EmbeddedConfig(AppConfig):  # type: ignore[misc]  # - Django ships no type
         """Install the hook for migrations. Raise ImproperlyConfigured without the app that has the outbox."""
         if not self.apps.is_installed(RECEIVER_APP):
             raise ImproperlyConfigured(f'"{EMBEDDED_APP}" also needs "{RECEIVER_APP}" in INSTALLED_APPS')
-        # From now on, messages suggest commands in their `manage.py` form, and give advice for an embedded Orbit.
         advice.program, advice.embedded = advice.program or advice.IN_DJANGO, True
         # Django sends this signal for each app that has a `models` module. This one has none, so any sender will do.
         pre_migrate.connect(_install_only_once)

@@ -1,9 +1,7 @@
 """Create or upgrade the tables of an embedded Orbit, as a step of Django's `migrate`.
 
-Orbit is the task queue. It is *embedded* if its tables are in the application's own database.
-
 Every migration of `receiver.django.embedded` runs the same function, because Orbit's own installer finds out what is
-missing. So `apps.py` lets only the first of a command's migrations run it.
+missing.
 """
 
 from __future__ import annotations
@@ -24,7 +22,6 @@ def migrate(_apps: Any, editor: Any) -> None:
     A test database gets none. Tests run their tasks without Orbit, and the tables would only slow their start down.
     """
     connection = editor.connection
-    # A project can migrate several databases. `database_alias()` names the one that has our tables.
     if connection.alias != database_alias() or connection.vendor != "mysql" or is_under_test(connection.alias):
         return
     # Django imports every migration for each `runserver` and each test run, which need none of this.
@@ -36,5 +33,4 @@ def migrate(_apps: Any, editor: Any) -> None:
     try:
         install(project_variables())
     except (EmbeddedFailed, DatabaseError, *SETTINGS_ERRORS) as error:
-        # `as_typed` rewrites the commands that the message suggests into their form with `manage.py`.
         raise CommandError(as_typed(str(error))) from None

@@ -36,9 +36,7 @@ class DelegatingCommand(BaseCommand):  # type: ignore[misc]  # - Django ships no
         parser.add_argument("--pythonpath")
         options, rest = parser.parse_known_args(argv[2:])
         django_options = [f"--{name}={value}" for name, value in vars(options).items() if value]
-        # `advice` rewrites the commands that our messages suggest: with this, `receiver status` is printed as, for
-        # example, `python manage.py receiver status`. The name is "receiver" for both management commands, because
-        # `advice` derives the form of `orbit` from it.
+        # The name is "receiver" for both management commands, because `advice` derives the form of `orbit` from it.
         advice.program = shlex.join([*_launch_command(argv[0]), "receiver", *django_options])
         sys.argv = [f"{argv[0]} {self.name}", *rest]
         # The program would also look for its database in these variables, but here only Django's settings may name it.

@@ -5,10 +5,7 @@ from receiver.django.management.delegation import DelegatingCommand
 
 
 class Command(DelegatingCommand):
-    """Runs the command line program `orbit`. It takes over the process, so `call_command` is refused.
-
-    `library_alternative` is what that error recommends instead.
-    """
+    """Runs the command line program `orbit`."""
 
     help = "Show, cancel and repeat this project's tasks."
     name = "orbit"
