@@ -133,7 +133,7 @@ def _not_utf_8(arguments: Sequence[str]) -> str | None:
         if not any("\ud800" <= sign <= "\udfff" for sign in argument):
             continue
         before = arguments[number - 1] if number > 1 else ""
-        name = next((one.partition("=")[0] for one in (argument, before) if one.startswith("-")), None)
+        name = next((word.partition("=")[0] for word in (argument, before) if word.startswith("-")), None)
         shown = f"after {name}" if name else os.fsencode(argument).decode(errors="backslashreplace")
         return f"argument {number} ({shown}) is not UTF-8"
     return None

@@ -45,8 +45,8 @@ class Lines:
     def feed(self, data: bytes) -> Iterator[tuple[int, bytes | None]]:
         """Return the lines that are complete now, without empty ones."""
         *complete, rest = (self._rest + data).split(b"\n")
-        for one in complete:
-            yield from self._line(one)
+        for line in complete:
+            yield from self._line(line)
         self._too_long |= len(rest) > self._max_bytes
         self._rest = b"" if self._too_long else rest
 
@@ -74,7 +74,7 @@ async def entries(descriptor: int) -> AsyncIterator[list[Entry]]:
         by_line = by_line or (not _DOCUMENT.match(held) and bytes(held).strip() not in (b"", b"{"))
         if by_line:
             if some := [*lines.feed(bytes(held)), *(lines.end() if ended else ())]:
-                yield [Entry(*one) for one in some]
+                yield [Entry(*line) for line in some]
             held.clear()
         elif len(held) > _DOCUMENT_BYTES:
             raise InvalidRequest(f"--from: is larger than {_DOCUMENT_BYTES} bytes; write one task on each line")

@@ -77,7 +77,7 @@ def task_of(members: Mapping[str, strict.Value]) -> SubmitTask:
 
 def warn_of_single_attempt(tasks: Iterable[SubmitTask]) -> bool:
     """Say so if an idempotent task has no attempt for a retry. Return whether there was one."""
-    found = any(one.recovery_safety == RecoverySafety.IDEMPOTENT and one.retry.max_attempts == 1 for one in tasks)
+    found = any(task.recovery_safety == RecoverySafety.IDEMPOTENT and task.retry.max_attempts == 1 for task in tasks)
     if found:
         say("warning: an idempotent task with one attempt is never retried; add --max-attempts, such as 3")
     return found
@@ -97,25 +97,25 @@ async def submit_lines(
     if checked := is_file(descriptor):
         start, check = os.lseek(descriptor, 0, os.SEEK_CUR), _Check(out)
         async for lines in entries(descriptor):
-            check.add(_wanted(one, defaults) for one in lines)
+            check.add(_wanted(line, defaults) for line in lines)
         check.end()
         os.lseek(descriptor, start, os.SEEK_SET)
     refused, warned, lasting, taken = 0, False, False, False
     wanted: list[_Wanted] = []
     async for lines in entries(descriptor):
-        wanted = [_wanted(one, defaults) for one in lines]
+        wanted = [_wanted(line, defaults) for line in lines]
         if not checked and lines[0].item is not None:
             check = _Check(out)
             check.add(wanted)
             check.end()
-        warned = warned or warn_of_single_attempt(one.task for one in wanted if isinstance(one.task, SubmitTask))
+        warned = warned or warn_of_single_attempt(entry.task for entry in wanted if isinstance(entry.task, SubmitTask))
         results = iter(
-            await client.submit_many((one.key, one.task) for one in wanted if isinstance(one.task, SubmitTask))
+            await client.submit_many((entry.key, entry.task) for entry in wanted if isinstance(entry.task, SubmitTask))
         )
         lost = False
-        for one in wanted:
-            result = next(results) if isinstance(one.task, SubmitTask) else one.task
-            out.members(_shown(one, result))
+        for entry in wanted:
+            result = next(results) if isinstance(entry.task, SubmitTask) else entry.task
+            out.members(_shown(entry, result))
             refused += not isinstance(result, TaskSubmitted)
             lasting |= not (isinstance(result, TaskSubmitted) or result.temporary)
             taken |= isinstance(result, HTTPError) and result.code == ErrorCode.IDEMPOTENCY_CONFLICT
@@ -138,14 +138,14 @@ class _Check:
         self._first = ""
 
     def add(self, wanted: Iterable[_Wanted]) -> None:
-        for one in wanted:
-            if isinstance(problem := one.task, SubmitTask):
+        for entry in wanted:
+            if isinstance(problem := entry.task, SubmitTask):
                 digest = hash(msgspec.json.encode(problem))
-                line, earlier = self._keys.setdefault(one.key, (one.number, digest))
+                line, earlier = self._keys.setdefault(entry.key, (entry.number, digest))
                 if earlier == digest:
                     continue
-                problem = InvalidRequest(f"line {one.number}: another task in line {line} has this operation_key")
-            self._out.members(_shown(one, problem))
+                problem = InvalidRequest(f"line {entry.number}: another task in line {line} has this operation_key")
+            self._out.members(_shown(entry, problem))
             self._first = self._first or printable(str(problem))
 
     def end(self) -> None:
@@ -194,10 +194,10 @@ def merged(defaults: Mapping[str, strict.Value], line: Mapping[str, strict.Value
     return whole
 
 
-def _shown(one: _Wanted, result: SubmitResult) -> Members:
-    shown = {"line": msgspec.Raw(str(one.number).encode())}
-    if one.key:
-        shown["operation_key"] = word(one.key)
+def _shown(entry: _Wanted, result: SubmitResult) -> Members:
+    shown = {"line": msgspec.Raw(str(entry.number).encode())}
+    if entry.key:
+        shown["operation_key"] = word(entry.key)
     if isinstance(result, TaskSubmitted):
         created = msgspec.Raw(msgspec.json.encode(result.created))
         return shown | {"task_id": word(result.task.task_id), "state": word(result.task.state), "created": created}

@@ -28,7 +28,7 @@ class Miss(NamedTuple):
 
     def __str__(self) -> str:
         text = f"{option(self.name, self.value)} selects no task"
-        shown = " ".join(option(self.name, one) for one in self.others[:SUGGESTED])
+        shown = " ".join(option(self.name, other) for other in self.others[:SUGGESTED])
         if more := len(self.others[SUGGESTED:]):
             shown += f" (and {more} more)"
         if shown:
@@ -40,13 +40,13 @@ def misses(selection: Selection, searched: Collection[Kind]) -> list[Miss]:
     """Return the values that select none of the searched tasks. If there were no tasks, no value is to blame."""
     if not searched:
         return []
-    of_handlers = [one for one in searched if any(map(one.is_named, selection.handlers))] or searched
-    unmatched = [name for name in selection.handlers if not any(one.is_named(name) for one in searched)]
-    handlers = {one.carried or one.handler for one in searched}
-    causes = [one.names(exact=selection.exact) for one in of_handlers]
+    of_handlers = [kind for kind in searched if any(map(kind.is_named, selection.handlers))] or searched
+    unmatched = [name for name in selection.handlers if not any(kind.is_named(name) for kind in searched)]
+    handlers = {kind.carried or kind.handler for kind in searched}
+    causes = [kind.names(exact=selection.exact) for kind in of_handlers]
     return [
-        *_misses("--handler", unmatched, [(one,) for one in handlers], handlers),
-        *_misses("--cause", selection.causes, causes, {one.cause for one in of_handlers if one.cause}),
+        *_misses("--handler", unmatched, [(handler,) for handler in handlers], handlers),
+        *_misses("--cause", selection.causes, causes, {kind.cause for kind in of_handlers if kind.cause}),
     ]
 
 
@@ -61,7 +61,7 @@ def _misses(name: str, values: Iterable[str], kinds: Collection[Sequence[str]], 
 def _near(value: str, kinds: Collection[Sequence[str]]) -> set[str]:
     """Return the names that a value matches as a pattern, or else those that contain its parts. Case is ignored."""
     for resembles in (fnmatchcase, _has_parts):
-        first = (next((one for one in names if resembles(one.casefold(), value.casefold())), "") for names in kinds)
+        first = (next((name for name in names if resembles(name.casefold(), value.casefold())), "") for names in kinds)
         if near := set(first) - {""}:
             return near
     return set()

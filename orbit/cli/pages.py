@@ -80,8 +80,8 @@ def print_list(
             while left > 0:
                 page = await read(client, place, min(left, PAGE))
                 shown = list(entries(page))
-                for one in shown:
-                    out(one, await extra(client, one) if extra else None)
+                for entry in shown:
+                    out(entry, await extra(client, entry) if extra else None)
                 left -= len(shown)
                 if page.next is UNSET:
                     place = None

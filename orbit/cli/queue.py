@@ -43,8 +43,8 @@ def list_queues(*, as_json: bool) -> None:
 
     async def work(client: OrbitClient) -> None:
         with out.table():
-            for one in (await client.list_queues()).queues:
-                out(one)
+            for record in (await client.list_queues()).queues:
+                out(record)
 
     run(work)
 
@@ -58,9 +58,9 @@ def show(queue_id: str | None, *, as_json: bool) -> None:
 
     async def work(client: OrbitClient) -> None:
         wanted = queue_id or client.credentials.queue_id
-        for one in (await client.list_queues()).queues:
-            if one.queue_id == wanted:
-                out(one)
+        for record in (await client.list_queues()).queues:
+            if record.queue_id == wanted:
+                out(record)
                 return
         raise Failed("the credentials do not give access to this queue")
 
@@ -107,7 +107,7 @@ async def _explain_refusal(client: OrbitClient, error: HTTPError, queue_name: st
 
 async def _warn_of_older_workers(client: OrbitClient) -> None:
     with suppress(OrbitError):  # the pause holds, also for a credential that cannot list workers
-        if older := sum(not one.name for one in (await client.list_workers()).workers):
+        if older := sum(not worker.name for worker in (await client.list_workers()).workers):
             say(f"workers that ignore this pause, because they or their nodes are older than 0.7.0: {older}")
 
 
@@ -152,7 +152,7 @@ def limits(
 
     A limit that is not given is removed. Needs the permission queues:manage.
     """
-    given = [one for one in (concurrency_limit, start_limit, start_window_ms) if one is not None]
+    given = [limit for limit in (concurrency_limit, start_limit, start_window_ms) if limit is not None]
     if no_limits == bool(given):
         raise click.UsageError("give one or more limits, or --none")
     if (start_limit is None) != (start_window_ms is None):

@@ -108,10 +108,10 @@ class _Targets:
                 else:
                     plan = await plan_named(client, change, self.task_ids)
             missed = misses(selection, plan.searched)
-            for one in missed:
-                say(str(one))
+            for miss in missed:
+                say(str(miss))
             # After a near miss, the mistake is hardly the state.
-            elsewhere = not any(one.near for one in missed) if missed else not plan.tasks
+            elsewhere = not any(miss.near for miss in missed) if missed else not plan.tasks
             if self.everything and not self.states and elsewhere:
                 say(_other_states(change, usual))
             await carry_out(client, change, plan, Printer(as_json), dry_run=self.dry_run)

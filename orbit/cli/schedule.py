@@ -36,7 +36,7 @@ _name = click.argument("name")
 
 def _timing_options() -> Callable[[F], F]:
     every, limit = Duration(timedelta(seconds=1), timedelta(days=366)), click.IntRange(1, 1_000)
-    catch_up, overlap = (click.Choice(list(one), case_sensitive=False) for one in (CatchUp, Overlap))
+    catch_up, overlap = (click.Choice(list(enum), case_sensitive=False) for enum in (CatchUp, Overlap))
     return option_group(
         click.option("--cron", metavar="EXPR", help="Minute, hour, day, month and weekday, in quotes: '30 2 * * *'."),
         click.option("--zone", help="The time zone of --cron, such as Europe/Berlin; initially UTC."),
@@ -221,7 +221,9 @@ async def _declare(
         wanted, earlier = with_timeout(task_of(task), task)
         warn_of_single_attempt([wanted])
         declared = await send_either(
-            lambda one: client.declare_schedule(name, DeclareSchedule(task=one, **timing), only=only), wanted, earlier
+            lambda template: client.declare_schedule(name, DeclareSchedule(task=template, **timing), only=only),
+            wanted,
+            earlier,
         )
     except InvalidRequest as error:
         reason = str(error)
@@ -236,15 +238,15 @@ async def _declare(
             say(f"warning: {warning}")
         return declared
     context = click.get_current_context()
-    for one in context.command.params:
-        if one.name in _MEMBER.findall(reason):
-            reason = reason.rpartition(f"{one.name}: ")[2].partition(" - at ")[0]
-            raise InvalidRequest(f"{one.get_error_hint(context)}: {reason}")
+    for parameter in context.command.params:
+        if parameter.name in _MEMBER.findall(reason):
+            reason = reason.rpartition(f"{parameter.name}: ")[2].partition(" - at ")[0]
+            raise InvalidRequest(f"{parameter.get_error_hint(context)}: {reason}")
     raise InvalidRequest(reason)
 
 
-def _print(one: Schedule, *, as_json: bool, payload: bool = False) -> None:
+def _print(record: Schedule, *, as_json: bool, payload: bool = False) -> None:
     """Print the members of the template beside the others, as for a task."""
-    flat = members(one)
+    flat = members(record)
     flat |= members(flat.pop("task"))
     Printer(as_json).members(shown(flat, first=_FIRST, documents={"payload"} if payload else ()))

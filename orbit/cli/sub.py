@@ -76,7 +76,7 @@ def create(*, event_types: tuple[str, ...], window: int, attempts: int, key: str
     The subscription gets all events from now on, but no earlier ones. They are kept until a consumer acknowledges them.
     A receiver needs its id in ORBIT_SUBSCRIPTION_ID. Needs the permission events:manage.
     """
-    chosen = [one for one in EventType if one.value in (event_types or RESULT_EVENT_TYPES)]
+    chosen = [event_type for event_type in EventType if event_type.value in (event_types or RESULT_EVENT_TYPES)]
     name = operation_key(key)
     print_answer(
         Printer(as_json, _FIRST),
@@ -101,8 +101,8 @@ def list_subscriptions(*, as_json: bool) -> None:
 
     async def work(client: OrbitClient) -> None:
         with out.table(nothing="there are no subscriptions; to create one, run: orbit sub create"):
-            for one in (await client.list_subscriptions()).subscriptions:
-                out(one)
+            for subscription in (await client.list_subscriptions()).subscriptions:
+                out(subscription)
 
     run(work)
 
@@ -170,7 +170,7 @@ def deliveries(subscription_id: str, states: tuple[str, ...], limit: int, after:
     async def page(client: OrbitClient, state: DeliveryState | None, place: str | None, count: int) -> DeliveryPage:
         return await client.list_deliveries(subscription_id, state=state, after=place, limit=count)
 
-    chosen: list[DeliveryState | None] = [one for one in DeliveryState if one.value in states]
+    chosen: list[DeliveryState | None] = [state for state in DeliveryState if state.value in states]
     print_list(
         Printer(as_json, _DELIVERY_FIRST),
         chained(chosen or [None], page),
@@ -225,7 +225,9 @@ def grant_expired(subscription_id: str, attempts: int) -> None:
             # More at a time would wait for a connection, and give up if Orbit is slow.
             for start in range(0, len(expired), CONNECTIONS):
                 some = expired[start : start + CONNECTIONS]
-                await asyncio.gather(*(client.grant(new_operation_key(), one.delivery_id, attempts) for one in some))
+                await asyncio.gather(
+                    *(client.grant(new_operation_key(), delivery.delivery_id, attempts) for delivery in some)
+                )
             granted += len(expired)
         write_lines(f"granted={granted}")
 

@@ -142,14 +142,14 @@ async def explain_wait(client: OrbitClient, task: Task) -> None:
         task = await client.get_task(task.task_id)
         if task.state is not TaskState.WAITING or task.attempt_count:
             return
-        queues = [one for one in (await client.list_queues()).queues if one.queue_id == task.queue_id]
-        if any(one.paused for one in queues):
+        queues = [queue for queue in (await client.list_queues()).queues if queue.queue_id == task.queue_id]
+        if any(queue.paused for queue in queues):
             say("no worker gets the task, because the queue is paused; to resume it, run: orbit queue resume")
             return
         causes = ["all such workers are busy"]
         if task.concurrency_key:
             causes.append("another task has its concurrency key")
-        if any(one.concurrency_limit or one.start_limit for one in queues):
+        if any(queue.concurrency_limit or queue.start_limit for queue in queues):
             causes.append("a limit of the queue is reached")
         say(
             f"no worker has taken the task yet: either no worker of this queue has the handler {task.handler}"

@@ -118,10 +118,10 @@ def history(task_id: str, *, show_result: bool, show_evidence: bool, as_json: bo
             return
         if runs.has_earlier:
             say(f"only the newest {len(runs.tasks)} tasks with this id are shown")
-        for one in runs.tasks:
+        for summary in runs.tasks:
             with out.table():
-                out.members({"record": word("task")} | run_of(one))
-            await print_task(client, one.task_id)
+                out.members({"record": word("task")} | run_of(summary))
+            await print_task(client, summary.task_id)
 
     async def print_task(client: OrbitClient, task_id: str) -> None:
         await _attempts(client, task_id, Printer(as_json, columns=_ATTEMPT_COLUMNS), results)

@@ -132,7 +132,8 @@ def list_tasks(
         limit=limit,
         nothing=f"there are no such tasks with the key {' or '.join(keys)}"
         if keys
-        else f"there are no {'such ' if narrowed else ''}tasks in the state {' or '.join(one.value for one in listed)}",
+        else f"there are no {'such ' if narrowed else ''}tasks in the state "
+        f"{' or '.join(state.value for state in listed)}",
         then=explain,
         extra=TaskNames().of_task,
     )
@@ -154,7 +155,11 @@ async def _print_causes(
         if error.status == 404:
             raise Failed(TOO_OLD) from None
         raise
-    groups = [one for one in counted if selection.has_kind(Kind.of_group(one)) and (one.open or not only_open)]
+    groups = [
+        counted_group
+        for counted_group in counted
+        if selection.has_kind(Kind.of_group(counted_group)) and (counted_group.open or not only_open)
+    ]
     names = TaskNames()
     for group in groups:
         name = await names.of_group(client, group)
@@ -164,16 +169,20 @@ async def _print_causes(
             out.members(_members(group) | name)
     if out.for_people and not groups:
         say("there are no such tasks that failed or need review")
-    for miss in misses(selection, {Kind.of_group(one) for one in counted}):
+    for miss in misses(selection, {Kind.of_group(counted_group) for counted_group in counted}):
         say(str(miss))
-    if selection.causes and not selection.exact and any(one.error_codes is UNSET for one in counted):
+    if (
+        selection.causes
+        and not selection.exact
+        and any(counted_group.error_codes is UNSET for counted_group in counted)
+    ):
         say("Orbit's node is too old to count by error code; without --causes, --cause also finds error codes")
 
 
 async def _say_causes(client: OrbitClient, states: Collection[TaskState], selection: Selection) -> None:
     with suppress(OrbitError):  # the list is complete without the numbers, which an older node does not have
         counted = await _groups(client, states)
-        if groups := [one for one in counted if one.open and selection.has_kind(Kind.of_group(one))]:
+        if groups := [group for group in counted if group.open and selection.has_kind(Kind.of_group(group))]:
             names = TaskNames()
             lines = [_in_words(group, await names.of_group(client, group)) for group in groups]
             say("\n".join(["", *lines]))
@@ -184,7 +193,7 @@ async def _groups(client: OrbitClient, states: Collection[TaskState]) -> list[Ta
     for capped in counted.incomplete:
         if capped in states:
             say(f"not all tasks in the state {capped.value} are counted; `orbit task retry --all --dry-run` counts all")
-    return [one for one in counted.causes if one.state in states]
+    return [group for group in counted.causes if group.state in states]
 
 
 def _members(group: TaskCause) -> Members:

@@ -110,16 +110,16 @@ def warn_of_short_timeout(members: Mapping[str, Any], timeout_ms: int) -> None:
 
 def _labels(_: click.Context, __: click.Parameter, values: tuple[str, ...]) -> dict[str, strict.Value] | None:
     labels: dict[str, strict.Value] = {}
-    for one in values:
-        name, equals, value = one.partition("=")
+    for label in values:
+        name, equals, value = label.partition("=")
         if not equals or name in labels:
-            raise click.BadParameter(f"{one!r} must be NAME=VALUE with an ASCII =, and each name can be given once")
-        if hidden := next(filter(_is_hidden, one), None):
-            raise click.BadParameter(f"{one!r} has the invisible character U+{ord(hidden):04X}; remove it")
+            raise click.BadParameter(f"{label!r} must be NAME=VALUE with an ASCII =, and each name can be given once")
+        if hidden := next(filter(_is_hidden, label), None):
+            raise click.BadParameter(f"{label!r} has the invisible character U+{ord(hidden):04X}; remove it")
         try:
             labels |= msgspec.convert({name: value}, Labels)
         except msgspec.ValidationError:
-            raise click.BadParameter(f"{one!r}: {_LABEL}") from None
+            raise click.BadParameter(f"{label!r}: {_LABEL}") from None
     return labels or None
 
 

@@ -208,7 +208,7 @@ class GroupCommit:
         if line.under_way >= self._limits.parallel:
             return False
         enough = min(self._limits.enough, self._limits.commands)
-        return len(line.waiting) >= enough or sum(one.size for one in line.waiting) >= self._limits.enough_bytes
+        return len(line.waiting) >= enough or sum(queued.size for queued in line.waiting) >= self._limits.enough_bytes
 
     def _go(self, work: Work[S, C, V], scope: S, line: Line) -> None:
         """Start a task for the next group, unless there is one. The task chooses the commands when it runs."""
@@ -263,7 +263,7 @@ class GroupCommit:
     def _next(self, line: Line) -> list[Waiting[Any, Any]]:
         group = line.next(self._limits.commands, self._limits.size_bytes)
         now = asyncio.get_running_loop().time()
-        self.tally.waited_s += sum(now - one.since for one in group)
+        self.tally.waited_s += sum(now - queued.since for queued in group)
         return group
 
     def _settle(self, work: Work[S, C, V], scope: S, line: Line) -> None:
@@ -276,7 +276,7 @@ class GroupCommit:
         if len(group) == 1:
             await self._single(work, scope, line, group[0])
             return
-        commands = [one.command for one in group]
+        commands = [queued.command for queued in group]
 
         async def decide(tx: Transaction) -> Sequence[V | Exception | GoesAlone]:
             verdicts = await work(tx, scope, commands)
@@ -284,7 +284,7 @@ class GroupCommit:
                 raise RuntimeError("a group needs one verdict for each command")
             return verdicts
 
-        left_s = min(one.deadline for one in group) - asyncio.get_running_loop().time()
+        left_s = min(queued.deadline for queued in group) - asyncio.get_running_loop().time()
         verdicts: Sequence[V | Exception | GoesAlone]
         failure: Exception | None = None
         try:
@@ -300,28 +300,28 @@ class GroupCommit:
         except BaseException as error:
             self._abandon(line, group, error)
             raise
-        for one, verdict in zip(group, verdicts, strict=True):
+        for queued, verdict in zip(group, verdicts, strict=True):
             if verdict is ALONE:
                 self.tally.alone_after_group += 1
                 line.under_way += 1
-                self._own(self._after_group(work, scope, line, one, failure))
+                self._own(self._after_group(work, scope, line, queued, failure))
             else:
-                self._end(line, one, verdict)
+                self._end(line, queued, verdict)
 
     async def _after_group(
-        self, work: Work[S, C, V], scope: S, line: Line, one: Waiting[C, V], failure: Exception | None
+        self, work: Work[S, C, V], scope: S, line: Line, queued: Waiting[C, V], failure: Exception | None
     ) -> None:
         try:
-            await self._single(work, scope, line, one, failure)
+            await self._single(work, scope, line, queued, failure)
         finally:
             line.under_way -= 1
             self._settle(work, scope, line)
 
     async def _single(
-        self, work: Work[S, C, V], scope: S, line: Line, one: Waiting[C, V], failure: Exception | None = None
+        self, work: Work[S, C, V], scope: S, line: Line, queued: Waiting[C, V], failure: Exception | None = None
     ) -> None:
         async def decide(tx: Transaction) -> V:
-            (verdict,) = await work(tx, scope, [one.command])
+            (verdict,) = await work(tx, scope, [queued.command])
             if isinstance(verdict, Exception):
                 # Raised, so that the transaction is rolled back.
                 raise verdict
@@ -329,37 +329,37 @@ class GroupCommit:
                 raise RuntimeError("a command that runs alone needs a verdict")
             return verdict
 
-        left_s = one.deadline - asyncio.get_running_loop().time()
+        left_s = queued.deadline - asyncio.get_running_loop().time()
         verdict: V | Exception
         try:
-            if one.alone is not None:
-                verdict = await one.alone(left_s, failure)
+            if queued.alone is not None:
+                verdict = await queued.alone(left_s, failure)
             else:
                 verdict = await self._pool.run_again(decide, budget_s=left_s)
         except Exception as error:  # noqa: BLE001 - any exception belongs to the caller
             verdict = error
         except BaseException as error:
-            self._abandon(line, [one], error)
+            self._abandon(line, [queued], error)
             raise
-        self._end(line, one, verdict)
+        self._end(line, queued, verdict)
 
-    def _end(self, line: Line, one: Waiting[C, V], verdict: V | Exception) -> None:
-        line.busy.difference_update(one.keys)
-        if one.verdict.done():
+    def _end(self, line: Line, queued: Waiting[C, V], verdict: V | Exception) -> None:
+        line.busy.difference_update(queued.keys)
+        if queued.verdict.done():
             return  # its caller was cancelled
         if isinstance(verdict, Exception):
-            one.verdict.set_exception(verdict)
+            queued.verdict.set_exception(verdict)
         else:
-            one.verdict.set_result(verdict)
+            queued.verdict.set_result(verdict)
 
     def _abandon(self, line: Line, group: Sequence[Waiting[C, V]], error: BaseException) -> None:
         """The group was cancelled. Tell each caller what is known about its command."""
         unconfirmed = unconfirmed_behind(error)
-        for one in group:
+        for queued in group:
             if unconfirmed is None:
-                self._end(line, one, NotCommitted(None, Kind.RETRY, Stage.WORKING, "the group was cancelled"))
+                self._end(line, queued, NotCommitted(None, Kind.RETRY, Stage.WORKING, "the group was cancelled"))
             else:
-                self._end(line, one, CommitUnconfirmed(unconfirmed.errno, unconfirmed.connection_id))
+                self._end(line, queued, CommitUnconfirmed(unconfirmed.errno, unconfirmed.connection_id))
 
 
 def _has_begun(task: asyncio.Task[None]) -> bool:

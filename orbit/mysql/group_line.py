@@ -70,10 +70,10 @@ class Line:
     def blocked(self) -> bool:
         """Whether all waiting commands must wait for one in progress, or for one that waits itself."""
         held = set(self.busy)
-        for one in self.waiting:
-            if one.verdict.done() or held.isdisjoint(one.keys):
+        for queued in self.waiting:
+            if queued.verdict.done() or held.isdisjoint(queued.keys):
                 return False
-            held.update(one.keys)
+            held.update(queued.keys)
         return bool(self.waiting)
 
     async def gather(self, most: int) -> None:
@@ -112,7 +112,7 @@ class Line:
         """Return how much longer all waiting commands can afford to wait."""
         if len(self.waiting) >= _ENOUGH:
             return 0.0
-        return min((one.since + one.linger_s - now for one in self.waiting), default=0.0)
+        return min((queued.since + queued.linger_s - now for queued in self.waiting), default=0.0)
 
     def next(self, most: int, size_bytes: int) -> list[Waiting[Any, Any]]:
         """Remove the next group from the waiting commands, and return it, oldest first."""
@@ -122,26 +122,26 @@ class Line:
         held = set(self.busy)
         size = 0
         while self.waiting and len(group) < most:
-            one = self.waiting.popleft()
-            if one.verdict.done():
+            queued = self.waiting.popleft()
+            if queued.verdict.done():
                 continue  # its caller was cancelled
-            if one.deadline <= now:
-                one.verdict.set_exception(NotCommitted(None, Kind.RETRY, Stage.OPENING, BUDGET_SPENT))
+            if queued.deadline <= now:
+                queued.verdict.set_exception(NotCommitted(None, Kind.RETRY, Stage.OPENING, BUDGET_SPENT))
                 continue
-            if group and size + one.size > size_bytes:
-                self.waiting.appendleft(one)
+            if group and size + queued.size > size_bytes:
+                self.waiting.appendleft(queued)
                 break
-            if held.isdisjoint(one.keys):
-                one.begun = True
-                group.append(one)
-                size += one.size
+            if held.isdisjoint(queued.keys):
+                queued.begun = True
+                group.append(queued)
+                size += queued.size
             else:
-                passed.append(one)
+                passed.append(queued)
             # If a command was skipped, later commands with the same key must also wait, to keep their order.
-            held.update(one.keys)
+            held.update(queued.keys)
         self.waiting.extendleft(reversed(passed))
-        for one in group:
-            self.busy.update(one.keys)
+        for queued in group:
+            self.busy.update(queued.keys)
         return group
 
 

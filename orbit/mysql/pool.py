@@ -57,7 +57,7 @@ class _Lanes:
             await lane.close()
 
     @asynccontextmanager
-    async def one(self, budget_s: float) -> AsyncIterator[tuple[Lane, float]]:
+    async def acquire(self, budget_s: float) -> AsyncIterator[tuple[Lane, float]]:
         """Yield a free lane and the rest of the time limit."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + budget_s
@@ -109,8 +109,8 @@ class LanePool:
         self._make = partial(Lane, dsn, times=times, tally=self.tally, hosts=self.hosts, allowance=allowance)
         self._name = name
         self._times = times
-        self._writers = _Lanes([self._make(name=f"{name}-{one}") for one in range(size)])
-        self._readers = _Lanes([self._make(name=f"{name}-read-{one}", only_reads=True) for one in range(size)])
+        self._writers = _Lanes([self._make(name=f"{name}-{number}") for number in range(size)])
+        self._readers = _Lanes([self._make(name=f"{name}-read-{number}", only_reads=True) for number in range(size)])
 
     @property
     def load(self) -> Load:
@@ -142,7 +142,7 @@ class LanePool:
     async def run(self, work: Callable[[Transaction], Awaitable[T]], *, budget_s: float) -> T:
         """Call `Lane.run` on a free lane, with the same exceptions."""
         deadline = asyncio.get_running_loop().time() + budget_s
-        async with self._writers.one(budget_s) as (lane, _):
+        async with self._writers.acquire(budget_s) as (lane, _):
             await self._abandoned.admit(_left(deadline))
             try:
                 return await lane.run(work, budget_s=_left(deadline))
@@ -158,7 +158,7 @@ class LanePool:
 
     async def read(self, work: Callable[[Transaction], Awaitable[T]], *, budget_s: float) -> T:
         """Call `Lane.read` on a free lane that only reads, with the same exceptions. `work` cannot lock rows."""
-        async with self._readers.one(budget_s) as (lane, left_s):
+        async with self._readers.acquire(budget_s) as (lane, left_s):
             return await lane.read(work, budget_s=left_s)
 
     async def run_again(self, work: Callable[[Transaction], Awaitable[T]], *, budget_s: float) -> T:

@@ -122,8 +122,8 @@ class RepeatedRow:
     def _write(self, rows: Sequence[Row]) -> str:
         _some(rows)
         columns = [_texts(self._convert.get(name), rows, name) for name in self._names]
-        values = zip(*([one] * len(rows) if isinstance(one, str) else one for one in columns), strict=True)
-        return f"{self._head} VALUES {', '.join([self._row % one for one in values])}{self._tail}"
+        values = zip(*([column] * len(rows) if isinstance(column, str) else column for column in columns), strict=True)
+        return f"{self._head} VALUES {', '.join([self._row % row for row in values])}{self._tail}"
 
 
 def _closing(text: str) -> int:
@@ -197,8 +197,8 @@ def _choice(key: str, keys: Sequence[str], values: Sequence[str]) -> str:
     if len(values) == 1:
         return values[0]
     branches: dict[str, list[str]] = {}
-    for one, value in zip(keys, values, strict=True):
-        branches.setdefault(value, []).append(one)
+    for row_key, value in zip(keys, values, strict=True):
+        branches.setdefault(value, []).append(row_key)
     *others, (usual, _) = sorted(branches.items(), key=lambda branch: len(branch[1]))
     if not others:
         return usual

@@ -57,9 +57,9 @@ async def connect(host: str, port: int) -> socket.socket:
 def alternate(addresses: Iterable[Address]) -> list[Address]:
     """Return the addresses in their order, but with the families in turn (RFC 8305 section 4)."""
     families: dict[int, list[Address]] = {}
-    for one in addresses:
-        families.setdefault(one[0], []).append(one)
-    return [one for one in chain.from_iterable(zip_longest(*families.values())) if one is not None]
+    for address in addresses:
+        families.setdefault(address[0], []).append(address)
+    return [address for address in chain.from_iterable(zip_longest(*families.values())) if address is not None]
 
 
 async def _addresses(host: str, port: int) -> list[Address]:

@@ -80,7 +80,7 @@ def explain(error: BaseException, address: str, advice: Mapping[Problem, str]) -
 
     `error` can be an exception of a library that was raised because of the system's exception.
     """
-    judged = [found for one in _behind(error) if (found := _judge(one)) is not None]
+    judged = [found for cause in _behind(error) if (found := _judge(cause)) is not None]
     # If the host has several addresses, this machine may have no route to some of them. Then the others say more.
     judged.sort(key=lambda found: found[0] is Problem.SYSTEM)
     problem, detail = judged[0] if judged else (Problem.UNKNOWN, "")
@@ -95,8 +95,8 @@ def _behind(error: BaseException | None) -> Iterator[BaseException]:
     while error is not None:
         yield error
         if isinstance(error, BaseExceptionGroup):  # one for each address of the host
-            for one in error.exceptions:
-                yield from _behind(one)
+            for member in error.exceptions:
+                yield from _behind(member)
         # httpcore and anyio raise `from None`, which leaves the reason in the context. Otherwise, the context can be
         # something that the caller is handling, and that has nothing to do with this.
         error = error.__cause__ or (error.__context__ if error.__suppress_context__ else None)

@@ -52,22 +52,22 @@ def chart(
 
     `begin` says when the first period was. `unit` is the length of a period. `names` are those of the two parts.
     """
-    highest = max((one.good + one.bad for one in bars), default=0)
+    highest = max((bar.good + bar.bad for bar in bars), default=0)
     blocks = []
-    for place, one in enumerate(bars):
+    for place, bar in enumerate(bars):
         top = HEIGHT
-        for kind, count, name in (("good", one.good, names[0]), ("bad", one.bad, names[1])):
+        for kind, count, name in (("good", bar.good, names[0]), ("bad", bar.bad, names[1])):
             if count:
                 height = max(_LEAST, round(count / highest * (HEIGHT - 2 * _LEAST), 2))
                 top = round(top - height, 2)
-                blocks.append(Block(place + GAP / 2, top, 1 - GAP, height, kind, f"{one.name}: {count:,} {name}"))
+                blocks.append(Block(place + GAP / 2, top, 1 - GAP, height, kind, f"{bar.name}: {count:,} {name}"))
     return Chart(
         title,
         blocks,
         len(bars),
         highest,
-        sum(one.good for one in bars),
-        sum(one.bad for one in bars),
+        sum(bar.good for bar in bars),
+        sum(bar.bad for bar in bars),
         begin,
         unit,
     )

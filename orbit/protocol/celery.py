@@ -108,7 +108,7 @@ def without_end(result: str) -> str | None:
         return None
     if ENCRYPTED in members:
         return f'"{ENCRYPTED}"'
-    own = {name: one for name, one in members.items() if name not in _OF_END}
+    own = {name: value for name, value in members.items() if name not in _OF_END}
     return msgspec.json.encode(own.get("value", own)).decode() if own else None
 
 

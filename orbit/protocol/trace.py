@@ -78,13 +78,13 @@ def _state(text: str) -> str:
 
     If it is too long, whole members are removed: first the long ones, and then those at the end, which are the oldest.
     """
-    members = [one for part in text.split(",") if (one := part.strip(" \t"))]
-    names = {one.partition("=")[0] for one in members}
+    members = [member for part in text.split(",") if (member := part.strip(" \t"))]
+    names = {member.partition("=")[0] for member in members}
     if len(members) > _STATE_MEMBERS_MAX or len(names) < len(members):
         return ""
     if not all(map(_STATE_MEMBER.fullmatch, members)):
         return ""
     while len(",".join(members)) > STATE_LENGTH_MAX:
-        long = [index for index, one in enumerate(members) if len(one) > _LONG_MEMBER]
+        long = [index for index, member in enumerate(members) if len(member) > _LONG_MEMBER]
         del members[long[-1] if long else -1]
     return ",".join(members)

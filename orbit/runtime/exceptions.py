@@ -57,11 +57,11 @@ def members(error: BaseException) -> list[BaseException]:
     found: list[BaseException] = []
     waiting = [error]
     while waiting:
-        one = waiting.pop()
-        if is_a(one, BaseExceptionGroup):
-            waiting.extend(reversed(_EXCEPTIONS.__get__(one)))
+        member = waiting.pop()
+        if is_a(member, BaseExceptionGroup):
+            waiting.extend(reversed(_EXCEPTIONS.__get__(member)))
         else:
-            found.append(one)
+            found.append(member)
     return found
 
 
@@ -108,8 +108,8 @@ def portable(line: str) -> str:
 
     So the same line has the same text on every machine, and in every release that has a folder of its own.
     """
-    folders = (f"{os.path.abspath(one).rstrip('/')}/" for one in sys.path)  # noqa: PTH100 - a link must stay as it is
-    return _escaped(min((line.removeprefix(one) for one in folders), key=len, default=line))[-LINE_MAX:]
+    folders = (f"{os.path.abspath(folder).rstrip('/')}/" for folder in sys.path)  # noqa: PTH100 - a link must stay as it is
+    return _escaped(min((line.removeprefix(folder) for folder in folders), key=len, default=line))[-LINE_MAX:]
 
 
 def line_among(lines: list[str]) -> str:
@@ -123,5 +123,5 @@ def _installed(lines: list[str]) -> list[str]:
     for line in lines:
         if line.startswith(_INSTALLED) and not line.startswith(_CALLERS):
             file = line.rpartition(":")[0]
-            return [one for one in lines if one.rpartition(":")[0] == file]
+            return [location for location in lines if location.rpartition(":")[0] == file]
     return []

@@ -79,10 +79,10 @@ class GroupedCalls(Generic[Q, A]):
         return await self._join(question, 0)
 
     async def _join(self, question: Q, size: int) -> A:
-        one: _Waiting[Q, A] = _Waiting(question, size, asyncio.get_running_loop().create_future(), copy_context())
-        self._waiting.append(one)
+        call: _Waiting[Q, A] = _Waiting(question, size, asyncio.get_running_loop().create_future(), copy_context())
+        self._waiting.append(call)
         self._be_patient()
-        return await one.answer
+        return await call.answer
 
     async def drained(self) -> None:
         """Wait until no group is running. Safe to cancel."""
@@ -132,12 +132,12 @@ class GroupedCalls(Generic[Q, A]):
         group: list[_Waiting[Q, A]] = []
         size = 0
         while self._waiting and len(group) < self._calls:
-            one = self._waiting[0]
-            if not one.answer.done():  # otherwise its caller was cancelled
-                size += one.size
+            call = self._waiting[0]
+            if not call.answer.done():  # otherwise its caller was cancelled
+                size += call.size
                 if group and self._size_bytes and size > self._size_bytes:
                     break
-                group.append(one)
+                group.append(call)
             self._waiting.popleft()
         return group
 
@@ -146,39 +146,39 @@ class GroupedCalls(Generic[Q, A]):
         assert sending is not None
 
         def forsaken(_: asyncio.Future[A]) -> None:
-            if all(one.answer.cancelled() for one in group):
+            if all(call.answer.cancelled() for call in group):
                 sending.cancel()
 
-        for one in group:
-            one.answer.add_done_callback(forsaken)
+        for call in group:
+            call.answer.add_done_callback(forsaken)
         answers: Sequence[A | Exception] = ()
         try:
-            answers = await self._send([one.question for one in group])
+            answers = await self._send([call.question for call in group])
             if not answers:
                 raise RuntimeError("a group needs at least one answer")
         except Exception as error:  # noqa: BLE001 - each caller gets it
             answers = [own_copy(error) for _ in group]
         finally:
-            for one in group:
-                one.answer.remove_done_callback(forsaken)
+            for call in group:
+                call.answer.remove_done_callback(forsaken)
             self._answer(group, answers)
             # The callers that just got their answers run first. So their next calls can be part of the next group.
             asyncio.get_running_loop().call_soon(self._landed)
 
     def _answer(self, group: list[_Waiting[Q, A]], answers: Sequence[A | Exception]) -> None:
-        for one, answer in zip(group, answers, strict=False):
-            if one.answer.done():
+        for call, answer in zip(group, answers, strict=False):
+            if call.answer.done():
                 continue
             if isinstance(answer, Exception):
-                one.answer.set_exception(answer)
+                call.answer.set_exception(answer)
             else:
-                one.answer.set_result(answer)
+                call.answer.set_result(answer)
         left = group[len(answers) :]
         if answers:
             self._waiting.extendleft(reversed(left))
             return
-        for one in left:  # the request was cancelled
-            one.answer.cancel()
+        for call in left:  # the request was cancelled
+            call.answer.cancel()
 
 
 def own_copy(error: E) -> E:

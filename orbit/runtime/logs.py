@@ -87,7 +87,10 @@ class _Console(logging.StreamHandler[TextIO]):
 
     def install(self) -> None:
         """Become the first handler of the root logger, and configure structlog unless the application has done so."""
-        logging.root.handlers = [self, *(one for one in logging.root.handlers if not isinstance(one, _Console))]
+        logging.root.handlers = [
+            self,
+            *(handler for handler in logging.root.handlers if not isinstance(handler, _Console)),
+        ]
         enable_loggers()
         name_tasks_on_consoles()
         if not structlog.is_configured():
@@ -99,18 +102,20 @@ class _Console(logging.StreamHandler[TextIO]):
         if not _unwritten(record):
             return False
         consoles, root = self.consoles(record.name), logging.root.handlers
-        if any(one not in root and one.level <= record.levelno and one.filter(record) for one in consoles):
+        if any(
+            handler not in root and handler.level <= record.levelno and handler.filter(record) for handler in consoles
+        ):
             return False
         if is_ours(record.name):
             vars(record)[_WRITTEN] = True
             return True
-        return all(one is self for one in root)
+        return all(handler is self for handler in root)
 
     def consoles(self, name: str) -> list[logging.Handler]:
         """Return the application's handlers that print a logger's records. From now on they skip what is written."""
-        found = [one for one in _handlers(name) if prints_to(one, self._descriptors)]
-        for one in found:
-            one.addFilter(_unwritten)
+        found = [handler for handler in _handlers(name) if prints_to(handler, self._descriptors)]
+        for handler in found:
+            handler.addFilter(_unwritten)
         return found
 
 
@@ -226,9 +231,9 @@ def log_each(name: str, level: str, message: str, rows: Sequence[Mapping[str, st
     steps, logger = [] if _console is None else _console.steps, logging.getLogger(name)
     plain = "exc_info" not in rows[0] and not any(map(_denied, rows[0]))
     if _as_json not in steps or _is_shared(name, level) or not plain:
-        one = getattr(get_logger(name), level)
+        write = getattr(get_logger(name), level)
         for row in rows:
-            one(message, **row)
+            write(message, **row)
         return
     record, warns = {"event": message}, _LEVELS[level] >= logging.WARNING
     with suppress(structlog.DropEvent):
@@ -301,7 +306,7 @@ def _handlers(name: str) -> list[logging.Handler]:
     found: list[logging.Handler] = []
     logger: logging.Logger | None = logging.getLogger(name)
     while logger is not None:
-        found += [one for one in logger.handlers if one is not _console]
+        found += [handler for handler in logger.handlers if handler is not _console]
         logger = logger.parent
     return found
 

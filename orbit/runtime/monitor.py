@@ -146,15 +146,15 @@ async def answering(address: Address, answer: Answer, *, takes_forms: bool = Fal
         exchanges.discard(task)
         places.leave(task)
 
-    accepting = [asyncio.create_task(_accept(one, places, begin), name="monitoring") for one in listeners]
+    accepting = [asyncio.create_task(_accept(listener, places, begin), name="monitoring") for listener in listeners]
     try:
         yield Address(*listeners[0].getsockname()[:2])
     finally:
         for task in (*accepting, *exchanges):
             task.cancel()
         await asyncio.wait({*accepting, *exchanges})
-        for one in listeners:
-            one.close()
+        for listener in listeners:
+            listener.close()
 
 
 class _Places:
@@ -198,8 +198,8 @@ async def _listen(address: Address) -> list[socket.socket]:
     except UnicodeError:  # a host name with an empty or too long part
         raise CannotListen(cannot_listen(address, "this is not an address")) from None
     except OSError as error:
-        for one in listeners:
-            one.close()
+        for listener in listeners:
+            listener.close()
         # Python repeats the address in its own text. Errors of the name lookup have negative numbers.
         reason = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror
         raise CannotListen(cannot_listen(address, reason)) from None

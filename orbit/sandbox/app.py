@@ -45,7 +45,7 @@ class AppFile(NamedTuple):
 def module_of(file: Path) -> str | None:
     """Return the name under which a file is imported from the current folder, or None if there is none."""
     parts = Path(os.path.relpath(file)).with_suffix("").parts
-    return ".".join(parts) if file.suffix == ".py" and not any("." in one or ":" in one for one in parts) else None
+    return ".".join(parts) if file.suffix == ".py" and not any("." in part or ":" in part for part in parts) else None
 
 
 def check_source(file: Path) -> None:

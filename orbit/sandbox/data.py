@@ -63,7 +63,7 @@ def open_data(path: Path) -> Iterator[Data]:
     """Create or open the folder for this process alone. It is never removed. Raises SandboxError or OSError."""
     path = path.resolve()
     path.mkdir(parents=True, exist_ok=True)
-    found = sorted({one.name for one in path.iterdir()} - _IGNORED)
+    found = sorted({entry.name for entry in path.iterdir()} - _IGNORED)
     if found and _LOCK not in found:
         has = repr(found[0]) + (f" and {len(found) - 1} more" if found[1:] else "")
         raise SandboxError(

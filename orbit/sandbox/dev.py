@@ -140,7 +140,9 @@ class _Started:
 
     def failure(self) -> str | None:
         ended = (
-            f"{name} ended with {one.returncode}" for name, one in self.processes.items() if one.poll() is not None
+            f"{name} ended with {process.returncode}"
+            for name, process in self.processes.items()
+            if process.poll() is not None
         )
         return next(ended, None)
 

@@ -123,7 +123,7 @@ def open_sandbox(
         if data is not None:
             server.keep_databases()
         platform_dsn, receiver_dsn, prune_dsn = (
-            DSN.parse(state.kept[one]) for one in ("platform", "receiver", "prune")
+            DSN.parse(state.kept[account]) for account in ("platform", "receiver", "prune")
         )
         if platform_dsn.hosts != server.admin.hosts:
             raise SandboxError(f"the databases of {state.path} are on another server: {platform_dsn}")

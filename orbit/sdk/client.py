@@ -401,7 +401,7 @@ class OrbitClient(ScheduleMethods):
         With `state`, only those in this state. With 1 to 100 `ids`, only those deliveries; a node older than 0.4.0
         refuses that as INVALID_ARGUMENT. `after` is the `next` of the previous page.
         """
-        among = None if ids is None else ",".join(checked_id(one, "ids") for one in ids)
+        among = None if ids is None else ",".join(checked_id(delivery_id, "ids") for delivery_id in ids)
         query = query_of(state=state, after=after, limit=limit, ids=among)
         return await self._http.call("GET", f"{_subscription(subscription_id)}/deliveries", DeliveryPage, query=query)
 

@@ -119,7 +119,7 @@ class HTTPError(Refused):
     def permission(self) -> str | None:
         """The permission that the credential lacks, if that is why the request was refused."""
         said = (self.message or "").split() if self.code == ErrorCode.PERMISSION_DENIED else ()
-        return next((one.value for one in Permission if one in said), None)
+        return next((permission.value for permission in Permission if permission in said), None)
 
 
 class SessionRefused(Refused):

@@ -113,7 +113,7 @@ class Handoff:
         """Return the available session that has waited longest for this kind of work."""
         if self._draining.is_set():
             return None
-        return next((one for one in self._lines.get(kind, ()) if one.available), None)
+        return next((waiter for waiter in self._lines.get(kind, ()) if waiter.available), None)
 
     def workers_busy(self, queue_id: str) -> bool:
         """Whether the queue has workers at this node, and none of them waits for a task."""

@@ -25,7 +25,7 @@ def print_with_history(out: Printer, task: Members, history: CeleryHistory | Non
         out.members(task)
         return
     given = task | {"celery_id": word(history.celery_id)} | members(history.call)
-    runs = [run_of(one) for one in history.tasks]
+    runs = [run_of(summary) for summary in history.tasks]
     traceback = ""
     if failure := history.failure:
         given |= {"last_exception": word(failure.exception), "last_message": word(failure.message)}

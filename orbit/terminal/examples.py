@@ -5,4 +5,4 @@ from __future__ import annotations
 
 def examples(*commands: str) -> str:
     """Return the `epilog` of a command. A test checks that these commands and options exist."""
-    return "\b\n" + "\n".join(("Examples:", *(f"  {one}" for one in commands)))
+    return "\b\n" + "\n".join(("Examples:", *(f"  {command}" for command in commands)))

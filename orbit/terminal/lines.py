@@ -51,7 +51,7 @@ def plain(raw: msgspec.Raw) -> str:
     value = _value(raw)
     if isinstance(value, str):
         return printable(value)
-    if isinstance(value, list) and value and all(isinstance(one, str) for one in value):
+    if isinstance(value, list) and value and all(isinstance(item, str) for item in value):
         return printable(", ".join(map(str, value)))
     return printable(strict.canonical(value).decode())
 

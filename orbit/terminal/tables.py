@@ -27,9 +27,9 @@ def table(objects: Sequence[Members], width: int, first: Collection[str] = ()) -
     The first members are the most important ones, so the last columns are left out first. The names in `first`
     keep their place even if only a later object has them.
     """
-    present = dict.fromkeys(name for one in objects for name in one)
+    present = dict.fromkeys(name for record in objects for name in record)
     names = [name for name in dict.fromkeys(first) | present if name in present]
-    rows = [[_cell(plain(one[name])) if name in one else "" for name in names] for one in objects]
+    rows = [[_cell(plain(record[name])) if name in record else "" for name in names] for record in objects]
     widths = [max(len(line) for cell in column for line in cell.split("\n")) for column in zip(*rows, strict=True)]
     fitting = 0
     used = -_GAP

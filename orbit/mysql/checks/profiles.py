@@ -173,4 +173,4 @@ PROFILES: Final = (
 def profile_of(facts: Mapping[str, str]) -> Profile:
     """Return the first profile that fits a server with these settings."""
     lines = "\n".join(f"{name}={facts[name]}" for name in IDENTIFYING if name in facts)
-    return next(one for one in PROFILES if re.search(one.sign, lines, re.IGNORECASE | re.MULTILINE))
+    return next(profile for profile in PROFILES if re.search(profile.sign, lines, re.IGNORECASE | re.MULTILINE))

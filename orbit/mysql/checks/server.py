@@ -116,8 +116,8 @@ def waive(problems: Sequence[Problem], names: str) -> list[Problem]:
 def explain(problems: Iterable[Problem]) -> str:
     """Return the problems as one line, each with its reason and advice."""
     return "; ".join(
-        f"{one} ({notes})" if (notes := "; ".join(filter(None, (one.reason, one.advice)))) else str(one)
-        for one in problems
+        f"{problem} ({notes})" if (notes := "; ".join(filter(None, (problem.reason, problem.advice)))) else str(problem)
+        for problem in problems
     )
 
 

@@ -90,7 +90,7 @@ class Hosts:
         if moved and generation != self.generation:
             return False
         if moved:
-            before, after = ("{}:{}".format(*self.addresses[one]) for one in (self._first, position))
+            before, after = ("{}:{}".format(*self.addresses[index]) for index in (self._first, position))
             _log.warning("the primary of the database is now %s; before, it was %s", after, before)
             self._first = position
             self._doubtful = False

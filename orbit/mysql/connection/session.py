@@ -141,9 +141,9 @@ class Application(NamedTuple):
 
 
 SET_BACK: Final = "SET " + ", ".join(
-    f"SESSION {one.name} = {one.value}"
-    for one in SETTINGS
-    if one.name in {"sql_mode", "collation_connection", "time_zone", *_APPLICATION_CHOOSES}
+    f"SESSION {setting.name} = {setting.value}"
+    for setting in SETTINGS
+    if setting.name in {"sql_mode", "collation_connection", "time_zone", *_APPLICATION_CHOOSES}
 ).replace(f"'{COLLATION}'", f"IF(INSTR(VERSION(), 'OceanBase'), '{OCEANBASE_COLLATION}', '{COLLATION}')")
 
 _NOT_IN_OCEANBASE: Final = frozenset({"windowing_use_high_precision", "group_replication_consistency"})
@@ -172,7 +172,7 @@ def set_statement(
     chosen = settings(idle_s=idle_s, row_lock_s=row_lock_s, metadata_lock_s=metadata_lock_s)
     if is_oceanbase(version):
         chosen = (
-            *(one for one in chosen if one.name not in _NOT_IN_OCEANBASE),
+            *(setting for setting in chosen if setting.name not in _NOT_IN_OCEANBASE),
             Setting("ob_trx_lock_timeout", str(row_lock_s * 10**6), "innodb_lock_wait_timeout has no effect"),
             Setting("ob_query_timeout", str(3600 * 10**6), "the default is 10 s; the client has its own deadlines"),
             Setting("ob_trx_timeout", str(86400 * 10**6), "a value below the default ends transactions"),
@@ -181,4 +181,4 @@ def set_statement(
     if only_reads:
         # If a variable is in the list twice, the later value counts.
         chosen += READING
-    return for_server("SET " + ", ".join(f"SESSION {one.name} = {one.value}" for one in chosen), version)
+    return for_server("SET " + ", ".join(f"SESSION {setting.name} = {setting.value}" for setting in chosen), version)

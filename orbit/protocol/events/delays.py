@@ -48,7 +48,9 @@ def parse_cause(value: object, path: str) -> str:
 
 def as_cause(text: str) -> str | None:
     """Make a valid cause of any text: escape what cannot be printed, and shorten it. None if the text is empty."""
-    cause = "".join(one if one.isprintable() else ascii(one)[1:-1] for one in text[: CAUSE_MAX + 1])
+    cause = "".join(
+        character if character.isprintable() else ascii(character)[1:-1] for character in text[: CAUSE_MAX + 1]
+    )
     return (cause if len(cause) <= CAUSE_MAX else f"{cause[: CAUSE_MAX - 1]}…") or None
 
 

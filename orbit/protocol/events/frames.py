@@ -89,7 +89,7 @@ class Hello:
         """The body as it goes on the wire."""
         body: dict[str, Any] = {"subscription_id": self.subscription_id, "consumer_id": self.consumer_id}
         if self.held is not None:
-            body["held"] = [one.to_body() for one in self.held]
+            body["held"] = [held.to_body() for held in self.held]
         return body
 
 
@@ -239,7 +239,7 @@ class Release:
 
     def to_body(self) -> dict[str, Any]:
         """The body as it goes on the wire."""
-        return {"deliveries": [one.to_body() for one in self.deliveries]}
+        return {"deliveries": [delivery.to_body() for delivery in self.deliveries]}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -285,12 +285,14 @@ def _check_ack(ack: Ack | SetAck, answer: Verdicts | Refusals) -> None:
         _check_verdicts(ack.deliveries, answer, Disposition.ACKED)
     elif answer.refused:
         asked = {(proof.delivery_id, proof.epoch, Disposition.REFUSED) for proof in ack.deliveries}
-        if not asked.issuperset((one.delivery_id, one.epoch, one.disposition) for one in answer.refused):
+        if not asked.issuperset(
+            (verdict.delivery_id, verdict.epoch, verdict.disposition) for verdict in answer.refused
+        ):
             raise InvalidValue("body.refused", "must only have refusals of deliveries in the request")
 
 
 def _check_release(release: Release, verdicts: Verdicts) -> None:
-    _check_verdicts(tuple(one.proof for one in release.deliveries), verdicts, Disposition.RELEASED)
+    _check_verdicts(tuple(released.proof for released in release.deliveries), verdicts, Disposition.RELEASED)
 
 
 def _check_renew(renew: Renew, verdicts: Verdicts) -> None:

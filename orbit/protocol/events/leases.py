@@ -95,15 +95,18 @@ class DeliverySet:
         events = read_list(members["events"], f"{path}.events", _read_event, most=SET_MAX)
         rest = iter(events)
 
-        def one(head: object, at: str) -> Delivery:
+        def read(head: object, at: str) -> Delivery:
             return _read_own(read_object(head, at, _OWN, MEMBERS, lenient=lenient), at, shared, next(rest))
 
-        return cls(read_list(members["deliveries"], f"{path}.deliveries", one, most=len(events), least=len(events)))
+        return cls(read_list(members["deliveries"], f"{path}.deliveries", read, most=len(events), least=len(events)))
 
     def to_body(self) -> dict[str, Any]:
         """The body as it goes on the wire."""
         several = self.deliveries
-        return _shared(several[0]) | {"deliveries": [*map(_own, several)], "events": [one.event for one in several]}
+        return _shared(several[0]) | {
+            "deliveries": [*map(_own, several)],
+            "events": [delivery.event for delivery in several],
+        }
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,13 +124,13 @@ class SetAck:
             secret = Secret.parse(members["lease_secret"], f"{at}.lease_secret")
             epoch = parse_counter(members["epoch"], f"{at}.epoch")
             ids = read_list(members["delivery_ids"], f"{at}.delivery_ids", parse_id, most=SET_MAX)
-            return tuple(Proof(delivery_id=one, epoch=epoch, lease_secret=secret) for one in ids)
+            return tuple(Proof(delivery_id=delivery_id, epoch=epoch, lease_secret=secret) for delivery_id in ids)
 
         members = read_object(body, path, frozenset({"sets"}), lenient=lenient)
         sets = read_list(members["sets"], f"{path}.sets", proofs, most=SET_MAX)
         if sum(map(len, sets)) > SET_MAX:
             raise InvalidValue(f"{path}.sets", f"must have at most {SET_MAX} deliveries together")
-        return cls(tuple(proof for one in sets for proof in one))
+        return cls(tuple(proof for proof_set in sets for proof in proof_set))
 
     def to_body(self) -> dict[str, Any]:
         """The body as it goes on the wire."""
@@ -169,16 +172,16 @@ def _read_own(head: dict[str, Any], path: str, shared: tuple[Secret, datetime, d
     )
 
 
-def _shared(one: Delivery) -> dict[str, Any]:
-    times = {"lease_until": format_time(one.lease_until), "server_time": format_time(one.server_time)}
-    return {"lease_secret": one.proof.lease_secret.reveal(), **times}
+def _shared(delivery: Delivery) -> dict[str, Any]:
+    times = {"lease_until": format_time(delivery.lease_until), "server_time": format_time(delivery.server_time)}
+    return {"lease_secret": delivery.proof.lease_secret.reveal(), **times}
 
 
-def _own(one: Delivery) -> dict[str, Any]:
+def _own(delivery: Delivery) -> dict[str, Any]:
     head = {
-        "delivery_id": one.proof.delivery_id,
-        "epoch": str(one.proof.epoch),
-        "attempt": one.attempt,
-        "attempt_budget": one.attempt_budget,
+        "delivery_id": delivery.proof.delivery_id,
+        "epoch": str(delivery.proof.epoch),
+        "attempt": delivery.attempt,
+        "attempt_budget": delivery.attempt_budget,
     }
-    return head if one.trace is None else head | one.trace.to_members()
+    return head if delivery.trace is None else head | delivery.trace.to_members()

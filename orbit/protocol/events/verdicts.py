@@ -99,7 +99,7 @@ class Verdicts:
 
     def to_body(self) -> dict[str, Any]:
         """The body as it goes on the wire."""
-        return {"verdicts": [one.to_body() for one in self.verdicts]}
+        return {"verdicts": [verdict.to_body() for verdict in self.verdicts]}
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,4 +117,4 @@ class Refusals:
 
     def to_body(self) -> dict[str, Any]:
         """The body as it goes on the wire."""
-        return {"refused": [one.to_body() for one in self.refused]}
+        return {"refused": [verdict.to_body() for verdict in self.refused]}

@@ -82,8 +82,8 @@ class Decoder:
 
     def _explained(self, refused: _ModelRefused, path: str) -> ValidationError:
         """Word it as msgspec does. A step that is no field of the type is a key of a dict, and may be data."""
-        models = [one for one in classes_in(self.kind, inside_models=True) if is_model(one)]
-        known = {key for one in models for name in one.model_fields for key in (name, *keys_read(one, name))}  # type: ignore[attr-defined]
+        models = [kind for kind in classes_in(self.kind, inside_models=True) if is_model(kind)]
+        known = {key for model in models for name in model.model_fields for key in (name, *keys_read(model, name))}  # type: ignore[attr-defined]
         path += "".join(f".{step}" if step in known else "[...]" for step in refused.steps)
         return ValidationError(f"{refused.reason} - at `{path}`")
 

@@ -35,7 +35,7 @@ def keys_read(model: Any, name: str) -> list[str]:
     alias = field.validation_alias if config.get("validate_by_alias", True) else None
     if alias is None:
         return [name]
-    paths = [getattr(one, "path", [one]) for one in getattr(alias, "choices", [alias])]
+    paths = [getattr(choice, "path", [choice]) for choice in getattr(alias, "choices", [alias])]
     by_name = config.get("populate_by_name") or config.get("validate_by_name")
     return [path[0] for path in paths if len(path) == 1] + ([name] if by_name else [])
 
@@ -48,9 +48,9 @@ def fields_of(kind: Any) -> dict[str, str] | None:
     if is_model(kind):
         return {name: field.serialization_alias or name for name, field in kind.model_fields.items()}
     if dataclasses.is_dataclass(kind):
-        return {one.name: one.name for one in dataclasses.fields(kind)}
+        return {field.name: field.name for field in dataclasses.fields(kind)}
     if hasattr(kind, "__attrs_attrs__"):
-        return {one.name: one.name for one in kind.__attrs_attrs__}
+        return {field.name: field.name for field in kind.__attrs_attrs__}
     return None
 
 
@@ -70,7 +70,7 @@ def alternatives(hint: Any) -> list[Any]:
     """Return the members of a union, or else the type itself, without aliases and annotations."""
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
     if origin in (typing.Union, types.UnionType):
-        return [one for argument in arguments for one in alternatives(argument)]
+        return [alternative for argument in arguments for alternative in alternatives(argument)]
     if origin in _WRAPPERS:
         return alternatives(arguments[0])
     if isinstance(hint, typing.NewType):
@@ -89,9 +89,9 @@ def classes_in(hint: Any, *, inside_models: bool = False) -> list[type]:
         if id(next_hint := waiting.pop()) in seen:
             continue
         seen[id(next_hint)] = next_hint
-        for one in alternatives(next_hint):
-            waiting += typing.get_args(one)
-            if isinstance(kind := typing.get_origin(one) or one, type):
+        for alternative in alternatives(next_hint):
+            waiting += typing.get_args(alternative)
+            if isinstance(kind := typing.get_origin(alternative) or alternative, type):
                 found[kind] = None
                 if inside_models or not is_model(kind):
                     waiting += field_hints(kind).values()
@@ -103,7 +103,7 @@ def time_class(kind: type) -> Any:
 
     The module itself is not asked, because freezegun replaces its classes.
     """
-    return next((one for one in kind.__mro__ if one.__module__ == "datetime" and one.__name__ != "tzinfo"), None)
+    return next((base for base in kind.__mro__ if base.__module__ == "datetime" and base.__name__ != "tzinfo"), None)
 
 
 def stands_for_time(kind: type) -> bool:

@@ -39,7 +39,7 @@ def read_list(
     """Read a list of `least` to `most` items with `item(value, path)`. Raises InvalidValue."""
     if not isinstance(value, list) or not least <= len(value) <= most:
         raise InvalidValue(path, f"must be a list of {least} to {most} items")
-    return tuple(item(one, f"{path}[{index}]") for index, one in enumerate(value))
+    return tuple(item(element, f"{path}[{index}]") for index, element in enumerate(value))
 
 
 def read_flag(value: object, path: str) -> bool:

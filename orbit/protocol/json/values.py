@@ -88,7 +88,7 @@ def parse_key(value: object, path: str) -> str:
 
 def parse_labels(value: object, path: str) -> dict[str, str]:
     """Parse the labels of an accepted task. Their limits are not checked, because a newer platform may have others."""
-    if not isinstance(value, dict) or not all(isinstance(one, str) for one in value.values()):
+    if not isinstance(value, dict) or not all(isinstance(label, str) for label in value.values()):
         raise InvalidValue(path, "must be an object of strings")
     return dict(value)
 

@@ -116,12 +116,12 @@ class SessionEnd:
         The last one is the newest that was not refused. The sequence of a refused capacity can be used again or
         skipped.
         """
-        asked = [one.body for one in self._pending.values() if one.type == self.vocabulary.capacity]
-        standing = [one for one in (self._capacity, *asked) if one is not None]
+        asked = [pending.body for pending in self._pending.values() if pending.type == self.vocabulary.capacity]
+        standing = [capacity for capacity in (self._capacity, *asked) if capacity is not None]
         if not standing:
             first = not (asked or self._refused_capacity)
             return (ErrorCode.INVALID_ARGUMENT, "must start at 1") if first and body.sequence != 1 else None
-        last = max(standing, key=lambda one: one.sequence)
+        last = max(standing, key=lambda capacity: capacity.sequence)
         if body.sequence < last.sequence:
             return ErrorCode.STATE_CONFLICT, "must not be lower than the last one"
         if body.sequence == last.sequence and body != last:

@@ -125,7 +125,7 @@ class Hello:
             "instance_secret": self.instance_secret.reveal(),
             "queue_id": self.queue_id,
             "capacity": self.capacity,
-            "capabilities": [one.to_body() for one in self.capabilities],
+            "capabilities": [capability.to_body() for capability in self.capabilities],
         }
         if self.cancellation_notifications:
             body["cancellation_notifications"] = True
@@ -214,7 +214,7 @@ class NamedQueue:
 
     def to_body(self) -> dict[str, Any]:
         """The body as it goes on the wire."""
-        return {"name": self.name, "capabilities": [one.to_body() for one in self.capabilities]}
+        return {"name": self.name, "capabilities": [capability.to_body() for capability in self.capabilities]}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -246,7 +246,7 @@ class Description:
         """The body as it goes on the wire."""
         body: dict[str, Any] = {"name": self.name, "host": self.host, "pid": self.pid}
         if self.queue_names:
-            body["queue_names"] = [one.to_body() for one in self.queue_names]
+            body["queue_names"] = [queue.to_body() for queue in self.queue_names]
         return body
 
 

@@ -112,17 +112,17 @@ class Background(io.RawIOBase):
         """Wait for text. Return everything that waits, up to a limit or a waiting `drain`."""
         pieces: list[bytes] = []
         size = 0
-        one = self._waiting.get()
-        while isinstance(one, bytes):
-            pieces.append(one)
-            size += len(one)
+        item = self._waiting.get()
+        while isinstance(item, bytes):
+            pieces.append(item)
+            size += len(item)
             if size >= _AT_ONCE_BYTES:
                 return b"".join(pieces), None
             try:
-                one = self._waiting.get_nowait()
+                item = self._waiting.get_nowait()
             except Empty:
                 return b"".join(pieces), None
-        return b"".join(pieces), one
+        return b"".join(pieces), item
 
     def _write(self, text: bytes) -> None:
         view = memoryview(text)

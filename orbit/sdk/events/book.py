@@ -156,8 +156,8 @@ class Book:
 
     def room(self, held_bytes: int) -> int:
         """Return how many of `held_bytes` to announce, as for `capacity`. At least 1, because 0 means "no sets"."""
-        carried = (one for one in self._held.values() if one.session != self.session)
-        return max(1, held_bytes - sum(len(one.lease.event.text.encode()) for one in carried))
+        carried = (held for held in self._held.values() if held.session != self.session)
+        return max(1, held_bytes - sum(len(held.lease.event.text.encode()) for held in carried))
 
     @property
     def _full(self) -> bool:
@@ -176,7 +176,7 @@ class Book:
     @property
     def leases(self) -> set[Key]:
         """All received leases for which a report may still follow."""
-        held = {(name, one.lease.proof.epoch) for name, one in self._held.items()}
+        held = {(name, entry.lease.proof.epoch) for name, entry in self._held.items()}
         return held | self._unsent.keys() | self._sent.keys()
 
     @property

@@ -90,7 +90,7 @@ class EventConnection:
     async def release(self, releases: Sequence[Released]) -> Sequence[Verdict]:
         """Give back 1 to 64 deliveries. Returns one verdict for each, in order. Safe to repeat."""
         if not self._delays:  # such a node would refuse the release
-            releases = [_without_delay(one) for one in releases]
+            releases = [_without_delay(release) for release in releases]
         verdicts: Verdicts = await self._conversation.request("event.release", Release(deliveries=tuple(releases)))
         return verdicts.verdicts
 
@@ -101,7 +101,9 @@ class EventConnection:
         """
         called_at = lease_clock.now()
         verdicts: Verdicts = await self._conversation.request("event.renew", Renew(deliveries=tuple(proofs)))
-        return [(one, *self._ends(one.lease_until, one.server_time, called_at)) for one in verdicts.verdicts]
+        return [
+            (verdict, *self._ends(verdict.lease_until, verdict.server_time, called_at)) for verdict in verdicts.verdicts
+        ]
 
     def _ends(self, lease_until: datetime | None, server_time: datetime | None, since: float) -> tuple[float, float]:
         if lease_until is None or server_time is None:  # refused

@@ -142,7 +142,7 @@ class Handling:
     def look(self) -> None:
         """Start deliveries, give back those that have waited too long, and repeat this when the next one has."""
         ready = iter(partial(self._book.start, lease_clock.now()), None)
-        while held := {one.lease.proof.delivery_id: one for one in islice(ready, self.handler.size)}:
+        while held := {entry.lease.proof.delivery_id: entry for entry in islice(ready, self.handler.size)}:
             task = asyncio.create_task(self._handle(held), name=f"orbit-handler-{next(iter(held))}")
             self._tasks.add(task)
             task.add_done_callback(partial(self._ended, held))
@@ -200,26 +200,26 @@ class Handling:
         deliveries = [
             Delivery(
                 delivery_id=delivery_id,
-                event=one.lease.event,
-                attempt=one.lease.attempt,
-                attempt_budget=one.lease.attempt_budget,
-                deadline=one.lease.deadline + ahead_s,
-                trace=one.lease.trace,
-                epoch=one.lease.proof.epoch,
+                event=entry.lease.event,
+                attempt=entry.lease.attempt,
+                attempt_budget=entry.lease.attempt_budget,
+                deadline=entry.lease.deadline + ahead_s,
+                trace=entry.lease.trace,
+                epoch=entry.lease.proof.epoch,
             )
-            for delivery_id, one in held.items()
+            for delivery_id, entry in held.items()
         ]
         try:
             await self.handler.handle(deliveries, partial(self._end, held))
             if held:
                 raise RuntimeError("the handler has not ended all its deliveries")
         except BaseException as error:  # noqa: BLE001 - otherwise SystemExit would stop the event loop
-            left = [one for one in deliveries if one.delivery_id in held]
+            left = [delivery for delivery in deliveries if delivery.delivery_id in held]
             self._end(held, left, error)
             # A pause has a line of its own, so that an outage does not have one for each event in hand.
-            expected = _retry_of(error) is not None or all(is_a(one, Unavailable) for one in members(error))
+            expected = _retry_of(error) is not None or all(is_a(member, Unavailable) for member in members(error))
             level = logging.DEBUG if expected else logging.WARNING
-            for name in (one.delivery_id for one in left):
+            for name in (delivery.delivery_id for delivery in left):
                 _log.log(level, "delivery %s: the handler raised %s at %s", name, class_name(error), line_of(error))
 
     async def _one(self, handler: Handler, deliveries: Sequence[Delivery], end: End) -> None:
@@ -237,11 +237,11 @@ class Handling:
         step: Callable[[Held], None] = self._book.finish
         unavailable = False
         if error is not None:
-            unavailable = all(is_a(one, Unavailable) for one in members(error))
+            unavailable = all(is_a(member, Unavailable) for member in members(error))
             started, delay = _retry_of(error) or (not unavailable or _had_started(error), None)
             step = partial(self._book.fail if started else self._book.withdraw, delay=delay)
-        for one in deliveries:
-            step(held.pop(one.delivery_id))
+        for delivery in deliveries:
+            step(held.pop(delivery.delivery_id))
         if unavailable:
             self._pause()
         self.look()
@@ -250,8 +250,8 @@ class Handling:
     def _ended(self, held: dict[str, Held], task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         # Only a task that was cancelled before its first step leaves any. Otherwise `_handle` catches everything.
-        for one in held.values():
-            self._book.withdraw(one)
+        for entry in held.values():
+            self._book.withdraw(entry)
             self._changed()
 
     def _late(self) -> None:
@@ -266,10 +266,10 @@ def _retry_of(error: BaseException) -> tuple[bool, Delay | None] | None:
     A group counts if it has nothing else. It has started if any member has, and its longest delay holds.
     """
     group: list[Any] = members(error)
-    if not all(is_a(one, RetryLater) for one in group):
+    if not all(is_a(member, RetryLater) for member in group):
         return None
     try:
-        started, longest = any(bool(one.started) for one in group), max(group, key=lambda one: one.delay_s)
+        started, longest = any(bool(member.started) for member in group), max(group, key=lambda member: member.delay_s)
         # The attributes may have been changed, and the platform ends the connection after an invalid value.
         checked = RetryLater(longest.delay_s, cause=longest.cause)
         delay = (NeededDelay if is_a(longest, NeverAtOnce) else Delay)(math.ceil(checked.delay_s * 1000), checked.cause)
@@ -282,7 +282,7 @@ def _had_started(error: BaseException) -> bool:
     """Whether any Unavailable of a group says that the handler has done something, or does not answer."""
     group: list[Any] = members(error)
     try:
-        return any(bool(one.started) for one in group)
+        return any(bool(member.started) for member in group)
     except BaseException:  # noqa: BLE001 - a subclass can have a property that raises
         return True
 

@@ -111,29 +111,29 @@ class TaskCalls:
     async def page(self, query: Mapping[str, str]) -> TaskPage:
         """Read one page of a list of tasks."""
         page = await self._http.call("GET", "/v1/tasks", TaskPage, query=query)
-        return structs.replace(page, tasks=[_with_readable_cause(one) for one in page.tasks])
+        return structs.replace(page, tasks=[_with_readable_cause(task) for task in page.tasks])
 
     async def causes(self) -> TaskCauses:
         """Read the numbers of tasks by cause."""
         counted = await self._http.call("GET", "/v1/task-causes", TaskCauses)
-        return structs.replace(counted, causes=[_with_readable_cause(one) for one in counted.causes])
+        return structs.replace(counted, causes=[_with_readable_cause(group) for group in counted.causes])
 
     async def submit_many(self, tasks: Iterable[Keyed]) -> list[SubmitResult]:
         """Submit tasks with few requests, one after the other."""
         results: list[SubmitResult] = []
         connected = True
         for part in self._parts(tasks):
-            entries = [one for one in part if isinstance(one, _Entry)]
+            entries = [entry for entry in part if isinstance(entry, _Entry)]
             answers: list[SubmitResult] = []
             while len(answers) < len(entries):
                 rest = entries[len(answers) :]
                 if connected:
                     answers += await self._submit_some(rest)
-                    connected = not any(isinstance(one, TransportError) for one in answers)
+                    connected = not any(isinstance(answer, TransportError) for answer in answers)
                 else:
                     answers += (TransportError("an earlier request failed", outcome_unknown=False) for _ in rest)
             found = iter(answers)
-            results += (next(found) if isinstance(one, _Entry) else one for one in part)
+            results += (next(found) if isinstance(entry, _Entry) else entry for entry in part)
         return results
 
     async def close(self) -> None:
@@ -200,8 +200,8 @@ class TaskCalls:
         if answers is None:
             return [None] * len(entries)
         return [
-            one if isinstance(one, OrbitError) else _accepted(one, entry)
-            for one, entry in zip(answers, entries, strict=True)
+            answer if isinstance(answer, OrbitError) else _accepted(answer, entry)
+            for answer, entry in zip(answers, entries, strict=True)
         ]
 
     async def _submit_together(self, entries: Sequence[_Entry]) -> Sequence[SubmitResult] | None:
@@ -221,8 +221,8 @@ class TaskCalls:
         """Submit invalid tasks again without their trace contexts, because an older platform refuses those."""
         refused = [
             number
-            for number, (entry, one) in enumerate(zip(entries, answers, strict=True))
-            if entry.trace is not None and isinstance(one, HTTPError) and one.code == ErrorCode.INVALID_ARGUMENT
+            for number, (entry, answer) in enumerate(zip(entries, answers, strict=True))
+            if entry.trace is not None and isinstance(answer, HTTPError) and answer.code == ErrorCode.INVALID_ARGUMENT
         ]
         if not refused:
             return answers
@@ -232,7 +232,7 @@ class TaskCalls:
         except OrbitError as error:  # the others have their answers
             again = [own_copy(error) for _ in refused]
         found = dict(zip(refused, again or (), strict=False))
-        return [found.get(number, one) for number, one in enumerate(answers)]
+        return [found.get(number, answer) for number, answer in enumerate(answers)]
 
     async def _read_group(self, task_ids: Sequence[str]) -> Sequence[Task | HTTPError | None]:
         if len(task_ids) == 1:
@@ -242,7 +242,7 @@ class TaskCalls:
             return [None] * len(task_ids)
         if not 1 <= len(answer.verdicts) <= len(task_ids):
             raise InvalidResponse("the answer does not have a verdict for the first task, or too many")
-        return [_either(one.task, one.error) for one in answer.verdicts]
+        return [_either(verdict.task, verdict.error) for verdict in answer.verdicts]
 
     async def _batch(self, path: str, response: type[T], body: Struct | Raw) -> T | None:
         """Send a request for many tasks. Return None if they must be sent one by one: nothing was done then.
@@ -272,9 +272,9 @@ class TaskCalls:
         return await self._http.call("GET", f"/v1/tasks/{task_id}", Task)
 
 
-def _with_readable_cause(one: C) -> C:
+def _with_readable_cause(record: C) -> C:
     """An older node passes on the escapes in which an older worker has written names that are not ASCII."""
-    return structs.replace(one, cause=readable(one.cause)) if one.cause else one
+    return structs.replace(record, cause=readable(record.cause)) if record.cause else record
 
 
 def _keyed(entry: _Entry) -> SubmitEntry:

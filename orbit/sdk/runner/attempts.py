@@ -74,7 +74,7 @@ class Attempts:
     ) -> None:
         """With a `server`, sync handlers run in its children."""
         self._handlers: Mapping[Capability, RegisteredHandler] = MappingProxyType(
-            {one.capability: one for one in handlers}
+            {handler.capability: handler for handler in handlers}
         )
         self._concurrency = concurrency
         self._limits = limits

@@ -277,12 +277,12 @@ def register(function: AnyHandler, handler: str, version: str, payload_version: 
 
 def _parameters(function: Callable[..., Any], handler: str) -> list[inspect.Parameter]:
     positional: list[inspect.Parameter] = []
-    for one in inspect.signature(function).parameters.values():
-        if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD):
-            positional.append(one)
-        elif one.kind is one.KEYWORD_ONLY and one.default is one.empty:
-            raise InvalidConfiguration(f"handler {handler}: {SHAPE}; give {one.name} a default")
-    required = [one for one in positional if one.default is one.empty]
+    for parameter in inspect.signature(function).parameters.values():
+        if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
+            positional.append(parameter)
+        elif parameter.kind is parameter.KEYWORD_ONLY and parameter.default is parameter.empty:
+            raise InvalidConfiguration(f"handler {handler}: {SHAPE}; give {parameter.name} a default")
+    required = [parameter for parameter in positional if parameter.default is parameter.empty]
     if not positional or len(required) > 2:
         raise InvalidConfiguration(f"handler {handler}: {SHAPE}, not {len(required)} arguments")
     return positional

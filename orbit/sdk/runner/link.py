@@ -256,7 +256,7 @@ class Link:
     async def _converse(self, connection: WorkerConnection) -> None:
         known = self._holder.known()
         if known:
-            await together(*(self._resume(connection, one) for one in known))
+            await together(*(self._resume(connection, attempt) for attempt in known))
         self._open = connection
         self._changes.notify()
         _log.info("worker: connected, %d attempts resumed", len(known))

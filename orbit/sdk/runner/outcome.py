@@ -197,7 +197,7 @@ def raised(error: BaseException, limits: Limits) -> HandlerOutcome:
     inside = members(error)
 
     def all_are(*kinds: type[BaseException]) -> bool:
-        return all(is_a(one, *kinds) for one in inside)
+        return all(is_a(member, *kinds) for member in inside)
 
     if (all_are(WorkerFailure) or all_are(WorkerCancelled)) and (outcome := _declared_outcome(inside, limits)):
         return outcome
@@ -225,7 +225,7 @@ def _declared_outcome(errors: Sequence[Any], limits: Limits) -> HandlerOutcome |
         details = text_of(first.details, limits)
         if is_a(first, WorkerCancelled):
             return Withdrew(code, details, is_a(first, Withdrawn))
-        retryable = all(bool(one.retryable) for one in errors)
+        retryable = all(bool(failure.retryable) for failure in errors)
         return Failed(code, retryable, details, _longest_wait_ms(errors) if retryable else None)
     except (Unfit, TooLarge) as error:
         return _refused(error)
@@ -235,9 +235,9 @@ def _declared_outcome(errors: Sequence[Any], limits: Limits) -> HandlerOutcome |
 
 def _longest_wait_ms(failures: Sequence[Any]) -> int | None:
     waits = []
-    for one in failures:
+    for failure in failures:
         with suppress(ValueError):  # None, or a subclass uses the name for something else
-            waits.append(math.ceil(min(1000 * wait_s(one.retry_after_s), RETRY_AFTER_MS_MAX)))
+            waits.append(math.ceil(min(1000 * wait_s(failure.retry_after_s), RETRY_AFTER_MS_MAX)))
     return max(waits, default=None)
 
 

@@ -47,12 +47,12 @@ class Registry:
     @property
     def offered(self) -> dict[Capability, RegisteredHandler]:
         """The handlers that a worker declares to Orbit."""
-        return {capability: one for capability, one in self.handlers.items() if self.wanted(capability)}
+        return {capability: handler for capability, handler in self.handlers.items() if self.wanted(capability)}
 
     def groups(self, capabilities: Sequence[Capability]) -> tuple[int, ...]:
         """Return the number of each capability's group, or nothing if all are in one."""
         numbers: dict[Hashable, int] = {}
-        groups = tuple(numbers.setdefault(self.group_of(one), len(numbers)) for one in capabilities)
+        groups = tuple(numbers.setdefault(self.group_of(capability), len(numbers)) for capability in capabilities)
         return groups if len(numbers) > 1 else ()
 
     def set_concurrency(self, most: int) -> None:

@@ -134,7 +134,11 @@ class Worker:
         Call this before the program starts threads, because a lock that one of them holds stays locked in a fork.
         """
         registry = self._registry
-        if self._server is None and registry.processes and not all(one.is_async for one in registry.offered.values()):
+        if (
+            self._server is None
+            and registry.processes
+            and not all(handler.is_async for handler in registry.offered.values())
+        ):
             registry.in_use = True
             self._server = ForkServer(
                 int(registry.concurrency), partial(serve, registry), keeps_programs=registry.keeps_programs

@@ -41,24 +41,24 @@ def _is_ordinary(value: object) -> bool:
     level: list[Any] = [value]
     while level:
         below: list[Any] = []
-        for one in level:
-            kind: Any = type(one)
+        for item in level:
+            kind: Any = type(item)
             if kind is dict:
-                below += one.values()
+                below += item.values()
             elif kind is list or kind is tuple:
-                below += one
+                below += item
             elif kind is float:
-                if not math.isfinite(one):
+                if not math.isfinite(item):
                     return False
             elif (names := _written_fields(kind)) is not None:
-                below += map(getattr, repeat(one), names, repeat(None))
+                below += map(getattr, repeat(item), names, repeat(None))
             elif is_model(kind):
                 return False
-            elif (meant := _meant(one)) is not one:
+            elif (meant := _meant(item)) is not item:
                 below.append(meant)
-            elif isinstance(one, set | frozenset | dict | list | tuple) or was_number(one):
+            elif isinstance(item, set | frozenset | dict | list | tuple) or was_number(item):
                 return False
-        level = [one for one in below if type(one) not in _SIMPLE]
+        level = [item for item in below if type(item) not in _SIMPLE]
     return True
 
 

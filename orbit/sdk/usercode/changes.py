@@ -45,22 +45,24 @@ class Place(NamedTuple):
             kind = typing.get_origin(hint) or hint
             if isinstance(kind, type) and (fields := field_hints(kind)):
                 hints += [list(fields.values())[field]] if _is_index(field, fields) else [fields.get(field, Any)]  # type: ignore[call-overload]
-            elif arguments := [one for one in typing.get_args(hint) if one is not ...]:
+            elif arguments := [argument for argument in typing.get_args(hint) if argument is not ...]:
                 hints.append(arguments[field] if kind is tuple and _is_index(field, arguments) else arguments[-1])  # type: ignore[call-overload]
-        return self._replace(path=self.path + step, hints=[one for hint in hints for one in alternatives(hint)])
+        return self._replace(
+            path=self.path + step, hints=[alternative for hint in hints for alternative in alternatives(hint)]
+        )
 
     def of_keys(self) -> Place:
         """Return the place of a dict's keys."""
         keys = [key for hint in self.hints for key in typing.get_args(hint)[:1]]
-        return self._replace(hints=[one for key in keys for one in alternatives(key)])
+        return self._replace(hints=[alternative for key in keys for alternative in alternatives(key)])
 
     def declares(self, value: object) -> bool:
-        kinds = [typing.get_origin(one) or one for one in self.hints]
-        return any(one is type(value) or (one is typing.Literal and type(value) in (str, int)) for one in kinds)
+        kinds = [typing.get_origin(hint) or hint for hint in self.hints]
+        return any(kind is type(value) or (kind is typing.Literal and type(value) in (str, int)) for kind in kinds)
 
     def is_open(self) -> bool:
         """Whether the type says nothing here, so that the function gets plain JSON."""
-        return not self.hints or any(one in (Any, object) or isinstance(one, typing.TypeVar) for one in self.hints)
+        return not self.hints or any(hint in (Any, object) or isinstance(hint, typing.TypeVar) for hint in self.hints)
 
 
 def first_change(given: object, arrived: object, hint: object, *, name_keys: bool) -> str | None:
@@ -100,7 +102,7 @@ def _changes(given: Any, arrived: Any, place: Place) -> Iterator[str]:
     elif _is_root(given) or _is_root(arrived):
         inner = place.below("", "root") if _is_root(arrived) else place
         inner = inner._replace(converted=place.converted or not _is_root(given))
-        given, arrived = (one.root if _is_root(one) else one for one in (given, arrived))
+        given, arrived = (value.root if _is_root(value) else value for value in (given, arrived))
         yield from _changes(given, arrived, inner)
     elif _has_members(given := plain(given)) and _has_members(arrived):
         yield from _of_members(given, arrived, place)
@@ -166,11 +168,11 @@ def _is_same(given: Any, arrived: Any) -> bool:
 
 def _of_set(given: Any, arrived: Any, place: Place) -> Iterator[str]:
     """Pair the items by their JSON."""
-    by_text = {payload_of(one): one for one in arrived}
-    for one in given - arrived:
-        if (text := payload_of(one)) in by_text:
-            yield from _changes(one, by_text[text], place.below("[...]"))
-        elif not place.converted and (place.below("").declares(one) or _is_number(one)):
+    by_text = {payload_of(element): element for element in arrived}
+    for element in given - arrived:
+        if (text := payload_of(element)) in by_text:
+            yield from _changes(element, by_text[text], place.below("[...]"))
+        elif not place.converted and (place.below("").declares(element) or _is_number(element)):
             yield f"{place.path} arrives with other items"
 
 
@@ -219,13 +221,15 @@ def _takes_unknown(kind: Any, key: object) -> bool:
         return bool(key == kind.__struct_config__.tag_field)
     if not is_model(kind):
         return False
-    aliases = [one.validation_alias for one in kind.model_fields.values()]
+    aliases = [field.validation_alias for field in kind.model_fields.values()]
     return (
         kind.model_config.get("extra") == "ignore"
         or key in kind.model_computed_fields
-        or any(one.info.mode != "after" for one in kind.__pydantic_decorators__.model_validators.values())
+        or any(validator.info.mode != "after" for validator in kind.__pydantic_decorators__.model_validators.values())
         or any(
-            getattr(one, "path", [None])[0] == key for alias in aliases for one in getattr(alias, "choices", [alias])
+            getattr(choice, "path", [None])[0] == key
+            for alias in aliases
+            for choice in getattr(alias, "choices", [alias])
         )
     )
 
@@ -254,7 +258,7 @@ def _can_hide_changes(hint: Any) -> bool:
 
 @lru_cache(maxsize=1024)
 def _has_model_or_decimal(hint: Any) -> bool:
-    return any(one is Decimal or is_model(one) for one in classes_in(hint))
+    return any(kind is Decimal or is_model(kind) for kind in classes_in(hint))
 
 
 def _hidden_changes(given: Any, arrived: Any, place: Place) -> Iterator[str]:
@@ -305,5 +309,5 @@ def _pairs(given: Any, arrived: Any, *, name_keys: bool) -> Iterator[tuple[str, 
         for number, (part, other) in enumerate(zip(given, arrived, strict=False)):
             yield f"[{number}]", number, part, other
     elif isinstance(given, set | frozenset) and isinstance(arrived, set | frozenset):
-        equals = {one: one for one in arrived}
-        yield from (("[...]", None, one, equals[one]) for one in given if one in equals)
+        equals = {element: element for element in arrived}
+        yield from (("[...]", None, element, equals[element]) for element in given if element in equals)

@@ -100,5 +100,9 @@ class OrmThread:
 
 def _open_connections() -> list[Any]:
     with suppress(Exception):  # Django is not used, or has no settings
-        return [one for one in sys.modules["django.db"].connections.all(initialized_only=True) if one.connection]
+        return [
+            connection
+            for connection in sys.modules["django.db"].connections.all(initialized_only=True)
+            if connection.connection
+        ]
     return []

@@ -37,7 +37,7 @@ def shadowed(module_name: str) -> str | None:
         return None
     own = Path(top) if "." in module_name else Path(f"{top}.py")
     places = (getattr(module, "__file__", None), *getattr(module, "__path__", ()))
-    if not own.exists() or any(one and Path(one).resolve() == own.resolve() for one in places):
+    if not own.exists() or any(place and Path(place).resolve() == own.resolve() for place in places):
         return None
     return f"{top} is also the name of a module of Python or of a library, which is taken instead; rename {own}"
 

@@ -58,7 +58,7 @@ def may_be_plain(kind: type) -> bool:
 
 
 def _is_lazy(kind: type) -> bool:
-    return any((one.__module__, one.__name__) == ("django.utils.functional", "Promise") for one in kind.__mro__)
+    return any((base.__module__, base.__name__) == ("django.utils.functional", "Promise") for base in kind.__mro__)
 
 
 def _time(real: Any, value: Any) -> object:

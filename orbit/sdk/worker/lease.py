@@ -15,7 +15,7 @@ from orbit.protocol.worker.attempt import Attempt, AttemptState, CommandResult, 
 from orbit.protocol.worker.next_task import NextTask, ResultWithNext
 from orbit.runtime import lease_clock
 
-_SHARED: Final = tuple(one.name for one in fields(Lease))
+_SHARED: Final = tuple(lease_field.name for lease_field in fields(Lease))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

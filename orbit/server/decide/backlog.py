@@ -50,7 +50,7 @@ class Candidate(NamedTuple):
 
 def in_order(tasks: Iterable[Candidate]) -> list[Candidate]:
     """Sort tasks in the order of dispatch within a group."""
-    return sorted(tasks, key=lambda one: (-one.rank, one.available_at, one.task_id))
+    return sorted(tasks, key=lambda task: (-task.rank, task.available_at, task.task_id))
 
 
 class Turns:
@@ -73,8 +73,8 @@ class Turns:
     def first(self, tasks: Iterable[Candidate], count: int) -> list[Candidate]:
         """Return the `count` tasks that come next, in order."""
         waiting: dict[int, deque[Candidate]] = {}
-        for one in in_order(tasks):
-            waiting.setdefault(one.group, deque()).append(one)
+        for task in in_order(tasks):
+            waiting.setdefault(task.group, deque()).append(task)
         # Among groups that were never served, the first task decides, because the sort is stable.
         rota = [waiting[group] for group in sorted(waiting, key=lambda group: self._last.get(group, 0))]
         chosen: list[Candidate] = []
@@ -149,7 +149,7 @@ class Shortlist:
     def replace(self, tasks: Iterable[Candidate], searched_at: float, awaited_keys: Collection[str] = ()) -> None:
         """Keep the tasks, in order, of a search that began at this time, and the keys that kept others off the list."""
         self.searched_at = searched_at
-        self._tasks = {one.task_id: one for one in tasks}
+        self._tasks = {task.task_id: task for task in tasks}
         self._awaited_keys = awaited_keys
         self._size, self._used = self.next_size, 0
 
@@ -159,8 +159,8 @@ class Shortlist:
             return []
         unseen = [new for new, at in self._accepted_at.items() if at >= self.searched_at]
         highest = max((priority for _, priority in unseen), default=0)
-        tasks = [one for one in self._tasks.values() if one.rank >= highest]
-        return tasks if {group for group, _ in unseen} <= {one.group for one in tasks} else []
+        tasks = [task for task in self._tasks.values() if task.rank >= highest]
+        return tasks if {group for group, _ in unseen} <= {task.group for task in tasks} else []
 
     def accepted(self, group: int, priority: int, now: float) -> None:
         """Let a new task overtake where it may, also the tasks of a search that is still running."""
@@ -191,9 +191,12 @@ class Backlog:
     def __init__(
         self, capabilities: Iterable[Capability], groups: Sequence[int] = (), paused: frozenset[Kind] = frozenset()
     ) -> None:
-        declared = {(one.handler, one.handler_version, one.payload_version): one for one in capabilities}
+        declared = {
+            (capability.handler, capability.handler_version, capability.payload_version): capability
+            for capability in capabilities
+        }
         self.paused = paused.intersection(declared)
-        self.capabilities = {kind: one for kind, one in declared.items() if kind not in paused}
+        self.capabilities = {kind: capability for kind, capability in declared.items() if kind not in paused}
         self.groups = dict(zip(declared, groups or [0] * len(declared), strict=True))
         self.turns = Turns()
         self.shortlist = Shortlist()

@@ -229,7 +229,7 @@ def release(releases: Iterable[Released], deliveries: Mapping[str, Facts], *, su
             return verdict, _delayed(facts, released.delay, started=released.started)
         return verdict, Step.SPEND if released.started else Step.GIVE_BACK
 
-    return _rule(((one.proof, one) for one in releases), deliveries, subscription_id, judge)
+    return _rule(((released.proof, released) for released in releases), deliveries, subscription_id, judge)
 
 
 def renew(

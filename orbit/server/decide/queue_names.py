@@ -26,7 +26,10 @@ def described(queues: Iterable[NamedQueue]) -> KindsByName:
     """Return the kinds in a worker's description."""
     by_name: dict[str, set[Kind]] = {}
     for queue in queues:
-        kinds = ((one.handler, one.handler_version, one.payload_version) for one in queue.capabilities)
+        kinds = (
+            (capability.handler, capability.handler_version, capability.payload_version)
+            for capability in queue.capabilities
+        )
         by_name.setdefault(queue.name, set()).update(kinds)
     return by_name
 
@@ -35,7 +38,7 @@ def stored(text: str | None) -> KindsByName:
     """Read the column `kinds_by_name`."""
     by_name: dict[str, list[dict[str, str]]] = json.loads(text or "{}")
     return {
-        name: {(one["handler"], one["handler_version"], one["payload_version"]) for one in kinds}
+        name: {(kind["handler"], kind["handler_version"], kind["payload_version"]) for kind in kinds}
         for name, kinds in by_name.items()
     }
 

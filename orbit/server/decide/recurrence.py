@@ -107,8 +107,8 @@ def zones() -> set[str]:
 
 def _next_fixed(expression: str, zone: ZoneInfo, moment: datetime) -> datetime | None:
     # Asked during a repeated hour, cronsim begins with times of the first round.
-    times = (one.astimezone(UTC) for one in CronSim(expression, moment.astimezone(zone)))
-    return next((one for one in times if one > moment), None)
+    times = (occurrence.astimezone(UTC) for occurrence in CronSim(expression, moment.astimezone(zone)))
+    return next((occurrence for occurrence in times if occurrence > moment), None)
 
 
 def _next_match(expression: str, zone: ZoneInfo, moment: datetime) -> datetime | None:
@@ -119,7 +119,7 @@ def _next_match(expression: str, zone: ZoneInfo, moment: datetime) -> datetime |
     for shown in CronSim(expression, start):
         first, second = (shown.replace(tzinfo=zone, fold=fold).astimezone(UTC) for fold in (0, 1))
         if first <= second:  # otherwise the clock skips it (PEP 495)
-            found += [one for one in (first, second) if one > moment]
+            found += [occurrence for occurrence in (first, second) if occurrence > moment]
         if first in found or shown.year > start.year + _YEARS:
             break
     return min(found, default=None)

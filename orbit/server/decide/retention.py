@@ -82,11 +82,11 @@ def next_runs(runs: Iterable[tuple[str, str]]) -> dict[str, str]:
 def histories(members: Mapping[str, Member], next_run: Mapping[str, str]) -> Iterator[list[Member]]:
     """Divide tasks, given by their ids, into histories. Each begins with its oldest task."""
     neighbours: dict[str, set[str]] = defaultdict(set)
-    for one in members.values():
-        for other in (one.retry_of, next_run.get(one.task_id)):
+    for member in members.values():
+        for other in (member.retry_of, next_run.get(member.task_id)):
             if other is not None and other in members:
-                neighbours[one.task_id].add(other)
-                neighbours[other].add(one.task_id)
+                neighbours[member.task_id].add(other)
+                neighbours[other].add(member.task_id)
     seen: set[str] = set()
     for first in members:
         history, unseen = [], [first]
@@ -96,21 +96,21 @@ def histories(members: Mapping[str, Member], next_run: Mapping[str, str]) -> Ite
                 history.append(members[task_id])
                 unseen += neighbours[task_id]
         if history:
-            yield sorted(history, key=lambda one: (one.created_at, one.task_id))
+            yield sorted(history, key=lambda member: (member.created_at, member.task_id))
 
 
 def is_due(history: Sequence[Member], next_run: Mapping[str, str], rule: Rule) -> bool:
     """Return whether a history can go."""
     succeeded: set[str] = set()  # by themselves, or through a retry
-    for one in reversed(history):
-        successor = next_run.get(one.task_id) if is_continued(one.state, one.error_code) else None
-        if one.state == TaskState.SUCCEEDED or not succeeded.isdisjoint({*one.retries, successor}):
-            succeeded.add(one.task_id)
-        replaced = one.task_id in succeeded or successor is not None
-        before = rule.finished_before if replaced else rule.before(one.state, one.error_code)
-        if not _has_ended(one) or one.undelivered or one.key in rule.keep_keys or one.updated_at >= before:
+    for member in reversed(history):
+        successor = next_run.get(member.task_id) if is_continued(member.state, member.error_code) else None
+        if member.state == TaskState.SUCCEEDED or not succeeded.isdisjoint({*member.retries, successor}):
+            succeeded.add(member.task_id)
+        replaced = member.task_id in succeeded or successor is not None
+        before = rule.finished_before if replaced else rule.before(member.state, member.error_code)
+        if not _has_ended(member) or member.undelivered or member.key in rule.keep_keys or member.updated_at >= before:
             return False
-        if rule.requested and one.delivered_at is not None and one.delivered_at >= before:
+        if rule.requested and member.delivered_at is not None and member.delivered_at >= before:
             return False
     return True
 

@@ -32,7 +32,7 @@ def cron(text: str) -> str:
         raise InvalidValue("cron", "can have ? only for the day of month or of week; use * or a number")
     if day == "?" and re.search(r"(?<![#/0-9])[0-9]", weekday):
         raise InvalidValue("cron", "has ? as in Quartz, where 1 is Sunday, but here 1 is Monday; use names such as MON")
-    day, weekday = ("*" if one == "?" else one for one in (day, weekday))
+    day, weekday = ("*" if field == "?" else field for field in (day, weekday))
     stored = " ".join((minute, hour, day, _named(month, _MONTHS, 1), _named(weekday, _DAYS, 0)))
     if len(stored) > _LONGEST:
         raise InvalidValue("cron", f"is longer than {_LONGEST} characters when its ranges are written out")
@@ -42,13 +42,15 @@ def cron(text: str) -> str:
 def _named(field: str, names: tuple[str, ...], first: int) -> str:
     """Shorten names to three letters, and split ranges that pass the end of the week or year."""
     short = [name[:3] for name in names]
-    places = {name: place for place, name in enumerate(short)} | {str(first + one): one for one in range(len(short))}
+    places = {name: place for place, name in enumerate(short)} | {
+        str(first + index): index for index in range(len(short))
+    }
 
     def shortened(word: re.Match[str]) -> str:
         return word[0][:3] if any(name.startswith(word[0].upper()) for name in names) else word[0]
 
     def ascending(term: str) -> str:
-        start, end = (places.get(one) for one in term.upper().partition("-")[::2])
+        start, end = (places.get(bound) for bound in term.upper().partition("-")[::2])
         if start is None or end is None or start <= end:
             return term
         parts = (short[start:], short[: end + 1])

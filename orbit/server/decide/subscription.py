@@ -23,7 +23,7 @@ def digest(request: CreateSubscription) -> str:
     """Return the SHA-256 of the content, including defaults. The order of the types does not matter."""
     content: strict.Value = {
         "queue_id": request.queue_id,
-        "event_types": [one.value for one in EventType if one in request.event_types],
+        "event_types": [event_type.value for event_type in EventType if event_type in request.event_types],
         "window": request.window,
         "attempt_budget": request.attempt_budget,
     }

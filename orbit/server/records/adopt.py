@@ -105,7 +105,7 @@ def _generate_columns(connection: Connection, table: Table) -> None:
             f"DROP COLUMN {column.name}",
             f"ADD COLUMN {definition} AFTER {order[order.index(column.name) - 1]}",
         ]
-    for index in sorted(table.indexes, key=lambda one: str(one.name)):
+    for index in sorted(table.indexes, key=lambda item: str(item.name)):
         if any(column.computed is not None for column in index.columns):
             changes += [f"DROP INDEX {index.name}", f"ADD INDEX {index.name} ({', '.join(index.columns.keys())})"]
     connection.exec_driver_sql(f"ALTER TABLE {name} {', '.join(changes)}, ALGORITHM = COPY")

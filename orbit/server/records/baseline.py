@@ -64,7 +64,7 @@ def create(connection: Connection) -> None:
     connection.exec_driver_sql(_CREATE_VERSION_TABLE)
     for table in metadata.sorted_tables:
         connection.exec_driver_sql(str(_PlainColumns(connection.dialect, CreateTable(table, if_not_exists=True))))
-        for index in sorted(table.indexes, key=lambda one: str(one.name)):
+        for index in sorted(table.indexes, key=lambda item: str(item.name)):
             index.create(connection, checkfirst=True)
     connection.exec_driver_sql(f"INSERT INTO {VERSION_TABLE} VALUES ('{REVISION}')")
     connection.commit()

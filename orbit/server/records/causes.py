@@ -146,7 +146,7 @@ async def count(tx: Transaction, queue_id: str, application_id: str, *, only_ope
         stream = {"queue_id": queue_id, "application_id": application_id, "state": state.value}
         rows, has_more = await (_open_rows if only_open else _all_rows)(tx, stream)
         groups = _groups_of(state, rows)
-        found.causes.extend(sorted(groups, key=lambda one: (-one.open, one.handler, one.cause))[:CAUSES])
+        found.causes.extend(sorted(groups, key=lambda group: (-group.open, group.handler, group.cause))[:CAUSES])
         if len(groups) > CAUSES or has_more:
             found.incomplete.append(state)
     return found

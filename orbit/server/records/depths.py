@@ -104,7 +104,7 @@ OLDEST: Final = Statement(
     )
     SELECT {_LIMITED} {_age("MIN(available_at)")} FROM (
         SELECT head.available_at
-        FROM c JOIN (VALUES {", ".join(f"ROW({one})" for one in range(PRIORITY_MAX + 1))}) AS p (number) JOIN LATERAL (
+        FROM c JOIN (VALUES {", ".join(map("ROW({})".format, range(PRIORITY_MAX + 1)))}) AS p (number) JOIN LATERAL (
             SELECT {no_skip_scan(tasks)} available_at FROM {tasks} FORCE INDEX (ix_tasks_dispatch)
             WHERE {_ABLE} AND state = 'WAITING' AND concurrency_key <=> NULL AND priority = p.number
             ORDER BY queue_id, state, {_CAPABILITY}, concurrency_key, priority, available_at LIMIT 1
@@ -221,13 +221,15 @@ async def read_depths(tx: Transaction) -> Depths:
         elif tasks[TaskState.WAITING] == MOST:
             waiting_s = max(waiting_s, await _oldest(tx, queue_id, ()))
         queues.append(QueueDepth(queue_id, name, bool(paused), float(waiting_s), tasks))
-    if queue_ids := [one.queue_id for one in queues if one.tasks[TaskState.NEEDS_REVIEW]]:
-        to_review = {one: int(number) for one, number in await tx.fetch(TO_REVIEW, {"queue_ids": queue_ids})}
-        queues = [one._replace(to_review=to_review.get(one.queue_id, 0)) for one in queues]
+    if queue_ids := [queue.queue_id for queue in queues if queue.tasks[TaskState.NEEDS_REVIEW]]:
+        to_review = {
+            counted_id: int(number) for counted_id, number in await tx.fetch(TO_REVIEW, {"queue_ids": queue_ids})
+        }
+        queues = [queue._replace(to_review=to_review.get(queue.queue_id, 0)) for queue in queues]
     rows = await tx.fetch(DELIVERIES)
     subscriptions = [
         SubscriptionDepth(
-            one,
+            subscription_id,
             queue_id,
             queue,
             application,
@@ -237,7 +239,7 @@ async def read_depths(tx: Transaction) -> Depths:
             delayed,
             receiver,
         )
-        for one, queue_id, queue, application, receiver, on, age, due_s, delayed, *numbers in rows
+        for subscription_id, queue_id, queue, application, receiver, on, age, due_s, delayed, *numbers in rows
     ]
     ((overdue_s,),) = await tx.fetch(OVERDUE)
     ((failing, late_s),) = await tx.fetch(SCHEDULES)

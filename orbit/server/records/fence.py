@@ -68,4 +68,8 @@ def install(connection: Connection) -> None:
 
 def _filled(connection: Connection) -> list[str]:
     present = inspect(connection).get_table_names()
-    return [one for one in (FIRST, LAST) if one in present and connection.exec_driver_sql(f"SELECT 1 FROM {one}").all()]
+    return [
+        table
+        for table in (FIRST, LAST)
+        if table in present and connection.exec_driver_sql(f"SELECT 1 FROM {table}").all()
+    ]

@@ -22,7 +22,9 @@ REGISTRATION: Final = compile_statement(
 CLOCK: Final = compile_statement(select(NOW))
 _DESCRIPTION: Final = ("name", "host", "pid", "queue_names", "key_ids")
 REGISTER: Final = compile_statement(
-    insert(worker_instances).values({one.name: bindparam(one.name) for one in _I if one.name not in _DESCRIPTION})
+    insert(worker_instances).values(
+        {column.name: bindparam(column.name) for column in _I if column.name not in _DESCRIPTION}
+    )
 )
 BEGIN_SESSION: Final = compile_statement(
     update(worker_instances)

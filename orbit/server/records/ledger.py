@@ -394,7 +394,7 @@ class Ledger:
         )
         if change.state in OVER:
             self._woken.add(task_key(task["task_id"]))
-        subscribers = [one for one in self._subscribers if change.event_type.value in one.event_types]
+        subscribers = [candidate for candidate in self._subscribers if change.event_type.value in candidate.event_types]
         # A worker can only speak for the receiver of its own application. With several, it is not known which that is.
         may_wait = may_wait and len(subscribers) == 1
         for subscriber in subscribers:

@@ -57,7 +57,7 @@ HEADS: Final = Statement(
     f"""
     SELECT able.number - 1, level.number, due.available_at, due.task_id
       FROM {_ABLE}
-      CROSS JOIN (VALUES {", ".join(f"ROW({one})" for one in range(PRIORITY_MAX + 1))}) AS level (number)
+      CROSS JOIN (VALUES {", ".join(f"ROW({priority})" for priority in range(PRIORITY_MAX + 1))}) AS level (number)
       CROSS JOIN LATERAL (
            SELECT task_id, available_at
              FROM {tasks} FORCE INDEX (ix_tasks_dispatch)

@@ -86,7 +86,7 @@ ADD: Final = Statement(
             SELECT MIN(GREATEST(0, TIMESTAMPDIFF(MICROSECOND, t.due_at, started_at))) DIV 1000 AS waited,
                 SUM(TIMESTAMPDIFF(MICROSECOND, started_at, ended_at)) DIV 1000 AS ran
             FROM {attempts} FORCE INDEX (uq_attempts_epoch) WHERE task_id = t.task_id
-        ) AS a STRAIGHT_JOIN (VALUES {", ".join(f"ROW({one})" for one, _ in PERIODS.values())}) AS p (length_s)
+        ) AS a STRAIGHT_JOIN (VALUES {", ".join(f"ROW({seconds})" for seconds, _ in PERIODS.values())}) AS p (length_s)
         GROUP BY p.length_s, period, t.queue_id, t.handler, t.state
     ) AS new
     ON DUPLICATE KEY UPDATE ended = ended + tasks, started = started + starts,

@@ -19,7 +19,7 @@ TASKS_MOST: Final = 100
 
 _HELD: Final = "held.instance_id = worker.instance_id AND held.state IN ('LEASED', 'RUNNING')"
 _DESCRIBED: Final = ("name", "host", "pid", "queue_names", "key_ids")
-_DESCRIPTION: Final = ", ".join(column_or_null(worker_instances.c[one], "worker.instance_id") for one in _DESCRIBED)
+_DESCRIPTION: Final = ", ".join(column_or_null(worker_instances.c[name], "worker.instance_id") for name in _DESCRIBED)
 COLUMNS: Final = ("instance_id", *_DESCRIBED, "capacity", "draining", "started_at", "seen_at")
 WITH_SESSION: Final = Statement(
     f"""

@@ -132,8 +132,8 @@ def _note_end(task: asyncio.Task[None]) -> None:
 def _operations() -> list[Route]:
     """Return one route for each path, so that the error for a wrong method lists all allowed ones."""
     by_path: dict[str, dict[str, Endpoint]] = {}
-    for one in ENDPOINTS:
-        by_path.setdefault(one.path, {})[one.method] = one
+    for endpoint in ENDPOINTS:
+        by_path.setdefault(endpoint.path, {})[endpoint.method] = endpoint
     return [Route(path, _dispatch(methods), methods=list(methods)) for path, methods in by_path.items()]
 
 

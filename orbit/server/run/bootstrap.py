@@ -66,7 +66,10 @@ def bootstrap(
         "--task-access": task_access,
         "--schedule-access": schedule_access,
     }
-    access = (*_ALWAYS, *(one for option, wanted in options.items() if wanted for one in GRANTED_BY[option]))
+    access = (
+        *_ALWAYS,
+        *(permission for option, wanted in options.items() if wanted for permission in GRANTED_BY[option]),
+    )
     chosen = list(dict.fromkeys(permissions or access))
     token = Secret.new()
 

@@ -57,7 +57,7 @@ credential_options: Final = option_group(
         "permissions",
         multiple=True,
         metavar="NAME",
-        type=click.Choice([one.value for one in Permission]),
+        type=click.Choice([permission.value for permission in Permission]),
         help="Allow only this, such as events:read, instead of all the above; repeat the option for several.",
     ),
     output_option,

@@ -61,7 +61,7 @@ class Fence:
 
         async def work(transaction: Transaction) -> int:
             values = {"mark": new_id()}
-            await transaction.together(*((one, values) for one in sql.RAISE))
+            await transaction.together(*((statement, values) for statement in sql.RAISE))
             return self._seen + 1  # the rows are locked, so nobody has seen more than they had
 
         raised = await pool.run(work, budget_s=CALL_S)

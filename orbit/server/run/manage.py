@@ -251,8 +251,8 @@ def _administer(work: Callable[[Transaction], Awaitable[T]]) -> T:
 def _print_list(work: Callable[[Transaction], Awaitable[Sequence[Struct]]], *, as_json: bool) -> None:
     out = Printer(as_json)
     with errors_end_the_command(), out.table():
-        for one in _administer(work):
-            out(one)
+        for record in _administer(work):
+            out(record)
 
 
 def _print_found(name: str, work: Callable[[Transaction], Awaitable[names.Found]]) -> None:

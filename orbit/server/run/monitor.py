@@ -100,7 +100,7 @@ class Monitor:
         yield metrics.gauge(
             "orbit_sessions",
             "Open WebSockets: pulse.worker.v1 for workers, pulse.events.v1 for consumers.",
-            {one.SUBPROTOCOL: tally.sessions[one.SUBPROTOCOL] for one in (worker_frames, event_frames)},
+            {frames.SUBPROTOCOL: tally.sessions[frames.SUBPROTOCOL] for frames in (worker_frames, event_frames)},
             "protocol",
         )
         yield metrics.counter("orbit_commits_total", "Transactions that the database confirmed.", pool.tally.committed)
@@ -145,34 +145,39 @@ class Monitor:
 def _shared(depths: Depths) -> Iterator[Metric]:
     unacknowledged: Counter[tuple[str, str]] = Counter()
     pending_s: dict[str, float] = {}
-    for one in depths.subscriptions:
-        if one.enabled:
+    for subscription in depths.subscriptions:
+        if subscription.enabled:
             # A queue can have several subscriptions.
-            pending_s[one.queue] = max(one.pending_s, pending_s.get(one.queue, 0))
-            unacknowledged.update({(one.queue, state.value): number for state, number in one.deliveries.items()})
+            pending_s[subscription.queue] = max(subscription.pending_s, pending_s.get(subscription.queue, 0))
+            unacknowledged.update(
+                {(subscription.queue, state.value): number for state, number in subscription.deliveries.items()}
+            )
             # As in the lists of deliveries, and as nodes that know no delays report them.
-            unacknowledged[one.queue, "LEASED"] += one.delayed
+            unacknowledged[subscription.queue, "LEASED"] += subscription.delayed
     yield metrics.gauge(
         "orbit_tasks",
         "Unfinished tasks: WAITING, LEASED, RUNNING, NEEDS_REVIEW.",
-        {(one.name, state.value): number for one in depths.queues for state, number in one.tasks.items()},
+        {(queue.name, state.value): number for queue in depths.queues for state, number in queue.tasks.items()},
         "queue",
         "state",
     )
     yield metrics.gauge(
         "orbit_tasks_to_review",
         "Tasks that need review and that no retry has replaced, among each application's newest 10,000.",
-        {one.name: one.to_review for one in depths.queues},
+        {queue.name: queue.to_review for queue in depths.queues},
         "queue",
     )
     yield metrics.gauge(
         "orbit_oldest_waiting_task_seconds",
         "For how long the oldest waiting task could have been started, except in paused queue names; 0 without any.",
-        {one.name: one.waiting_s for one in depths.queues},
+        {queue.name: queue.waiting_s for queue in depths.queues},
         "queue",
     )
     yield metrics.gauge(
-        "orbit_queue_paused", "1 if the queue is paused.", {one.name: one.paused for one in depths.queues}, "queue"
+        "orbit_queue_paused",
+        "1 if the queue is paused.",
+        {queue.name: queue.paused for queue in depths.queues},
+        "queue",
     )
     yield metrics.gauge(
         "orbit_deliveries",

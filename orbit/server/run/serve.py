@@ -67,12 +67,12 @@ class Server(uvicorn.Server):
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         """Start, and report the URL."""
         user_timeout = getattr(socket, "TCP_USER_TIMEOUT", None)
-        for one in sockets or ():
+        for server_socket in sockets or ():
             # Accepted sockets inherit these options.
             for option, value in ((user_timeout, int(self._unread_s * 1000)), (_TCP_NOTSENT_LOWAT, UNSENT_BYTES)):
                 if option is not None:
                     with suppress(OSError):  # an emulated Linux has the name, but may refuse the option
-                        one.setsockopt(socket.IPPROTO_TCP, option, value)
+                        server_socket.setsockopt(socket.IPPROTO_TCP, option, value)
         await super().startup(sockets=sockets)
         if self.started:
             host, port = self.servers[0].sockets[0].getsockname()[:2]

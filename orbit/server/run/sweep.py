@@ -126,7 +126,7 @@ class Sweeper:
         rows = await tx.fetch(sql.LEASE_OVER, {"batch": self._platform.limits.delivery_batch})
         steps = {number: lease_over(attempts, budget) for number, _, attempts, budget in rows}
         for step in (Step.LAPSE, Step.EXPIRE):
-            numbers = sorted(number for number, one in steps.items() if one is step)
+            numbers = sorted(number for number, chosen in steps.items() if chosen is step)
             if numbers:
                 await tx.execute(sql.end_lease(step), {"delivery_nos": numbers})
         self._platform.wake.after(tx, {subscription_key(subscription_id) for _, subscription_id, _, _ in rows})

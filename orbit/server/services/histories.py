@@ -29,14 +29,14 @@ async def due_histories(pool: LanePool, budget_s: float, rule: Rule, task_ids: S
     reader = _Reader(pool, budget_s, rule.queue_id)
     found = await reader.read(task_ids)
     # A task with a next run is found from that one. So a task that retries itself for ever is not read again and again.
-    last = [one for one in found if one.task_id not in reader.next_run]
-    members = {one.task_id: one for one in last}
+    last = [task for task in found if task.task_id not in reader.next_run]
+    members = {task.task_id: task for task in last}
     asked = set(members)
     while wanted := reader.relatives(last) - asked:
         asked |= wanted
         last = await reader.read(sorted(wanted))
-        members |= {one.task_id: one for one in last}
-    return [one for one in histories(members, reader.next_run) if is_due(one, reader.next_run, rule)]
+        members |= {task.task_id: task for task in last}
+    return [history for history in histories(members, reader.next_run) if is_due(history, reader.next_run, rule)]
 
 
 async def read_members(tx: Transaction, task_ids: Sequence[str]) -> dict[str, Member]:
@@ -68,7 +68,7 @@ class _Reader:
         for start in range(0, len(task_ids), _TASKS_AT_ONCE):
             work = partial(read_members, task_ids=task_ids[start : start + _TASKS_AT_ONCE])
             found += (await self._pool.read(work, budget_s=self._budget_s)).values()
-        await self._read_runs((one.application_id, one.celery_id) for one in found if one.celery_id)
+        await self._read_runs((task.application_id, task.celery_id) for task in found if task.celery_id)
         return found
 
     def relatives(self, tasks: Sequence[Member]) -> set[str]:
@@ -76,13 +76,13 @@ class _Reader:
         found: set[str] = set()
         for links in (self._previous_run, self.next_run):
             passed: set[str] = set()
-            for one in tasks:
-                task_id = one.task_id
+            for task in tasks:
+                task_id = task.task_id
                 while task_id in links and links[task_id] not in passed:
                     task_id = links[task_id]
                     passed.add(task_id)
             found |= passed
-        return found.union(*(one.retries for one in tasks), (one.retry_of for one in tasks if one.retry_of))
+        return found.union(*(task.retries for task in tasks), (task.retry_of for task in tasks if task.retry_of))
 
     async def _read_runs(self, ids: Iterable[tuple[str, str]]) -> None:
         new = sorted(set(ids) - self._known_ids)

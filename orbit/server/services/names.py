@@ -121,7 +121,7 @@ async def list_queues(tx: Transaction) -> list[Queue]:
     """List all queues by namespace, environment and name."""
     rows = named(queues.COLUMNS, await tx.fetch_whole(queues.ALL))
     found = [shown(Queue, row, retention_days=row["retention_days"]) for row in rows]
-    return sorted(found, key=lambda one: (one.namespace, one.environment, one.name))
+    return sorted(found, key=lambda record: (record.namespace, record.environment, record.name))
 
 
 async def _find(tx: Transaction, table: sql.Named, identity: Mapping[str, str], kind: str, *, create: bool) -> Found:

@@ -119,9 +119,9 @@ async def find(tx: Transaction, asked: Sequence[Operation]) -> list[Seen | None]
     if len(asked) == 1:
         return [None]
     scope = {name: value for name, value in asked[0].identity.items() if name != "operation_key"}
-    found = await tx.fetch(sql.KNOWN, scope | {"keys": sorted(one.key for one in asked)})
+    found = await tx.fetch(sql.KNOWN, scope | {"keys": sorted(operation.key for operation in asked)})
     known = {key: Seen((digest, resource_id)) for key, digest, resource_id in found}
-    return [known.get(one.key) for one in asked]
+    return [known.get(operation.key) for operation in asked]
 
 
 def receipts(new: Sequence[Operation]) -> BoundStatement:
@@ -131,8 +131,8 @@ def receipts(new: Sequence[Operation]) -> BoundStatement:
     A duplicate key means that one of them already exists.
     """
     rows = [
-        {**one.identity, "content_sha256": one.content_sha256, "resource_id": one.resource_id}
-        for one in sorted(new, key=lambda one: one.key)
+        {**operation.identity, "content_sha256": operation.content_sha256, "resource_id": operation.resource_id}
+        for operation in sorted(new, key=lambda operation: operation.key)
     ]
     return sql.INSERT.of(rows), {}
 

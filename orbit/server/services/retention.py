@@ -104,10 +104,10 @@ class Retention:
             rule = Rule(queue_id, before, before)
             found[queue_id] = 0
             async for page in self._old(rule, Place()):
-                task_ids = [one.task_id for one in page.tasks]
+                task_ids = [task.task_id for task in page.tasks]
                 histories = await due_histories(self._pool, self._budget_s, rule, task_ids)
                 # A history can be found from several pages, but only one has its last task.
-                found[queue_id] += sum(len(one) for one in histories if one[-1].task_id in task_ids)
+                found[queue_id] += sum(len(history) for history in histories if history[-1].task_id in task_ids)
         return found
 
     async def _step(self, rule: Rule, after: Place) -> tuple[int, Place | None]:
@@ -138,7 +138,7 @@ class Retention:
         count, reached = 0, page.start
         for start in range(0, len(page.tasks), BATCH):
             places = page.tasks[start : start + BATCH]
-            histories = await due_histories(self._pool, self._budget_s, rule, [one.task_id for one in places])
+            histories = await due_histories(self._pool, self._budget_s, rule, [place.task_id for place in places])
             held: set[str] = set()
             async with aclosing(self._batches(histories)) as batches:
                 async for batch in batches:
@@ -155,15 +155,15 @@ class Retention:
         planned = [_Planned(history[0].task_id, task) for history in histories for task in history]
         for start in range(0, len(planned), BATCH):
             some = planned[start : start + BATCH]
-            sizes = dict(await self._fetch(sql.SIZES, task_ids=[one.task.task_id for one in some]))
+            sizes = dict(await self._fetch(sql.SIZES, task_ids=[entry.task.task_id for entry in some]))
             batch: list[_Planned] = []
             batch_bytes = 0
-            for one in some:
-                size = sizes.get(one.task.task_id, 0)
+            for entry in some:
+                size = sizes.get(entry.task.task_id, 0)
                 if batch and batch_bytes + size > BATCH_BYTES:
                     yield batch
                     batch, batch_bytes = [], 0
-                batch.append(one)
+                batch.append(entry)
                 batch_bytes += size
             yield batch
 
@@ -172,14 +172,14 @@ class Retention:
 
         A history is held if a task of it is locked or has changed, as by a retry. No later task may go before that one.
         """
-        if not (batch := [one for one in batch if one.history not in held]):
+        if not (batch := [entry for entry in batch if entry.history not in held]):
             return 0
 
         async def work(tx: Transaction) -> tuple[set[str], dict[str, int]]:
-            locked = _column(await tx.fetch(sql.LOCK, {"task_ids": [one.task.task_id for one in batch]}))
+            locked = _column(await tx.fetch(sql.LOCK, {"task_ids": [entry.task.task_id for entry in batch]}))
             current = await read_members(tx, locked) if locked else {}
-            changed = {one.history for one in batch if current.get(one.task.task_id) != one.task}
-            tasks = [one.task for one in batch if one.history not in changed]
+            changed = {entry.history for entry in batch if current.get(entry.task.task_id) != entry.task}
+            tasks = [entry.task for entry in batch if entry.history not in changed]
             return changed, await _remove_tasks(tx, rule, tasks) if tasks else {}
 
         changed, rows = await self._pool.run_again(work, budget_s=self._budget_s)
@@ -204,7 +204,9 @@ class Retention:
         after = ""
         while rows := await self._fetch(sql.INSTANCES, after=after, page=PAGE):
             after = rows[-1][0]
-            if gone := [one for one, queue_id, is_gone in rows if is_gone and only_queue_id in {None, queue_id}]:
+            if gone := [
+                instance_id for instance_id, queue_id, is_gone in rows if is_gone and only_queue_id in {None, queue_id}
+            ]:
                 await self._remove("worker_instances", sql.REMOVE_INSTANCES, instance_ids=gone)
 
     async def _remove(self, table: str, statement: Any, **given: Any) -> None:
@@ -220,7 +222,7 @@ class Retention:
 async def _remove_tasks(tx: Transaction, rule: Rule, tasks: Sequence[Member]) -> dict[str, int]:
     """Remove these locked tasks. Return the numbers of removed rows by table."""
     queue = {"queue_id": rule.queue_id}
-    found = [one.task_id for one in tasks]
+    found = [task.task_id for task in tasks]
     await tx.execute(sql.NOTE_REMOVAL, {**queue, "task_ids": found})
     event_ids = _column(await tx.fetch(sql.EVENTS, {"task_ids": found}))
     rows = {"tasks": {"task_ids": found}, "events": {"event_ids": event_ids}}
@@ -245,7 +247,7 @@ async def _remove_tasks(tx: Transaction, rule: Rule, tasks: Sequence[Member]) ->
         removed["operations"] = (await tx.execute(sql.REMOVE_OPERATIONS, {"ids": found})).rowcount
         removed["audit"] = (await tx.execute(sql.REMOVE_AUDIT, {"ids": audited})).rowcount
         removed["concurrency_permits"] = await _remove_permits(
-            tx, rule.queue_id, (one.concurrency_key for one in tasks)
+            tx, rule.queue_id, (task.concurrency_key for task in tasks)
         )
     return removed
 

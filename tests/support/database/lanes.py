@@ -173,7 +173,7 @@ def hurried(limits: Limits, seconds: float) -> Iterator[None]:
 
 async def undone(pool: LanePool, work: Callable[[Transaction], Awaitable[T]]) -> T:
     """Run `work` in a transaction of a pool and roll it back, for statements that lock or write."""
-    async with pool._writers.one(PATIENCE_S) as (lane, left_s):
+    async with pool._writers.acquire(PATIENCE_S) as (lane, left_s):
         return await lane.read(work, budget_s=left_s)
 
 

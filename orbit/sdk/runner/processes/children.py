@@ -295,7 +295,7 @@ class Children:
                 child.send(frame(self._limits))
 
     def _starting(self) -> int:
-        return sum(one.pid is None for one in self._children.values())
+        return sum(child.pid is None for child in self._children.values())
 
     def _refuse(self, slot: int, why: str) -> None:
         if not self._refused:

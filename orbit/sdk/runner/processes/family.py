@@ -26,7 +26,7 @@ def groups_below(pid: int) -> set[int]:
     while waiting:
         with suppress(OSError):  # it has ended meanwhile
             for listed in Path(f"/proc/{waiting.pop()}/task").glob("*/children"):
-                waiting += (children := [int(one) for one in listed.read_text().split()])
+                waiting += (children := [int(child) for child in listed.read_text().split()])
                 groups |= set(map(os.getpgid, children))
     return groups - {os.getpgrp()}
 

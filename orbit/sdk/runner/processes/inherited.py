@@ -24,8 +24,8 @@ def disconnect(keep: int) -> None:
     the descriptor `keep` and those of the logs stay. The application's socket pairs are no connections: like pipes,
     they wake an event loop or lead to a thread of the worker, and nothing could open them again.
     """
-    kept = {_identity(one) for one in (0, 1, 2, keep, *_of_logs())}
-    private = {one.fileno() for one in PRIVATE}
+    kept = {_identity(number) for number in (0, 1, 2, keep, *_of_logs())}
+    private = {private_file.fileno() for private_file in PRIVATE}
     closed, peer = socket.socketpair()
     peer.close()
     with closed:
@@ -44,7 +44,9 @@ def disconnect(keep: int) -> None:
 def unqueue_logs() -> None:
     """Let each QueueHandler call its listener directly. A fork lacks the listener's thread, so nothing would arrive."""
     queued = [
-        one for one in all_handlers() if isinstance(one, QueueHandler) and isinstance(one.queue, Queue | SimpleQueue)
+        candidate
+        for candidate in all_handlers()
+        if isinstance(candidate, QueueHandler) and isinstance(candidate.queue, Queue | SimpleQueue)
     ]
     for listener in instances(QueueListener) if queued else ():
         for handler in queued:
@@ -61,13 +63,13 @@ def tell_multiprocessing() -> None:
 def instances(kind: type) -> list[Any]:
     """Return all objects of a class whose library keeps no list of them."""
     gc.unfreeze()
-    return [one for one in gc.get_objects() if issubclass(type(one), kind)]
+    return [instance for instance in gc.get_objects() if issubclass(type(instance), kind)]
 
 
 def _of_logs() -> list[int]:
     """Return the sockets of syslog and the like. Nobody answers on them, so processes can share them."""
     found = [getattr(handler, name, None) for handler in all_handlers() for name in ("socket", "sock")]
-    return [one.fileno() for one in found if isinstance(one, socket.socket)]
+    return [target.fileno() for target in found if isinstance(target, socket.socket)]
 
 
 def _identity(descriptor: int) -> tuple[int, int] | None:

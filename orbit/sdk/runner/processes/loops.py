@@ -28,8 +28,8 @@ def child_loop() -> asyncio.AbstractEventLoop:
 
 def idle_loops() -> list[BaseSelectorEventLoop]:
     """Return the loops that a task can run. This searches the heap, so the fork server does it once."""
-    loops = [one for one in instances(BaseSelectorEventLoop) if hasattr(one, "_ssock")]
-    return [one for one in loops if not one.is_closed() and not one.is_running()]
+    loops = [loop for loop in instances(BaseSelectorEventLoop) if hasattr(loop, "_ssock")]
+    return [loop for loop in loops if not loop.is_closed() and not loop.is_running()]
 
 
 def renew(loop: Any) -> None:

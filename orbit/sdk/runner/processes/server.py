@@ -178,8 +178,8 @@ class _Server:
     def run(self) -> None:
         self._prepare()
         waiting = select.poll()
-        for one in (self._link, self._woken):
-            waiting.register(one, select.POLLIN)
+        for source in (self._link, self._woken):
+            waiting.register(source, select.POLLIN)
         try:
             # A fork of the worker can keep the link open after the worker has died.
             while os.getppid() == self._worker:
@@ -282,8 +282,8 @@ class _Server:
             with suppress(OSError):
                 os.setpgid(pid, pid)  # as the child does, because either can be first
         finally:
-            for one in descriptors:
-                os.close(one)
+            for descriptor in descriptors:
+                os.close(descriptor)
 
     def _become_child(self, slot: int, descriptors: list[int]) -> None:
         os.setpgid(0, 0)
@@ -291,12 +291,12 @@ class _Server:
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         self._link.close()
-        for one in (self._woken, self._wake):
-            os.close(one)
+        for descriptor in (self._woken, self._wake):
+            os.close(descriptor)
         jobs, stops, stacks = descriptors
         links = Links(socket.socket(fileno=jobs), socket.socket(fileno=stops), stacks)
-        for one in descriptors:
-            os.set_inheritable(one, False)
+        for descriptor in descriptors:
+            os.set_inheritable(descriptor, False)
         for link in (links.jobs, links.stops):
             link.setblocking(True)
         for loop in self._loops:

@@ -124,11 +124,11 @@ async def list_page(
         wanted: dict[str, Any] = {"subscription_id": subscription_id, "after": start, "page": limit + 1}
         if ids is None:
             return await tx.fetch(sql.page(state), wanted)
-        states = [one.value for one in DeliveryState if state in {None, one}]
+        states = [member.value for member in DeliveryState if state in {None, member}]
         return await tx.fetch(sql.AMONG, {**wanted, "delivery_ids": ids, "states": states})
 
     rows = await platform.read(work)
-    deliveries, more = page_of([_shown(row) for row in rows], limit, lambda one: one.delivery_id)
+    deliveries, more = page_of([_shown(row) for row in rows], limit, lambda delivery: delivery.delivery_id)
     return http_tasks.DeliveryPage(deliveries=deliveries, next=more)
 
 

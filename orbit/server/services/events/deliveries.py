@@ -105,7 +105,7 @@ async def take_back(platform: Platform, subscription_id: str, consumer_id: str, 
 
     Safe to cancel.
     """
-    names = {(one.delivery_id, one.epoch) for one in held}
+    names = {(lease.delivery_id, lease.epoch) for lease in held}
 
     async def work(tx: Transaction) -> int:
         given = await tx.fetch(sql.GIVEN, {"subscription_id": subscription_id, "consumer_id": consumer_id})
@@ -114,7 +114,7 @@ async def take_back(platform: Platform, subscription_id: str, consumer_id: str, 
             return 0
         rows = [facts for _, facts in map(sql.facts_of, await tx.fetch(sql.LOCK, {"delivery_nos": list(missing)}))]
         # Ignore deliveries that were leased again in the meantime.
-        numbers = decide.missed((one for one in rows if one.epoch == missing[one.delivery_no]), consumer_id)
+        numbers = decide.missed((row for row in rows if row.epoch == missing[row.delivery_no]), consumer_id)
         if numbers:
             await tx.execute(sql.GIVE_BACK, {"delivery_nos": list(numbers), "now": rows[0].now})
             platform.wake.after(tx, [subscription_key(subscription_id)])
@@ -157,7 +157,7 @@ async def claim(
         if not locked.rows or not locked.rows[0][0]:
             return claimed
         # The UNION converts the numbers to decimals.
-        found = {kind: [int(number) for one, number in claimable.rows if one == kind] for kind in sql.KINDS}
+        found = {kind: [int(number) for row_kind, number in claimable.rows if row_kind == kind] for kind in sql.KINDS}
         tried, untried, lost = found[sql.TRIED], found[sql.UNTRIED], found[sql.LOST]
         if lost and await tx.fetch(sql.HOLDS_LOST, {"subscription_id": subscription_id, "consumer_id": consumer_id}):
             lost = []
@@ -204,12 +204,12 @@ async def confirmed(platform: Platform, leased: Sequence[Delivery]) -> list[Deli
 
     Locking them waits for this COMMIT if it is still in progress. Raises NotCommitted and CommitUnconfirmed.
     """
-    proofs = [one.proof for one in leased]
+    proofs = [delivery.proof for delivery in leased]
     rows = await platform.pool.run(lambda tx: _lock(tx, proofs, unsent=True), budget_s=FIND_OUT_S)
-    if not all(_leased_with(one, rows.get(one.delivery_id)) for one in proofs):
+    if not all(_leased_with(proof, rows.get(proof.delivery_id)) for proof in proofs):
         return []
     # The consumer calculates the rest of the lease from the time of the database.
-    return [replace(one, server_time=rows[one.proof.delivery_id].now) for one in leased]
+    return [replace(delivery, server_time=rows[delivery.proof.delivery_id].now) for delivery in leased]
 
 
 async def release_unsent(platform: Platform, subscription_id: str, proofs: Sequence[Proof]) -> None:
@@ -306,7 +306,7 @@ async def acknowledge_sets(
             await platform.write(work)
             return Refusals()
     verdicts = (await acknowledge(platform, subscription_id, ack)).verdicts
-    return Refusals(tuple(one for one in verdicts if one.code is not None))
+    return Refusals(tuple(verdict for verdict in verdicts if verdict.code is not None))
 
 
 async def release(platform: Platform, subscription_id: str, release: Release) -> Verdicts:
@@ -317,7 +317,7 @@ async def release(platform: Platform, subscription_id: str, release: Release) ->
     With a delay, it is available when that is over, and has no place in the window meanwhile. If two releases
     contradict each other, the first one counts.
     """
-    proofs = [one.proof for one in release.deliveries]
+    proofs = [released.proof for released in release.deliveries]
     return await _settle(platform, subscription_id, proofs, partial(decide.release, release.deliveries))
 
 

@@ -91,10 +91,12 @@ async def read(platform: Platform, caller: Caller, subscription_id: str, event_i
     async def work(tx: Transaction) -> EventTexts:
         reader = await _reader(platform, tx, caller, subscription_id)
         sizes: dict[str, int] = dict(await reader.fetch(sql.SIZES, event_ids=event_ids))
-        first = event_ids[: fitting((sizes.get(one, 0) for one in event_ids), platform.limits.batch_read_bytes)]
-        visible = [one for one in first if one in sizes]
+        first = event_ids[
+            : fitting((sizes.get(event_id, 0) for event_id in event_ids), platform.limits.batch_read_bytes)
+        ]
+        visible = [event_id for event_id in first if event_id in sizes]
         texts: dict[str, str] = dict(await reader.fetch(sql.TEXTS, event_ids=visible)) if visible else {}
-        return EventTexts(texts=[texts.get(one) for one in first])
+        return EventTexts(texts=[texts.get(event_id) for event_id in first])
 
     return await platform.read(work)
 
@@ -104,7 +106,9 @@ async def removed(platform: Platform, caller: Caller, subscription_id: str) -> R
 
     async def work(tx: Transaction) -> RemovedEvents:
         rows = await (await _reader(platform, tx, caller, subscription_id)).fetch(sql.REMOVED)
-        return RemovedEvents(entries=[ReplayEntry(event_id=one, occurred_at=format_time(at)) for one, at in rows])
+        return RemovedEvents(
+            entries=[ReplayEntry(event_id=event_id, occurred_at=format_time(at)) for event_id, at in rows]
+        )
 
     return await platform.read(work)
 
@@ -120,7 +124,7 @@ async def note_replayed(platform: Platform, caller: Caller, subscription_id: str
         budget = (await load(tx, caller, subscription_id, lock=True)).attempt_budget  # one such call at a time
         reader = await _reader(platform, tx, caller, subscription_id)
         events = await reader.fetch(sql.WITHOUT_DELIVERY, event_ids=event_ids)
-        held = set(await reader.fetch(sql.HOLD_TASKS, task_ids=[one[1] for one in events])) if events else set()
+        held = set(await reader.fetch(sql.HOLD_TASKS, task_ids=[event[1] for event in events])) if events else set()
         rows = [
             {
                 "delivery_id": new_id(),
@@ -144,7 +148,7 @@ async def _reader(platform: Platform, tx: Transaction, caller: Caller, subscript
     viewer = {
         "subscription_id": subscription_id,
         "queue_id": caller.queue_id,
-        "event_types": [one.value for one in subscription.event_types],
+        "event_types": [event_type.value for event_type in subscription.event_types],
         # No task's application equals NULL.
         "application_id": caller.application_id if Permission.TASKS_READ.value in caller.permissions else None,
     }

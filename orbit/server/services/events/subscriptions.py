@@ -46,7 +46,7 @@ async def create(
     if len(set(request.event_types)) != len(request.event_types):
         raise InvalidValue("event_types", "must not have the same type twice")
     await check_queue(platform, caller, request.queue_id)
-    types = [one for one in EventType if one in request.event_types]
+    types = [event_type for event_type in EventType if event_type in request.event_types]
     subscription_id = new_id()
     operation = Operation(
         caller=caller,
@@ -116,7 +116,8 @@ async def list_subscriptions(platform: Platform, caller: Caller) -> Subscription
         ids = [row.subscription_id for row in found]
         return SubscriptionPage(
             subscriptions=[_shown(row) for row in found],
-            keys={one: keys[one] for one in ids if one in keys} or msgspec.UNSET,
+            keys={subscription_id: keys[subscription_id] for subscription_id in ids if subscription_id in keys}
+            or msgspec.UNSET,
         )
 
     return await platform.read(work)

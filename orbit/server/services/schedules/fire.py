@@ -99,14 +99,16 @@ async def _fire_page(platform: Platform, met: _Obstacles) -> float:
     upcoming = await platform.read(
         lambda tx: tx.fetch(sql.UPCOMING, {"page": _PAGE, "left_out": list(met.locked) or [""]})
     )
-    batches = _batches([(one, queue_id, size) for one, queue_id, size, due_at, now in upcoming if due_at <= now])
+    batches = _batches(
+        [(schedule_id, queue_id, size) for schedule_id, queue_id, size, due_at, now in upcoming if due_at <= now]
+    )
 
     async def take_batches() -> int:
         return sum([await _fire(platform, met, *batch) for batch in batches])
 
     async with asyncio.TaskGroup() as group:
         moved = [group.create_task(take_batches()) for _ in range(_SIDE_BY_SIDE)]
-    if any(one.result() for one in moved):
+    if any(firing.result() for firing in moved):
         return 0
     return next(((due_at - now).total_seconds() for *_, due_at, now in upcoming if due_at > now), _REST_S)
 
@@ -146,8 +148,8 @@ async def _fire(platform: Platform, met: _Obstacles, queue_id: str, ids: Sequenc
     except Exception as error:  # noqa: BLE001 - it must not stop other schedules; its text could show a payload
         reason = f"the task could not be made: {type(error).__name__}"
     else:
-        for one in turns:
-            platform.tally.occurrences.update(submitted=len(one.run), missed=one.missed, overlap=one.overlap)
+        for turn in turns:
+            platform.tally.occurrences.update(submitted=len(turn.run), missed=turn.missed, overlap=turn.overlap)
         return len(turns)
     if half := len(ids) // 2:
         return await _fire(platform, met, queue_id, ids[:half]) + await _fire(platform, met, queue_id, ids[half:])
@@ -171,7 +173,7 @@ async def _take_turns(
     task_ids = sorted(new_ids(_BATCH), reverse=True)
     turns: list[decide.Turn] = []
     size = walked = 0
-    for row in sorted(rows, key=lambda one: one["due_at"]):
+    for row in sorted(rows, key=lambda schedule: schedule["due_at"]):
         room = min(len(task_ids), 1 + (_BATCH_BYTES - size) // row["template_bytes"])
         if room <= 0 or walked >= decide.WALK:
             break

@@ -82,12 +82,12 @@ async def declare(
             if (row := await _find(tx, sql.LOCK, caller, name)) is None:
                 await _create(tx, caller, new, platform.limits.schedules_per_queue)
                 return new, True, 0
-        if all(row[one] == wanted[one] for one in _DEFINITION):
+        if all(row[column] == wanted[column] for column in _DEFINITION):
             return row, False, 0
         if only is Only.CREATE:
             raise ApiError(ErrorCode.STATE_CONFLICT, "a schedule with this name exists, with another definition")
         now, changes = await _now(tx), dict(wanted)
-        if any(row[one] != wanted[one] for one in _TIMING):
+        if any(row[column] != wanted[column] for column in _TIMING):
             changes |= _abandon_due(row, now)
             changes["next_at"] = _first_time(row | wanted | {"next_at": now.replace(microsecond=0)}, now)
         if row["due_at"] is not None:
@@ -238,7 +238,7 @@ async def _change(tx: Transaction, caller: Caller, action: str, row: Row, change
 
 
 async def _note(tx: Transaction, caller: Caller, action: str, row: Row) -> None:
-    details = {one: row[one] for one in ("name", "last_task_id", *_DEFINITION)}
+    details = {column: row[column] for column in ("name", "last_task_id", *_DEFINITION)}
     await audit.note(tx, caller, action, row["schedule_id"], details)
 
 
@@ -253,4 +253,4 @@ def _whole(row: Row) -> Schedule:
         while 0 < len(times) < _NEXT_TIMES:
             times.append(decide.rule_of(row).after(times[-1]))
     template = msgspec.json.decode(row["template"], type=TaskTemplate)
-    return _shown(Schedule, row, task=template, next_times=[format_time(one) for one in times])
+    return _shown(Schedule, row, task=template, next_times=[format_time(moment) for moment in times])

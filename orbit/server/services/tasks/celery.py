@@ -34,7 +34,7 @@ async def read_history(
 ) -> CeleryHistory:
     """Read a history, with the call and the last exception of its newest task, or of the task `about`."""
     found = await sql.find(tx, celery_id, queue_id, application_id)
-    newest_first = [one.task_id for one in found if one.handler not in celery.ANNOUNCEMENTS]
+    newest_first = [task.task_id for task in found if task.handler not in celery.ANNOUNCEMENTS]
     if not newest_first:
         call = CeleryCall() if about is None else celery.call_in(await _payload(tx, about))
         return CeleryHistory(celery_id=celery_id, tasks=[], call=call)
@@ -44,7 +44,7 @@ async def read_history(
     call = celery.call_in(await _payload(tx, about))
     if call.retries:
         call = celery.with_arguments_of(celery.call_in(await _payload(tx, newest_first[-1])), call)
-    if any(one.task_id == about and one.uncommitted is Uncommitted.DISCARDED for one in tasks):
+    if any(task.task_id == about and task.uncommitted is Uncommitted.DISCARDED for task in tasks):
         failure = await _failure_of_body(tx, about, found)
     else:
         up_to_it = newest_first[newest_first.index(about) :] if about in newest_first else [about]
@@ -61,7 +61,7 @@ async def read_history(
 
 async def _failure_of_body(tx: Transaction, task_id: str, newest_first: Sequence[sql.Found]) -> CeleryFailure | None:
     """A body runs outside of any attempt, so its exception is only in the announcement that follows its task."""
-    place = [one.task_id for one in newest_first].index(task_id)
+    place = [task.task_id for task in newest_first].index(task_id)
     if place == 0 or newest_first[place - 1].handler not in celery.ANNOUNCEMENTS:
         return None
     return celery.failure_in_announcement(task_id, await _payload(tx, newest_first[place - 1].task_id))

@@ -70,7 +70,7 @@ async def list_tasks(
     wanted: dict[str, Any]
     if key is not None:
         statement, order = sql.BY_KEY, "created_at"
-        states = [one.value for one in TaskState if state in (None, one)]
+        states = [member.value for member in TaskState if state in (None, member)]
         wanted = {"namespace_id": caller.namespace_id, "operation_key": key, "states": states}
     elif state is not None:
         statement, order, wanted = sql.LIST, "updated_at", {"state": state.value}
@@ -154,7 +154,7 @@ async def list_audit(platform: Platform, caller: Caller, task_id: str, after: in
     """List the manual changes to a task after the entry with number `after`, oldest first. Like `list_events`."""
     rows = await _past(platform, caller, task_id, audit.PAGE, after=after, limit=limit)
     found = [shown(AuditEntry, row) for row in named(audit.COLUMNS, rows)]
-    entries, more = page_of(found, limit, lambda one: one.audit_no)
+    entries, more = page_of(found, limit, lambda entry: entry.audit_no)
     return AuditPage(entries=entries, next=more)
 
 

@@ -77,7 +77,7 @@ async def get_many(platform: Platform, caller: Caller, task_ids: Sequence[str]) 
 
     async def work(tx: Transaction) -> tuple[Sequence[str], dict[str, TaskRow]]:
         sizes = dict(await tx.fetch(sql.SIZES, {**owner, "task_ids": task_ids}))
-        first = task_ids[: fitting((sizes.get(one, 0) for one in task_ids), most)]
+        first = task_ids[: fitting((sizes.get(wanted_id, 0) for wanted_id in task_ids), most)]
         rows = await tx.fetch(sql.TASKS, {**owner, "task_ids": first})
         return first, {row["task_id"]: row for row in named(sql.COLUMNS, rows)}
 

@@ -64,9 +64,10 @@ def first_page(parts: Sequence[sql.Found], limit: int) -> tuple[list[sql.Positio
     Each part has up to `limit` + 1 tasks. The page ends at the nearest horizon, because a task behind it could have
     others before it that were not looked at.
     """
-    horizon = max((one.horizon for one in parts if one.horizon is not None), default=None)
+    horizon = max((part.horizon for part in parts if part.horizon is not None), default=None)
     merged = sorted(
-        (one for part in parts for one in part.positions if horizon is None or one >= horizon), reverse=True
+        (position for part in parts for position in part.positions if horizon is None or position >= horizon),
+        reverse=True,
     )
     return (merged[:limit], merged[limit - 1]) if len(merged) > limit else (merged, horizon)
 
@@ -84,7 +85,7 @@ def _values_of(request: SearchTasks, caller: Caller) -> dict[str, Any]:
         "queue_id": caller.queue_id,
         "application_id": caller.application_id,
         "subscription_id": request.subscription_id,
-        "states": [one.value for one in dict.fromkeys(request.states or TaskState)],
+        "states": [state.value for state in dict.fromkeys(request.states or TaskState)],
         "delayed": None if request.delayed is UNSET else request.delayed,
         "only_cause": request.only_cause or None,
         "announcements": request.announcements,
@@ -112,15 +113,15 @@ async def _described(
     tx: Transaction, caller: Caller, subscription_id: str, positions: Sequence[sql.Position]
 ) -> list[FoundTask]:
     """A task that has changed meanwhile keeps its position, so that a page neither repeats nor skips others."""
-    task_ids = [one.task_id for one in positions]
+    task_ids = [position.task_id for position in positions]
     rows = named(task_reads.OUTLINE, await tx.fetch(task_reads.OUTLINES, {"task_ids": task_ids}))
-    tasks = {one.task_id: one for one in await summaries(tx, rows)}
+    tasks = {task.task_id: task for task in await summaries(tx, rows)}
     available = {row["task_id"]: format_time(row["available_at"]) for row in rows}
     concurrency_keys = {row["task_id"]: row["concurrency_key"] for row in rows}
     sent = await tx.fetch(sql.DELIVERIES, {"task_ids": task_ids, "subscription_id": subscription_id})
     deliveries = {row["task_id"]: shown(ResultDelivery, row) for row in named(sql.DELIVERY_COLUMNS, sent)}
     calls = await _calls(tx, task_ids)
-    runs = await _runs(tx, caller, [one for one in tasks.values() if _needs_runs(one, calls.get(one.task_id))])
+    runs = await _runs(tx, caller, [task for task in tasks.values() if _needs_runs(task, calls.get(task.task_id))])
     first_calls = await _calls(tx, [ids[0] for ids in runs.values()])
     for task_id, ids in runs.items():
         if calls[task_id].retries and ids[0] in first_calls:
@@ -151,9 +152,9 @@ def _needs_runs(task: TaskSummary, call: CeleryCall | None) -> bool:
 
 async def _runs(tx: Transaction, caller: Caller, tasks: Sequence[TaskSummary]) -> dict[str, list[str]]:
     """Return the ids of all runs that share each task's id of Celery, oldest first, as far as they can be found."""
-    asked = [(caller.application_id, one.labels[celery.ID_LABEL]) for one in tasks]
+    asked = [(caller.application_id, task.labels[celery.ID_LABEL]) for task in tasks]
     found = await celery_sql.runs(tx, caller.queue_id, asked) if asked else []
-    return {one.task_id: [task_id for task_id, _ in runs] for one, runs in zip(tasks, found, strict=False) if runs}
+    return {task.task_id: [task_id for task_id, _ in runs] for task, runs in zip(tasks, found, strict=False) if runs}
 
 
 async def _calls(tx: Transaction, task_ids: Sequence[str]) -> dict[str, CeleryCall]:

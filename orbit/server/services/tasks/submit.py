@@ -91,17 +91,17 @@ async def submit_many(
     Return the result of `submit` for each task, or the exception that it would raise. Cancels as `submit` does.
     """
     first: dict[str, int] = {}
-    for number, (operation_key, one) in enumerate(asked):
+    for number, (operation_key, checked) in enumerate(asked):
         # The others are submitted alone, after these: they are refused, or the same as an earlier one.
-        if one.request.queue_id == caller.queue_id and submission.refusal_if_new(one.request) is None:
+        if checked.request.queue_id == caller.queue_id and submission.refusal_if_new(checked.request) is None:
             first.setdefault(operation_key, number)
     together = list(first.values())
     # Tasks of the same time are started in the order of their ids.
     ids, event_ids = sorted(new_ids(len(together))), new_ids(len(together))
     new = [_New.of(caller, *asked[number], *both) for number, *both in zip(together, ids, event_ids, strict=True)]
     results: dict[int, TaskRow | str | Exception] = {
-        number: _result(one, verdict)
-        for number, one, verdict in zip(together, new, await _create(platform, new) if new else (), strict=True)
+        number: _result(entry, verdict)
+        for number, entry, verdict in zip(together, new, await _create(platform, new) if new else (), strict=True)
         if verdict is not None
     }
 
@@ -232,8 +232,8 @@ async def _commit(
         _accept,
         scope,
         command,
-        keys=[one.operation.key for one in new],
-        size=sum(_ROW_BYTES + len(bytes(one.task.request.payload)) for one in new),
+        keys=[entry.operation.key for entry in new],
+        size=sum(_ROW_BYTES + len(bytes(entry.task.request.payload)) for entry in new),
         budget_s=budget_s,
         alone=once if len(new) > 1 else None,
     )
@@ -242,18 +242,22 @@ async def _commit(
 async def _accept(tx: Transaction, scope: tuple[str, str], group: Sequence[_Command]) -> list[Sequence[TaskRow | Seen]]:
     """Write several tasks of one application and queue in one transaction."""
     queue_id, platform = scope[0], group[0].platform
-    everything = [one for command in group for one in command.new]
-    for asker in filter(None, (one.asker for one in everything)):
+    everything = [entry for command in group for entry in command.new]
+    for asker in filter(None, (entry.asker for entry in everything)):
         asker.started = None  # an earlier try was rolled back
-    seen = await find(tx, [one.operation for one in everything])
-    new = [one for one, known in zip(everything, seen, strict=True) if known is None]
+    seen = await find(tx, [entry.operation for entry in everything])
+    new = [entry for entry, known in zip(everything, seen, strict=True) if known is None]
     created: list[TaskRow] = []
     if new:
-        waiter = new_tasks.waiter_for(platform, [(one.task.request, one.asker) for one in new])
+        waiter = new_tasks.waiter_for(platform, [(entry.task.request, entry.asker) for entry in new])
         inquiry = claim_step.Inquiry(platform, [] if waiter is None else [waiter.who], 1)
         try:
             ledger, answers = await Ledger.open_with(
-                tx, platform.wake, queue_id, before=[receipts([one.operation for one in new])], then=inquiry.questions
+                tx,
+                platform.wake,
+                queue_id,
+                before=[receipts([entry.operation for entry in new])],
+                then=inquiry.questions,
             )
         except DuplicateKey:
             if len(group) > 1:  # it is not known whose key that is, so each runs again alone
@@ -263,13 +267,13 @@ async def _accept(tx: Transaction, scope: tuple[str, str], group: Sequence[_Comm
             if command.dated is not None:
                 command.dated.set()
         # The caller gets a task as it was accepted, also if it is assigned at once.
-        created = [await ledger.create(one.task) for one in new]
+        created = [await ledger.create(entry.task) for entry in new]
         claim_step.announce(platform, tx, queue_id, created)
         if waiter is None:
             ledger.wake_queue()
         else:
             claims = await inquiry.eligible(tx, answers[1:])
-            tasks = [(row, one.asker) for row, one in zip(created, new, strict=True)]
+            tasks = [(row, entry.asker) for row, entry in zip(created, new, strict=True)]
             await new_tasks.hand_off(platform, tx, ledger, waiter, claims, tasks=tasks)
     rows = iter(created)
     found = iter([known or next(rows) for known in seen])

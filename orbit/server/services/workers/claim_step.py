@@ -66,13 +66,13 @@ class Inquiry:
         self._platform = platform
         self._count = count
         self._alike: dict[Backlog, list[Session]] = {}
-        for one in sessions:
-            self._alike.setdefault(one.backlog, []).append(one)
+        for session in sessions:
+            self._alike.setdefault(session.backlog, []).append(session)
         self._searches = {backlog: Search(platform.limits, alike[0], count) for backlog, alike in self._alike.items()}
         self.questions: list[BoundStatement] = []
         if sessions:
             self.questions.append(
-                (instance_sql.LOCK_FREE, {"instance_ids": sorted(one.instance_id for one in sessions)})
+                (instance_sql.LOCK_FREE, {"instance_ids": sorted(session.instance_id for session in sessions)})
             )
         for search in self._searches.values():
             self.questions += search.questions
@@ -93,37 +93,37 @@ class Inquiry:
         for backlog, search in self._searches.items():
             own, at = answers[at : at + len(search.questions)], at + len(search.questions)
             sessions = [
-                (one, situation.after(started=started, ended=ended))
-                for one in self._alike[backlog]
-                if (situation := situation_of(self._platform, one, answers[0].rows)) is not None
+                (session, situation.after(started=started, ended=ended))
+                for session in self._alike[backlog]
+                if (situation := situation_of(self._platform, session, answers[0].rows)) is not None
                 and not situation.limited
-                and one.backlog.paused == search.paused
+                and session.backlog.paused == search.paused
             ]
             batch = min(self._platform.limits.claim_batch, self._count)
             wanted = sum(min(situation.room, batch) for _, situation in sessions)
             if sessions:
                 found = await search.finish(tx, own, wanted)
-                claims += [Claim(one, situation, found) for one, situation in sessions]
+                claims += [Claim(session, situation, found) for session, situation in sessions]
         return claims
 
 
 async def assign(platform: Platform, tx: Transaction, ledger: Ledger, claims: Sequence[Claim]) -> list[Claimed]:
     """Assign tasks for each claim, at most `Situation.room` and `Limits.claim_batch`."""
-    batches = [min(one.room, platform.limits.claim_batch) for one in claims]
+    batches = [min(claim.room, platform.limits.claim_batch) for claim in claims]
     rooms = [await _within_limits(tx, ledger, batch) for batch in batches]
     await _lock(tx, ledger.queue_id, claims, rooms)
     granted = await permits.take(tx, platform.limits, ledger.queue_id, [row for claim in claims for row in claim.rows])
     results = []
-    for one, batch, room in zip(claims, batches, rooms, strict=True):
-        permitted = [(row, granted[row["task_id"]]) for row in one.rows if row["task_id"] in granted]
-        given = await _lease_and_start(platform, ledger, one, permitted)
+    for claim, batch, room in zip(claims, batches, rooms, strict=True):
+        permitted = [(row, granted[row["task_id"]]) for row in claim.rows if row["task_id"] in granted]
+        given = await _lease_and_start(platform, ledger, claim, permitted)
         then = Next.LATER
-        more = len(one.found.task_ids) > batch or not one.found.whole
-        if (room and one.found.remembered) or (given and more):
+        more = len(claim.found.task_ids) > batch or not claim.found.whole
+        if (room and claim.found.remembered) or (given and more):
             then = Next.AT_ONCE
-        elif room and not permitted and (one.found.task_ids or not one.found.whole):
+        elif room and not permitted and (claim.found.task_ids or not claim.found.whole):
             then = Next.SOON
-        held = one.found.held if room and not permitted else ()
+        held = claim.found.held if room and not permitted else ()
         results.append(Claimed(given or (), then, full=batch == 0, held=held))
     return results
 

@@ -113,8 +113,8 @@ class Known:
 def receipts_of(commands: Sequence[Command]) -> tuple[Statement, dict[str, list[str]]]:
     """Return the query for the receipts of some messages. `Known.of_rows` reads the answer."""
     names = {
-        "instance_ids": sorted({one.instance_id for one in commands}),
-        "message_ids": sorted(one.message_id for one in commands),
+        "instance_ids": sorted({command.instance_id for command in commands}),
+        "message_ids": sorted(command.message_id for command in commands),
     }
     return sql.RECEIPTS, names
 

@@ -42,8 +42,8 @@ async def _write(session: Session, description: Description, tx: Transaction) ->
     if session.kinds_by_name:
         await _merge_queue_names(tx, session)
     own = set(session.capabilities)
-    served = sorted({one.name for one in description.queue_names if own.intersection(one.capabilities)})
-    key_ids = sorted({key_id for one in own if (key_id := key_id_in(one.handler_version))})
+    served = sorted({queue.name for queue in description.queue_names if own.intersection(queue.capabilities)})
+    key_ids = sorted({key_id for capability in own if (key_id := key_id_in(capability.handler_version))})
     await tx.execute(
         sql.DESCRIBE,
         {

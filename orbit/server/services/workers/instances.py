@@ -216,7 +216,7 @@ def _digest(hello: Hello) -> str:
     content: strict.Value = {
         "queue_id": hello.queue_id,
         "capacity": hello.capacity,
-        "capabilities": [dict(one.to_body()) for one in sorted(hello.capabilities)],
+        "capabilities": [dict(capability.to_body()) for capability in sorted(hello.capabilities)],
         "cancellation_notifications": hello.cancellation_notifications,
         "concurrency_keys": hello.concurrency_keys,
     }

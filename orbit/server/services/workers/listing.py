@@ -33,7 +33,7 @@ async def list_workers(platform: Platform, caller: Caller) -> WorkerList:
             for instance_id, task_id in await tx.fetch(sql.HELD_TASKS, wanted):
                 held[instance_id].append(task_id)
         workers = [_record(row, sorted(held[row["instance_id"]])) for row in rows]
-        workers.sort(key=lambda one: (one.name, one.started_at, one.instance_id))
+        workers.sort(key=lambda worker: (worker.name, worker.started_at, worker.instance_id))
         queue_names = msgspec.json.decode(stored.rows[0][0] or "{}", type=dict[str, list[TaskKind]])
         room = platform.limits.history_bytes - len(msgspec.json.encode(queue_names))
         return WorkerList(workers=_within(workers, room), queue_names=queue_names)
@@ -49,8 +49,8 @@ def _record(row: dict[str, Any], task_ids: list[str]) -> WorkerRecord:
 def _within(workers: list[WorkerRecord], room: int) -> list[WorkerRecord]:
     """Return what fits into `room` bytes. The ids of tasks give way before a worker does."""
     for most in (sql.TASKS_MOST, 10, 0):
-        workers = [replace(one, task_ids=one.task_ids[:most]) for one in workers]
-        count = fitting((len(msgspec.json.encode(one)) for one in workers), room)
+        workers = [replace(worker, task_ids=worker.task_ids[:most]) for worker in workers]
+        count = fitting((len(msgspec.json.encode(worker)) for worker in workers), room)
         if count >= len(workers):
             break
     return workers[:count]

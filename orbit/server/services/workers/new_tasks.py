@@ -49,7 +49,7 @@ def waiter_for(platform: Platform, tasks: Sequence[tuple[SubmitTask, Asker | Non
     """Choose the session for `hand_off`. Several tasks from elsewhere are left to their workers' claims."""
     (task, asker), *others = tasks
     if asker is not None:
-        are_all_own = all(one is not None and one.waiter is asker.waiter for _, one in others)
+        are_all_own = all(other is not None and other.waiter is asker.waiter for _, other in others)
         return asker.waiter if are_all_own and not platform.draining.is_set() else None
     if others or task.concurrency_key is not UNSET:
         return None

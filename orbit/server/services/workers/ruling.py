@@ -91,15 +91,15 @@ async def rule(tx: Transaction, scope: Scope, group: Sequence[CommandRequest | C
 
     Return a verdict for each, in order.
     """
-    asked = [one for one in group if isinstance(one, CommandRequest)]
-    claiming = [one for one in group if isinstance(one, ClaimRequest) or one.claims]
-    sessions = list({id(one.session): one.session for one in claiming}.values())
+    asked = [request for request in group if isinstance(request, CommandRequest)]
+    claiming = [request for request in group if isinstance(request, ClaimRequest) or request.claims]
+    sessions = list({id(request.session): request.session for request in claiming}.values())
     platform, several = group[0].platform, len(group) > 1
     # Search for more tasks than all can get, because other nodes may have locked the first ones.
-    most = sum(min(one.capacity_max, scope.limits.claim_batch) for one in sessions)
+    most = sum(min(session.capacity_max, scope.limits.claim_batch) for session in sessions)
     inquiry = claim_step.Inquiry(platform, sessions, most + scope.limits.claim_batch // 2 + 1)
     searches = inquiry.questions
-    locks = _locks(asked, several, one=sql.LOCK_BOTH, free=sql.LOCK_FREE)
+    locks = _locks(asked, several, single=sql.LOCK_BOTH, free=sql.LOCK_FREE)
     # If several tasks end at once, a consumer can claim their events together.
     report = asked[0].report if asked and not several else None
     offer, may_wait = report is not None, report is not None and report.may_wait
@@ -109,44 +109,49 @@ async def rule(tx: Transaction, scope: Scope, group: Sequence[CommandRequest | C
     rows = _rows(answers[len(searches) :])
     for row in rows.values():
         row["now"] = ledger.at(row)
-    repeated = [one for one in asked if _may_be_repeated(one, rows)]
+    repeated = [request for request in asked if _may_be_repeated(request, rows)]
     receipts = Known({})
     if repeated:
-        receipts = Known.of_rows(await tx.fetch(*receipts_of([one.command for one in repeated])))
+        receipts = Known.of_rows(await tx.fetch(*receipts_of([request.command for request in repeated])))
     context = _CommandContext(rows, receipts, several)
     refused = await _refuse_starts(tx, ledger, scope, context, asked)
     counted: list[CommandRequest] = []
 
-    async def decided(one: CommandRequest, row: Row) -> Receipt | GoesAlone:
-        if one in refused:
+    async def decided(request: CommandRequest, row: Row) -> Receipt | GoesAlone:
+        if request in refused:
             raise ApiError(ErrorCode.RATE_LIMITED, "the queue's limit of starts in this time window is reached")
-        if one.report is None:
-            changed, started = await leases.start(ledger, scope.limits, one.command, row)
+        if request.report is None:
+            changed, started = await leases.start(ledger, scope.limits, request.command, row)
             endings.change_attempt(ledger, row, changed)
             return started
         if standing_of(row).may_report:
             # The same report may already be stored as evidence from before the start. It counts now all the same.
-            finished = await _finish(tx, ledger, one.command, row, one.report)
+            finished = await _finish(tx, ledger, request.command, row, request.report)
             claim_step.announce_release(platform, scope.queue_id, row["concurrency_key"])
-            counted.append(one)
+            counted.append(request)
             return finished
         if several:
             return ALONE
-        receipt = await reported(tx, one.command)
-        return receipt or await _keep(tx, one.command, row, one.report, scope.limits.evidence_per_attempt)
+        receipt = await reported(tx, request.command)
+        return receipt or await _keep(tx, request.command, row, request.report, scope.limits.evidence_per_attempt)
 
     verdicts: dict[CommandRequest | ClaimRequest, Verdict] = {}
-    for one in asked:
-        verdicts[one] = await _verdict(context, one, decided, ledger.batch)
-        if one.report and one.report.start_next and one not in counted and isinstance(verdicts[one], CommandResult):
-            earlier = await next_tasks.started_by(tx, one.session, one.command.message_id)
-            verdicts[one] = _with_next(verdicts[one], earlier)
+    for request in asked:
+        verdicts[request] = await _verdict(context, request, decided, ledger.batch)
+        if (
+            request.report
+            and request.report.start_next
+            and request not in counted
+            and isinstance(verdicts[request], CommandResult)
+        ):
+            earlier = await next_tasks.started_by(tx, request.session, request.command.message_id)
+            verdicts[request] = _with_next(verdicts[request], earlier)
     started = [name for name, row in rows.items() if row["attempt_state"] == AttemptState.RUNNING]
     ended = [name for name, row in rows.items() if row["attempt_state"] == AttemptState.ENDED]
     claims = await inquiry.eligible(tx, answers[: len(searches)], started=started, ended=ended)
-    entitled = [one for one in claiming if isinstance(one, ClaimRequest) or one in counted]
+    entitled = [request for request in claiming if isinstance(request, ClaimRequest) or request in counted]
     await _claim(tx, ledger, claims, entitled, verdicts)
-    return [verdicts.get(one, ALONE) for one in group]
+    return [verdicts.get(request, ALONE) for request in group]
 
 
 async def _claim(
@@ -159,17 +164,17 @@ async def _claim(
     """Assign tasks for these requests, start one for each of these reports, and put them into their verdicts."""
     if not entitled:
         return
-    owners = [[one for one in entitled if one.session is claim.session] for claim in claims]
+    owners = [[request for request in entitled if request.session is claim.session] for claim in claims]
     for claim, own in zip(claims, owners, strict=True):
-        claim.reports = [one.command.message_id for one in own if isinstance(one, CommandRequest)]
+        claim.reports = [request.command.message_id for request in own if isinstance(request, CommandRequest)]
         claim.only_reports = len(claim.reports) == len(own)
     results = await claim_step.assign(entitled[0].platform, tx, ledger, claims)
     for claim, own, claimed in zip(claims, owners, results, strict=True):
-        for one in own:
-            if isinstance(one, ClaimRequest):
-                verdicts[one] = claimed
+        for request in own:
+            if isinstance(request, ClaimRequest):
+                verdicts[request] = claimed
             else:
-                verdicts[one] = _with_next(verdicts[one], claim.started.get(one.command.message_id))
+                verdicts[request] = _with_next(verdicts[request], claim.started.get(request.command.message_id))
 
 
 def _with_next(result: Verdict, next_task: NextTask | None) -> Verdict:
@@ -180,19 +185,19 @@ def _with_next(result: Verdict, next_task: NextTask | None) -> Verdict:
 async def renew(tx: Transaction, scope: Scope, asked: Sequence[CommandRequest]) -> list[Verdict]:
     """Carry out renewals of different attempts. Like `rule`, but without locking or changing tasks."""
     several = len(asked) > 1
-    locks = _locks(asked, several, one=sql.LOCK_ATTEMPT, free=sql.LOCK_FREE_ATTEMPTS)
+    locks = _locks(asked, several, single=sql.LOCK_ATTEMPT, free=sql.LOCK_FREE_ATTEMPTS)
     # The receipts are read after the attempts were locked, but all statements are sent in one round trip.
-    *answers, receipts = await tx.together(*locks, receipts_of([one.command for one in asked]))
+    *answers, receipts = await tx.together(*locks, receipts_of([request.command for request in asked]))
     context = _CommandContext(_rows(answers), Known.of_rows(receipts.rows), several)
     batch = Batch(tx)
 
-    async def decided(one: CommandRequest, row: Row) -> Receipt:
+    async def decided(request: CommandRequest, row: Row) -> Receipt:
         grant = authority.renew(standing_of(row), scope.limits.task_lease_s)
         batch.add(sql.RENEW_ATTEMPTS, {"attempt_id": row["attempt_id"], "lease_until": grant.lease_until})
         row["lease_until"] = grant.lease_until
-        return receipt_of(one.command, row, recorded_at=row["now"], lease_until=grant.lease_until)
+        return receipt_of(request.command, row, recorded_at=row["now"], lease_until=grant.lease_until)
 
-    return [await _verdict(context, one, decided, batch) for one in asked]
+    return [await _verdict(context, request, decided, batch) for request in asked]
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,26 +208,31 @@ class _CommandContext:
     receipts: Known
     several: bool
 
-    def row_of(self, one: CommandRequest) -> Row | GoesAlone:
+    def row_of(self, request: CommandRequest) -> Row | GoesAlone:
         """Return the attempt's row after checking the secret. Raises ApiError."""
-        row = self.rows.get(one.command.attempt.attempt_id)
-        if self.several and (row is None or row["task_id"] != one.command.attempt.task_id):
+        row = self.rows.get(request.command.attempt.attempt_id)
+        if self.several and (row is None or row["task_id"] != request.command.attempt.task_id):
             # The row does not exist, or another transaction has locked it. The command runs again alone and waits for
             # it.
             return ALONE
-        return proved(one.session, one.command.attempt, row)
+        return proved(request.session, request.command.attempt, row)
 
 
-def _locks(asked: Sequence[CommandRequest], several: bool, *, one: Statement, free: Statement) -> list[BoundStatement]:
+def _locks(
+    asked: Sequence[CommandRequest], several: bool, *, single: Statement, free: Statement
+) -> list[BoundStatement]:
     """Return the statement that locks the attempts, if there are any.
 
     In a group of several commands, `free` skips the attempts that another transaction has locked.
     """
     attempts = [ask.command.attempt for ask in asked]
     if several and attempts:
-        attempt_ids, task_ids = sorted(one.attempt_id for one in attempts), sorted(one.task_id for one in attempts)
+        attempt_ids, task_ids = (
+            sorted(attempt.attempt_id for attempt in attempts),
+            sorted(attempt.task_id for attempt in attempts),
+        )
         return [(free, {"attempt_ids": attempt_ids, "task_ids": task_ids})]
-    return [(one, {"task_id": attempt.task_id, "attempt_id": attempt.attempt_id}) for attempt in attempts]
+    return [(single, {"task_id": attempt.task_id, "attempt_id": attempt.attempt_id}) for attempt in attempts]
 
 
 def _rows(answers: Sequence[Answer]) -> dict[str, Row]:
@@ -230,40 +240,40 @@ def _rows(answers: Sequence[Answer]) -> dict[str, Row]:
     return {row["attempt_id"]: row for answer in answers for row in map(endings.row_of, answer.rows)}
 
 
-def _may_be_repeated(one: CommandRequest, rows: Mapping[str, Row]) -> bool:
+def _may_be_repeated(request: CommandRequest, rows: Mapping[str, Row]) -> bool:
     """Return whether the message may have a receipt.
 
     A start that was carried out has changed the attempt's state, and so has a report. If the state is still the one
     before, there is no receipt, unless the client has used the message's id for something else. Then the receipt cannot
     be inserted twice, and the command runs again with `known`.
     """
-    row = rows.get(one.command.attempt.attempt_id)
-    if row is None or one.known:
-        return one.known
-    return row["attempt_state"] != AttemptState.LEASED if one.report is None else not standing_of(row).may_report
+    row = rows.get(request.command.attempt.attempt_id)
+    if row is None or request.known:
+        return request.known
+    return row["attempt_state"] != AttemptState.LEASED if request.report is None else not standing_of(row).may_report
 
 
 async def _verdict(
     context: _CommandContext,
-    one: CommandRequest,
+    request: CommandRequest,
     decide: Callable[[CommandRequest, Row], Awaitable[Receipt | GoesAlone]],
     batch: Batch,
 ) -> Verdict:
     """Answer one command, with the receipt of its message if there is one. Otherwise, carry it out."""
     try:
-        row = context.row_of(one)
+        row = context.row_of(request)
         if row is ALONE:
             return ALONE
-        receipt = context.receipts.of(one.command)
+        receipt = context.receipts.of(request.command)
         if receipt is not None:
             return result_of(receipt, row)
-        made = await decide(one, row)
+        made = await decide(request, row)
     except ApiError as refused:
         return refused
     if made is ALONE:
         return ALONE
     # Store a receipt for this message id too.
-    record(batch, one.command, made)
+    record(batch, request.command, made)
     return result_of(made, row)
 
 
@@ -291,9 +301,9 @@ async def _refuse_starts(
     if limit is None or window_ms is None:
         return set()
     windows: dict[datetime, list[CommandRequest]] = {}
-    for one in asked:
-        if one.report is None and (at := _may_start(context, one, scope.limits)) is not None:
-            windows.setdefault(window_start(at, window_ms), []).append(one)
+    for request in asked:
+        if request.report is None and (at := _may_start(context, request, scope.limits)) is not None:
+            windows.setdefault(window_start(at, window_ms), []).append(request)
     refused: set[CommandRequest] = set()
     for start, those in sorted(windows.items(), key=lambda item: item[0]):
         window: dict[str, Any] = {"queue_id": scope.queue_id, "window_start": start}
@@ -309,11 +319,11 @@ async def _refuse_starts(
     return refused
 
 
-def _may_start(context: _CommandContext, one: CommandRequest, limits: Limits) -> datetime | None:
+def _may_start(context: _CommandContext, request: CommandRequest, limits: Limits) -> datetime | None:
     """Return when an attempt would start, or None if this command does not start one."""
     try:
-        row = context.row_of(one)
-        if row is ALONE or context.receipts.of(one.command) is not None:
+        row = context.row_of(request)
+        if row is ALONE or context.receipts.of(request.command) is not None:
             return None
         authority.start(standing_of(row), limits.task_lease_s, row["attempt_timeout_ms"], limits.local_margin_s)
     except ApiError:

@@ -49,11 +49,11 @@ _Checked = tuple[str, submit.Submission]
 async def _submit_tasks(call: Call) -> Answer:
     entries: list[Raw] = call.request.tasks
     documents = cast("dict[str, list[Any]]", call.document)["tasks"]
-    size = sum(len(bytes(one)) for one in entries)
+    size = sum(len(bytes(entry)) for entry in entries)
     checked = await offload(size, _check, entries, documents, call.platform.limits)
-    valid = [one for one in checked if not isinstance(one, InvalidValue)]
+    valid = [entry for entry in checked if not isinstance(entry, InvalidValue)]
     made = iter(await submit.submit_many(call.platform, call.caller, valid))
-    results = [one if isinstance(one, InvalidValue) else next(made) for one in checked]
+    results = [entry if isinstance(entry, InvalidValue) else next(made) for entry in checked]
     refusals = Refusals(call.request_id)
 
     async def repeated(task_id: str) -> SubmitVerdict:
@@ -63,21 +63,21 @@ async def _submit_tasks(call: Call) -> Answer:
             return SubmitVerdict(error=refusals.body(error))
         return SubmitVerdict(accepted=TaskSubmitted(task=task, created=False))
 
-    again = {one for one in results if isinstance(one, str)}
+    again = {result for result in results if isinstance(result, str)}
     known = dict(zip(again, await asyncio.gather(*map(repeated, again)), strict=True))
 
-    def verdict(one: TaskRow | str | Exception) -> SubmitVerdict:
-        if isinstance(one, str):
-            return known[one]
-        if isinstance(one, Exception):  # a CommitUnconfirmed becomes a verdict that says so
-            return SubmitVerdict(error=refusals.body(one))
-        return SubmitVerdict(accepted=TaskSubmitted(task=read.outline_of(one), created=True))
+    def verdict(result: TaskRow | str | Exception) -> SubmitVerdict:
+        if isinstance(result, str):
+            return known[result]
+        if isinstance(result, Exception):  # a CommitUnconfirmed becomes a verdict that says so
+            return SubmitVerdict(error=refusals.body(result))
+        return SubmitVerdict(accepted=TaskSubmitted(task=read.outline_of(result), created=True))
 
     verdicts = list(map(verdict, results))
     conflicts = {
-        number: (result.resource_id, one[1].request)
-        for number, (one, result) in enumerate(zip(checked, results, strict=True))
-        if isinstance(result, Conflict) and not isinstance(one, InvalidValue)
+        number: (result.resource_id, entry[1].request)
+        for number, (entry, result) in enumerate(zip(checked, results, strict=True))
+        if isinstance(result, Conflict) and not isinstance(entry, InvalidValue)
     }
     try:
         earlier = await compare(call.platform, call.caller, list(conflicts.values()))
@@ -108,8 +108,8 @@ async def _read_tasks(call: Call) -> Answer:
     answers = await read.get_many(call.platform, call.caller, call.request.task_ids)
     refusals = Refusals(call.request_id)
     verdicts = [
-        ReadVerdict(error=refusals.body(one)) if isinstance(one, Exception) else ReadVerdict(task=one)
-        for one in answers
+        ReadVerdict(error=refusals.body(answer)) if isinstance(answer, Exception) else ReadVerdict(task=answer)
+        for answer in answers
     ]
     return Answer(ReadVerdicts(verdicts=verdicts))
 

@@ -78,7 +78,7 @@ class Query:
             except ValueError:
                 raise InvalidValue(name, f"must be one of {', '.join(kind)}") from None
 
-        schema = {"type": "string", "enum": [one.value for one in kind]}
+        schema = {"type": "string", "enum": [member.value for member in kind]}
         return cls(name=name, description=description, schema=schema, parse=parse)
 
     @classmethod
@@ -282,7 +282,7 @@ def _trace(request: Request) -> TraceContext | None:
 
 
 def _query(endpoint: Endpoint, request: Request) -> dict[str, Any]:
-    known = {one.name: one for one in endpoint.query}
+    known = {parameter.name: parameter for parameter in endpoint.query}
     found: dict[str, Any] = {}
     for name, value in request.query_params.multi_items():
         if name not in known or name in found:

@@ -77,16 +77,16 @@ _TRACE: Final = tuple(
 def document(endpoints: Sequence[Endpoint]) -> dict[str, Any]:
     """Create the document."""
     structs: set[type[msgspec.Struct]] = {ErrorBody}
-    for one in endpoints:
-        structs.update(struct for struct in (one.request, one.response) if struct is not None)
+    for endpoint in endpoints:
+        structs.update(struct for struct in (endpoint.request, endpoint.response) if struct is not None)
     ordered = sorted(structs, key=lambda struct: struct.__name__)
     references, components = msgspec.json.schema_components(ordered, ref_template=_REFERENCE)
     schemas = dict(zip(ordered, references, strict=True))
     for name, rules in _RULES.items():
         components[name] |= rules
     paths: dict[str, dict[str, Any]] = {}
-    for one in endpoints:
-        paths.setdefault(one.path, {})[one.method.lower()] = _operation(one, schemas)
+    for endpoint in endpoints:
+        paths.setdefault(endpoint.path, {})[endpoint.method.lower()] = _operation(endpoint, schemas)
     return {
         "openapi": "3.1.0",
         "info": {
@@ -112,7 +112,7 @@ def text(endpoints: Sequence[Endpoint]) -> str:
 def _for_every_engine(schema: Any) -> Any:
     """Replace the end of Python's patterns by the one that JSON Schema has."""
     if isinstance(schema, list):
-        return [_for_every_engine(one) for one in schema]
+        return [_for_every_engine(item) for item in schema]
     if not isinstance(schema, dict):
         return schema
     return {
@@ -124,7 +124,7 @@ def _for_every_engine(schema: Any) -> Any:
 
 
 def _operation(endpoint: Endpoint, schemas: dict[Any, dict[str, Any]]) -> dict[str, Any]:
-    permission = ", ".join(f"`{one}`" for one in endpoint.permissions) or "any credential"
+    permission = ", ".join(f"`{name}`" for name in endpoint.permissions) or "any credential"
     if endpoint.instead is not None:
         permission += f" or `{endpoint.instead}`"
     operation: dict[str, Any] = {
@@ -138,8 +138,8 @@ def _operation(endpoint: Endpoint, schemas: dict[Any, dict[str, Any]]) -> dict[s
         for name in re.findall(r"\{(\w+)\}", endpoint.path)
     ]
     parameters += [
-        {"name": one.name, "in": "query", "description": one.description, "schema": dict(one.schema)}
-        for one in endpoint.query
+        {"name": parameter.name, "in": "query", "description": parameter.description, "schema": dict(parameter.schema)}
+        for parameter in endpoint.query
     ]
     if endpoint.keyed:
         parameters.append(_KEY)

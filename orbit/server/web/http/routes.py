@@ -57,7 +57,9 @@ async def _list_deliveries(call: Call) -> Answer:
     state, ids = call.query.get("state"), call.query.get("ids")
     page = await administration.list_page(call.platform, call.caller, call.id, *place(call, None), state=state, ids=ids)
     if is_first_sdk(call.headers):
-        page = replace(page, deliveries=[one for one in page.deliveries if one.state is not DeliveryState.DISCARDED])
+        page = replace(
+            page, deliveries=[delivery for delivery in page.deliveries if delivery.state is not DeliveryState.DISCARDED]
+        )
     return Answer(page)
 
 

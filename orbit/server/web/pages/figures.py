@@ -52,17 +52,19 @@ async def read_causes(tx: Transaction, to_review: Collection[str]) -> dict[str, 
     found: list[Cause] = []
     capped = False
     for _ in sources[:SOURCES]:
-        if sum(one.tasks.open + one.tasks.retried for one in found) >= ENOUGH:
+        if sum(cause.tasks.open + cause.tasks.retried for cause in found) >= ENOUGH:
             break
         queue_id, application_id = sources.pop(0)
         ((application,),) = await tx.fetch(browse.APPLICATION, {"id": application_id})
         counted = await causes.count(tx, queue_id, application_id)
-        found += [Cause(queue_id, application, one) for one in counted.causes]
+        found += [Cause(queue_id, application, group) for group in counted.causes]
         capped |= bool(counted.incomplete)
-    found.sort(key=lambda one: (not one.tasks.open, one.tasks.state is TaskState.FAILED, -one.tasks.open))
+    found.sort(key=lambda cause: (not cause.tasks.open, cause.tasks.state is TaskState.FAILED, -cause.tasks.open))
     return {
         "shown": found[:CAUSES],
-        "names": await celery.names_of_handlers(tx, [(one.queue_id, one.tasks.handler) for one in found[:CAUSES]]),
+        "names": await celery.names_of_handlers(
+            tx, [(cause.queue_id, cause.tasks.handler) for cause in found[:CAUSES]]
+        ),
         "more": len(found[CAUSES:]),
         "more_sources": bool(sources),
         "capped": causes.COUNTED if capped else None,
@@ -112,7 +114,7 @@ async def read_handlers(tx: Transaction) -> dict[str, Any]:
     first = {window: sums.first_period(window, finished[0]) for window in sums.PERIODS}
     windows = {length_s: window for window, (length_s, _) in sums.PERIODS.items()}
     rows = await tx.fetch(sums.SHOWN, first)
-    shown: dict[tuple[str, str], dict[str, Window]] = {row[1:3]: {one: Window() for one in first} for row in rows}
+    shown: dict[tuple[str, str], dict[str, Window]] = {row[1:3]: {window: Window() for window in first} for row in rows}
     for _, queue_id, handler, period_s, *numbers in rows:
         shown[queue_id, handler][windows[period_s]].add(*numbers)
     ((now,),) = await tx.fetch(CLOCK)

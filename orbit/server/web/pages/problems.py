@@ -71,17 +71,17 @@ def problems(depths: Depths | None, *, stalled: bool) -> list[Problem]:
                 urgent=True,
             )
         )
-    return sorted(found, key=lambda one: not one.urgent)
+    return sorted(found, key=lambda problem: not problem.urgent)
 
 
 def _tasks(queues: Sequence[QueueDepth]) -> Iterator[Problem]:
-    review = [one for one in queues if one.to_review]
+    review = [queue for queue in queues if queue.to_review]
     if review:
-        count = sum(one.to_review for one in review)
+        count = sum(queue.to_review for queue in review)
         yield Problem(
             title="A task needs a review" if count == 1 else f"{count:,} tasks need a review",
-            advice=f"In {_list([one.name for one in review])}. Nobody knows whether the work was done, so Orbit does"
-            " not repeat it. A person must decide; see docs/recovery.md.",
+            advice=f"In {_list([queue.name for queue in review])}. Nobody knows whether the work was done, so Orbit"
+            " does not repeat it. A person must decide; see docs/recovery.md.",
             section="OrbitTasksNeedReview",
             urgent=True,
             link=f"find?id={review[0].queue_id}&state={TaskState.NEEDS_REVIEW}",
@@ -91,20 +91,24 @@ def _tasks(queues: Sequence[QueueDepth]) -> Iterator[Problem]:
     if waiting:
         yield Problem(
             title=f"Tasks wait for up to {span(waiting[0].waiting_s)}",
-            advice=f"In {_list([one.name for one in waiting])}. Check that workers run which have the handlers of these"
-            " tasks, and that no limit of the queue is in the way. If all workers are busy, start more.",
+            advice=f"In {_list([queue.name for queue in waiting])}. Check that workers run which have the handlers"
+            " of these tasks, and that no limit of the queue is in the way. If all workers are busy, start more.",
             section="OrbitTasksWait",
             link=f"find?id={waiting[0].queue_id}&state={TaskState.WAITING}",
         )
 
 
 def _deliveries(subscriptions: Sequence[SubscriptionDepth]) -> Iterator[Problem]:
-    expired = [one for one in subscriptions if one.enabled and one.deliveries[DeliveryState.EXPIRED]]
+    expired = [
+        subscription
+        for subscription in subscriptions
+        if subscription.enabled and subscription.deliveries[DeliveryState.EXPIRED]
+    ]
     if expired:
-        count = sum(one.deliveries[DeliveryState.EXPIRED] for one in expired)
+        count = sum(subscription.deliveries[DeliveryState.EXPIRED] for subscription in expired)
         yield Problem(
             title="An event was given up" if count == 1 else f"{count:,} events were given up",
-            advice=f"For {_list([_name(one) for one in expired])}. All attempts are used up. The reason is"
+            advice=f"For {_list([_name(depth) for depth in expired])}. All attempts are used up. The reason is"
             " in the log of the consumer. Remove it, then grant new attempts.",
             section="OrbitDeliveriesExpired",
             urgent=True,
@@ -115,7 +119,7 @@ def _deliveries(subscriptions: Sequence[SubscriptionDepth]) -> Iterator[Problem]
     if late:
         yield Problem(
             title=f"Events wait for up to {span(late[0].pending_s)}",
-            advice=f"For {_list([_name(one) for one in late])}. No consumer takes them. Check that one runs. If"
+            advice=f"For {_list([_name(depth) for depth in late])}. No consumer takes them. Check that one runs. If"
             " nobody needs the subscription any more, pause it.",
             section="OrbitDeliveriesWait",
             link=f"find?id={late[0].subscription_id}",

@@ -62,7 +62,7 @@ class Line(NamedTuple):
 
 def end_of(attempts: Sequence[Attempt], now: datetime) -> datetime:
     """Return when the last attempt ended, or `now` if one still runs."""
-    return max((one.ended_at or now for one in attempts), default=now)
+    return max((attempt.ended_at or now for attempt in attempts), default=now)
 
 
 def lines(attempts: Sequence[Attempt], begin: datetime, now: datetime) -> list[Line]:
@@ -75,9 +75,9 @@ def lines(attempts: Sequence[Attempt], begin: datetime, now: datetime) -> list[L
         return round(at, 1), round(min(max(_LEAST, (last - first).total_seconds() * scale), WIDTH - at), 1)
 
     found = []
-    for one in attempts:
-        until = one.ended_at or now
-        ran = (0.0, 0.0) if one.started_at is None else place(one.started_at, until)
-        seconds = None if one.started_at is None else (until - one.started_at).total_seconds()
-        found.append(Line(one, *place(one.leased_at, until), *ran, seconds))
+    for attempt in attempts:
+        until = attempt.ended_at or now
+        ran = (0.0, 0.0) if attempt.started_at is None else place(attempt.started_at, until)
+        seconds = None if attempt.started_at is None else (until - attempt.started_at).total_seconds()
+        found.append(Line(attempt, *place(attempt.leased_at, until), *ran, seconds))
     return found

@@ -129,7 +129,7 @@ class Pages:
                 "problems": problems(depths, stalled=self._platform.pool.stalled),
                 "depths": depths,
                 **(await self._figures.get() if depths else {}),
-                "queue_names": {one.queue_id: one.name for one in depths.queues} if depths else {},
+                "queue_names": {queue.queue_id: queue.name for queue in depths.queues} if depths else {},
                 "most": MOST,
                 "workers": tally.sessions[worker_frames.SUBPROTOCOL],
                 "consumers": tally.sessions[event_frames.SUBPROTOCOL],
@@ -145,7 +145,7 @@ class Pages:
     async def _read_figures(self) -> dict[str, Any]:
         """Read each part by itself, so that a slow one is None and the overview still shows the others."""
         depths = await self._depths()
-        to_review = {one.queue_id for one in depths.queues if one.to_review} if depths else set()
+        to_review = {queue.queue_id for queue in depths.queues if queue.to_review} if depths else set()
 
         async def read(work: Callable[[Transaction], Awaitable[dict[str, Any]]]) -> dict[str, Any] | None:
             try:
@@ -185,19 +185,21 @@ class Pages:
             if keyed:
                 return Content("keyed.html", {"key": key, "tasks": keyed, **await _about_listed(tx, keyed)})
             for spelling in spellings_of(key):
-                if runs := [one.task_id for one in await celery.find(tx, spelling) if one.handler not in ANNOUNCEMENTS]:
+                if runs := [
+                    task.task_id for task in await celery.find(tx, spelling) if task.handler not in ANNOUNCEMENTS
+                ]:
                     return await _task(tx, runs[0], runs[0], documents="text" in request.query)
             raise Gone
-        kind, one = found
+        kind, resource_id = found
         match kind:
             case "queue" if request.query.get("view") == "schedules":
-                return await _schedules(tx, one, request.query.get("after", ""))
+                return await _schedules(tx, resource_id, request.query.get("after", ""))
             case "queue":
-                return await self._queue(tx, one, request)
+                return await self._queue(tx, resource_id, request)
             case "subscription":
-                return await _subscription(tx, one)
+                return await _subscription(tx, resource_id)
             case _:
-                return await _task(tx, one, wanted, documents="text" in request.query)
+                return await _task(tx, resource_id, wanted, documents="text" in request.query)
 
     async def _queue(self, tx: Transaction, queue_id: str, request: Request) -> Content:
         states = [state.value for state in TaskState if state == request.query.get("state", state)]
@@ -258,7 +260,7 @@ async def _schedules(tx: Transaction, queue_id: str, after: str) -> Content:
     found = await of_queue(tx, queue_id, after and parse_key(after, "after"), SCHEDULES + 1)
     if more := len(found) > SCHEDULES:
         # Applications can use the same name, and the next page begins after a name.
-        found = [one for one in found if one.name != found[-1].name] or found
+        found = [schedule for schedule in found if schedule.name != found[-1].name] or found
     queue = await _row(tx, browse.QUEUE, _QUEUE, queue_id)
     return Content(
         "schedules.html",

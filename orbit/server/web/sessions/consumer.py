@@ -112,7 +112,9 @@ class Consumer:
                 _log.info("deliveries had not arrived", consumer_id=hello.consumer_id, count=back)
         self._opened = _Opened(hello.subscription_id, hello.consumer_id, found.queue_id, found.now, now())
         self._waiter: Waiter[tuple[str, str], Delivery] = Waiter(
-            (hello.subscription_id, hello.consumer_id), self._may_get_one, lambda one: self._give_back([one.proof])
+            (hello.subscription_id, hello.consumer_id),
+            self._may_get_one,
+            lambda delivery: self._give_back([delivery.proof]),
         )
         _log.info("consumer greeted", subscription_id=hello.subscription_id, consumer_id=hello.consumer_id)
         return self._welcome()
@@ -144,7 +146,7 @@ class Consumer:
                 await self._settled(ack.deliveries, verdicts, reply)
             case Release() as release:
                 verdicts = await deliveries.release(self._platform, self._subscription_id, release)
-                await self._settled([one.proof for one in release.deliveries], verdicts, reply)
+                await self._settled([released.proof for released in release.deliveries], verdicts, reply)
             case Renew() as renewal:
                 verdicts = await deliveries.renew(self._platform, self._subscription_id, renewal)
                 self._renewed(verdicts)
@@ -240,7 +242,7 @@ class Consumer:
             self._more = True  # unless the claim shows that there are none
             if credit < 1 or self._silent() or self._platform.draining.is_set():
                 return False
-            room = retry_room(self._capacity, self._set_bytes, [one.size for one in self._outstanding.values()])
+            room = retry_room(self._capacity, self._set_bytes, [given.size for given in self._outstanding.values()])
             try:
                 claimed = await deliveries.claim(
                     self._platform,
@@ -264,9 +266,11 @@ class Consumer:
         """Push a set in one frame. Each gets its own if the consumer knows no sets, or if a stored text is damaged."""
         limits, leased_at = self._platform.limits, now()
         ends = leased_at + limits.delivery_lease_s  # counted from after the claim, so slightly too late
-        for one, number in zip(leased, numbers, strict=True):
-            self._outstanding[one.proof.delivery_id, one.proof.epoch] = Given(number, one.proof, ends, len(one.event))
-        texts = cast("list[Raw]", [one.event for one in leased])
+        for delivery, number in zip(leased, numbers, strict=True):
+            self._outstanding[delivery.proof.delivery_id, delivery.proof.epoch] = Given(
+                number, delivery.proof, ends, len(delivery.event)
+            )
+        texts = cast("list[Raw]", [delivery.event for delivery in leased])
         if self._set_bytes and len(leased) > 1 and all(bytes(text)[:1] == b"{" for text in texts):
             with suppress(InvalidValue):
                 for text in texts:
@@ -274,13 +278,13 @@ class Consumer:
                 self._unsent = {}  # they may arrive even if `push` fails
                 await push(DELIVER, DeliverySet(tuple(leased)))
                 return
-        for one in leased:
+        for delivery in leased:
             # If the consumer reads slowly, the last ones wait here.
-            await self._deliver(_aged(one, now() - leased_at), push)
+            await self._deliver(_aged(delivery, now() - leased_at), push)
 
     def _lease(self, leased: Sequence[Delivery]) -> None:
         """Note what a transaction leases to the consumer."""
-        self._unsent = {one.proof.delivery_id: one.proof for one in leased}
+        self._unsent = {delivery.proof.delivery_id: delivery.proof for delivery in leased}
 
     def _release_unsent(self) -> None:
         """Have the node release what was not sent. Nobody would get it before its lease ends."""
@@ -293,23 +297,23 @@ class Consumer:
             partial(deliveries.release_unsent, self._platform, self._subscription_id, proofs)
         )
 
-    async def _deliver(self, one: Delivery, push: Push) -> None:
+    async def _deliver(self, delivery: Delivery, push: Push) -> None:
         try:
-            assert isinstance(one.event, Raw), "a claim returns the stored text"
-            await check_spliced(one.event, "body.event", self._platform.limits)
-            self._unsent.pop(one.proof.delivery_id, None)  # it may arrive even if `push` fails
-            await push(DELIVER, one)
+            assert isinstance(delivery.event, Raw), "a claim returns the stored text"
+            await check_spliced(delivery.event, "body.event", self._platform.limits)
+            self._unsent.pop(delivery.proof.delivery_id, None)  # it may arrive even if `push` fails
+            await push(DELIVER, delivery)
         except InvalidValue as error:
             # The event does not fit into a frame. The delivery uses up its attempts and becomes EXPIRED, so that people
             # can see it. Other deliveries go on.
-            self._unsent.pop(one.proof.delivery_id, None)
-            _log.error("delivery cannot be sent", delivery_id=one.proof.delivery_id, reason=str(error))
+            self._unsent.pop(delivery.proof.delivery_id, None)
+            _log.error("delivery cannot be sent", delivery_id=delivery.proof.delivery_id, reason=str(error))
 
     async def _settled(self, proofs: Sequence[Proof], answer: Verdicts | Refusals, reply: Reply) -> None:
         """Free the places of the deliveries, and reply. With a wrong secret, the place stays occupied."""
-        for one in proofs:
-            given = self._outstanding.get(key := (one.delivery_id, one.epoch))
-            if given is not None and given.proof == one:
+        for proof in proofs:
+            given = self._outstanding.get(key := (proof.delivery_id, proof.epoch))
+            if given is not None and given.proof == proof:
                 del self._outstanding[key]
                 # If the delivery keeps its place in the window, the next claim corrects this number.
                 self._window_left += 1
@@ -320,16 +324,16 @@ class Consumer:
     def _renewed(self, verdicts: Verdicts) -> None:
         """Keep the places of renewed deliveries for longer. At the end, because their leases now end last."""
         ends = now() + self._platform.limits.delivery_lease_s
-        for one in verdicts.verdicts:
-            given = self._outstanding.pop((one.delivery_id, one.epoch), None)
+        for verdict in verdicts.verdicts:
+            given = self._outstanding.pop((verdict.delivery_id, verdict.epoch), None)
             if given is not None:
-                renewed = one.disposition is Disposition.RENEWED
-                self._outstanding[one.delivery_id, one.epoch] = given._replace(ends=ends) if renewed else given
+                renewed = verdict.disposition is Disposition.RENEWED
+                self._outstanding[verdict.delivery_id, verdict.epoch] = given._replace(ends=ends) if renewed else given
 
     def _credit(self) -> int:
         while self._outstanding and self._outstanding[key := next(iter(self._outstanding))].ends <= now():
             del self._outstanding[key]
-        if 0 < self._set_bytes <= sum(one.size for one in self._outstanding.values()):
+        if 0 < self._set_bytes <= sum(given.size for given in self._outstanding.values()):
             return 0
         return self._capacity - len(self._outstanding)
 

@@ -24,8 +24,12 @@ class Notices:
 
     def due(self, asked: Iterable[Cancellation], ended: Collection[str], now: float) -> list[Cancellation]:
         """Choose the notices to send now, each only once. `asked` has all requests, and `ended` the ended attempts."""
-        waiting = {one.attempt_id: one for one in asked}
+        waiting = {cancellation.attempt_id: cancellation for cancellation in asked}
         self._out = {name: until for name, until in self._out.items() if until > now or name in waiting.keys() - ended}
-        chosen = [one for name, one in waiting.items() if name not in self._out][: self._most - len(self._out)]
-        self._out |= {one.attempt_id: now + self._kept_s * (one.attempt_id in ended) for one in chosen}
+        chosen = [cancellation for name, cancellation in waiting.items() if name not in self._out][
+            : self._most - len(self._out)
+        ]
+        self._out |= {
+            cancellation.attempt_id: now + self._kept_s * (cancellation.attempt_id in ended) for cancellation in chosen
+        }
         return chosen

@@ -56,7 +56,7 @@ class Paced:
     async def only(self, unstarted: Collection[str]) -> None:
         """Forget the attempts that are not in `unstarted`. They are over, perhaps without any message of the worker."""
         self._unread.intersection_update(unstarted)
-        self._waiting = deque(one for one in self._waiting if one[0].attempt.attempt_id in unstarted)
+        self._waiting = deque(entry for entry in self._waiting if entry[0].attempt.attempt_id in unstarted)
         await self._send_some()
 
     async def _send_some(self) -> None:

@@ -180,7 +180,7 @@ class Conversation:
                     group.create_task(self._push_all(), name="pusher")
                     await self._read_all()
             except* _Ended as several:
-                endings.extend(one for one in several.exceptions if isinstance(one, _Ended))
+                endings.extend(error for error in several.exceptions if isinstance(error, _Ended))
         except ExceptionGroup as failures:
             # These are defects. Refusals and database errors were already answered.
             self._log.error("conversation failed", exc_info=failures)

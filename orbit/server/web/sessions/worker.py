@@ -102,7 +102,7 @@ class Worker:
         """Begin the session. Raises the errors of `instances.register`."""
         self._greeted, welcome = await instances.register(self._platform, self._caller, hello)
         self._waiter: Waiter[Session, Claimed] = Waiter(self._greeted, self._may_get_more)
-        self._kinds = {new_tasks.kind_of(hello.queue_id, one) for one in hello.capabilities}
+        self._kinds = {new_tasks.kind_of(hello.queue_id, capability) for capability in hello.capabilities}
         _log.info("worker greeted", instance_id=hello.instance_id, revision=welcome.revision)
         return welcome
 
@@ -241,7 +241,9 @@ class Worker:
         if claimed.unconfirmed:
             self._carried = None
         elif self._carried is not None:
-            self._carried = self._carried.after(claimed=[one.attempt.attempt_id for one in claimed.assignments])
+            self._carried = self._carried.after(
+                claimed=[assigned.attempt.attempt_id for assigned in claimed.assignments]
+            )
         for lease in claimed.started:
             self._carry(lease)
         # Let the commands of the same group be answered first. Before that, the worker still has their attempts.
@@ -291,7 +293,9 @@ class Worker:
         self._ended.clear()
         situation = await situations.look(self._platform, self._session, after_claims=self._unconfirmed)
         situation = self._since_look(situation)
-        self._running_since = {one: at for one, at in self._running_since.items() if one in situation.held}
+        self._running_since = {
+            attempt_id: at for attempt_id, at in self._running_since.items() if attempt_id in situation.held
+        }
         if not self._confirmed:
             return None
         await self._cancel(situation, push)
@@ -369,9 +373,11 @@ class Worker:
         elif self._session.cancellation_notifications:
             asked, ended = await situations.cancellations(self._platform, self._session, gone)
             chosen = self._notices.due(asked, ended, asyncio.get_running_loop().time())
-            untold = ({one.attempt_id for one in asked} & ended) - {one.attempt_id for one in chosen}
-            for one in chosen:
-                await push(CANCEL, one)
+            untold = ({cancellation.attempt_id for cancellation in asked} & ended) - {
+                cancellation.attempt_id for cancellation in chosen
+            }
+            for cancellation in chosen:
+                await push(CANCEL, cancellation)
         self._known -= gone - untold
 
     def _may_get_more(self) -> bool:
