@@ -17,7 +17,7 @@ from orbit.terminal.app import AppGroup, app_option
 
 
 @dataclass(frozen=True, slots=True)
-class Lazy:
+class LazyCommand:
     """A command's location, its text in the list of commands, and the extra that installs its libraries."""
 
     where: str
@@ -28,7 +28,7 @@ class Lazy:
 class LazyGroup(AppGroup):
     """A group of commands that are given as `module:attribute`."""
 
-    def __init__(self, *, lazy: Mapping[str, Lazy], **attributes: Any) -> None:
+    def __init__(self, *, lazy: Mapping[str, LazyCommand], **attributes: Any) -> None:
         super().__init__(**attributes)
         self._lazy = lazy
 
@@ -65,14 +65,16 @@ class LazyGroup(AppGroup):
 @click.group(
     cls=LazyGroup,
     lazy={
-        "task": Lazy("orbit.cli.task:task", "Submit, show, watch, list, cancel, resolve and retry tasks."),
-        "schedule": Lazy("orbit.cli.schedule:schedule", "Submit tasks at cron times or at fixed intervals."),
-        "queue": Lazy("orbit.cli.queue:queue", "Show, pause, resume and limit queues."),
-        "sub": Lazy("orbit.cli.sub:sub", "Manage subscriptions and their deliveries."),
-        "worker": Lazy("orbit.cli.worker:worker", "Run the handlers of a WorkerRunner until SIGTERM or SIGINT."),
-        "serve": Lazy("orbit.server.run.cli:serve", "Run one platform node until SIGTERM or SIGINT.", "server"),
-        "dev": Lazy("orbit.sandbox.dev:dev", "Run a temporary Orbit with a sample worker until Ctrl-C.", "sandbox"),
-        "completion": Lazy(
+        "task": LazyCommand("orbit.cli.task:task", "Submit, show, watch, list, cancel, resolve and retry tasks."),
+        "schedule": LazyCommand("orbit.cli.schedule:schedule", "Submit tasks at cron times or at fixed intervals."),
+        "queue": LazyCommand("orbit.cli.queue:queue", "Show, pause, resume and limit queues."),
+        "sub": LazyCommand("orbit.cli.sub:sub", "Manage subscriptions and their deliveries."),
+        "worker": LazyCommand("orbit.cli.worker:worker", "Run the handlers of a WorkerRunner until SIGTERM or SIGINT."),
+        "serve": LazyCommand("orbit.server.run.cli:serve", "Run one platform node until SIGTERM or SIGINT.", "server"),
+        "dev": LazyCommand(
+            "orbit.sandbox.dev:dev", "Run a temporary Orbit with a sample worker until Ctrl-C.", "sandbox"
+        ),
+        "completion": LazyCommand(
             "orbit.terminal.completion:completion", "Print a script for the completion of commands with Tab."
         ),
     },

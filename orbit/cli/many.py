@@ -41,7 +41,7 @@ _TAKEN: Final = " A task with other content needs another operation_key; `orbit 
 
 
 @dataclass(frozen=True, slots=True)
-class _Wanted:
+class _InputLine:
     """A line: its number, its key if it has one, and the task or the reason why it is none."""
 
     number: int
@@ -101,7 +101,7 @@ async def submit_lines(
         check.end()
         os.lseek(descriptor, start, os.SEEK_SET)
     refused, warned, lasting, taken = 0, False, False, False
-    wanted: list[_Wanted] = []
+    wanted: list[_InputLine] = []
     async for lines in entries(descriptor):
         wanted = [_wanted(line, defaults) for line in lines]
         if not checked and lines[0].item is not None:
@@ -137,7 +137,7 @@ class _Check:
         self._keys: dict[str, tuple[int, int]] = {}
         self._first = ""
 
-    def add(self, wanted: Iterable[_Wanted]) -> None:
+    def add(self, wanted: Iterable[_InputLine]) -> None:
         for entry in wanted:
             if isinstance(problem := entry.task, SubmitTask):
                 digest = hash(msgspec.json.encode(problem))
@@ -153,23 +153,23 @@ class _Check:
             raise InvalidRequest(f"--from: {self._first}; nothing was submitted")
 
 
-def _wanted(entry: Entry, defaults: Mapping[str, strict.Value]) -> _Wanted:
+def _wanted(entry: Entry, defaults: Mapping[str, strict.Value]) -> _InputLine:
     number, content, item = entry
     key = ""
     if content is None:
-        return _Wanted(number, key, InvalidRequest(f"line {number}: is longer than {LINE_BYTES} bytes"))
+        return _InputLine(number, key, InvalidRequest(f"line {number}: is longer than {LINE_BYTES} bytes"))
     try:
         line = strict.parse(content, max_bytes=len(content))
         if not isinstance(line, dict) or "operation_key" not in line:
             raise InvalidRequest("must be an object with an operation_key")
         key = _key(line.pop("operation_key"))
         parse_key(key, "operation_key")
-        return _Wanted(number, key, task_of(merged(defaults, line)))
+        return _InputLine(number, key, task_of(merged(defaults, line)))
     except InvalidJSON as error:
         reason = located(error, content, number)
     except (InvalidRequest, InvalidValue) as error:
         reason = f"line {number}{'' if item is None else f', task {item}'}: {error}"
-    return _Wanted(number, key, InvalidRequest(reason))
+    return _InputLine(number, key, InvalidRequest(reason))
 
 
 def _key(given: strict.Value) -> str:
@@ -194,7 +194,7 @@ def merged(defaults: Mapping[str, strict.Value], line: Mapping[str, strict.Value
     return whole
 
 
-def _shown(entry: _Wanted, result: SubmitResult) -> Members:
+def _shown(entry: _InputLine, result: SubmitResult) -> Members:
     shown = {"line": msgspec.Raw(str(entry.number).encode())}
     if entry.key:
         shown["operation_key"] = word(entry.key)

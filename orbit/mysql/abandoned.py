@@ -34,7 +34,7 @@ _INFO: Final = 7
 _log: Final = logging.getLogger(__name__)
 
 
-class Abandoned:
+class AbandonedSessions:
     """The sessions that a pool has left during a COMMIT. Use it in one event loop."""
 
     def __init__(self, most: int, look: Callable[[float], Awaitable[set[int]]]) -> None:

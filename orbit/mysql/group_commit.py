@@ -41,7 +41,7 @@ from orbit.mysql.errors import (
     Stage,
     unconfirmed_behind,
 )
-from orbit.mysql.group_line import Alone, Line, Waiting
+from orbit.mysql.group_line import Alone, CommandQueue, QueuedCommand
 
 if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
@@ -108,7 +108,7 @@ class GroupCommit:
     def __init__(self, pool: LanePool, limits: GroupLimits = GroupLimits()) -> None:
         self._pool = pool
         self._limits = limits
-        self._lines: dict[tuple[object, Hashable], Line] = {}
+        self._lines: dict[tuple[object, Hashable], CommandQueue] = {}
         self._room = asyncio.Semaphore(limits.waiting)
         self._tasks: set[asyncio.Task[None]] = set()
         self._closed = False
@@ -146,7 +146,7 @@ class GroupCommit:
         deadline = now + budget_s
         await self._enter(deadline)
         verdict: asyncio.Future[V] = loop.create_future()
-        waiting = Waiting(command, tuple(keys), size, now, deadline, verdict, alone, linger_s, patience_s)
+        waiting = QueuedCommand(command, tuple(keys), size, now, deadline, verdict, alone, linger_s, patience_s)
         try:
             self._join(work, scope, waiting)
             return await waiting.verdict
@@ -195,22 +195,22 @@ class GroupCommit:
         except TimeoutError:
             raise NotCommitted(None, Kind.RETRY, Stage.OPENING, "too many commands are waiting") from None
 
-    def _join(self, work: Work[S, C, V], scope: S, waiting: Waiting[C, V]) -> None:
+    def _join(self, work: Work[S, C, V], scope: S, waiting: QueuedCommand[C, V]) -> None:
         line = self._lines.get((work, scope))
         if line is None:
-            line = self._lines[work, scope] = Line()
+            line = self._lines[work, scope] = CommandQueue()
         line.join(waiting)
         if line.committing and self._enough(line):
             line.pass_on()
         self._go(work, scope, line)
 
-    def _enough(self, line: Line) -> bool:
+    def _enough(self, line: CommandQueue) -> bool:
         if line.under_way >= self._limits.parallel:
             return False
         enough = min(self._limits.enough, self._limits.commands)
         return len(line.waiting) >= enough or sum(queued.size for queued in line.waiting) >= self._limits.enough_bytes
 
-    def _go(self, work: Work[S, C, V], scope: S, line: Line) -> None:
+    def _go(self, work: Work[S, C, V], scope: S, line: CommandQueue) -> None:
         """Start a task for the next group, unless there is one. The task chooses the commands when it runs."""
         if line.turn is not None:
             return
@@ -225,7 +225,7 @@ class GroupCommit:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    async def _groups(self, work: Work[S, C, V], scope: S, line: Line) -> None:
+    async def _groups(self, work: Work[S, C, V], scope: S, line: CommandQueue) -> None:
         """Commit groups, one after the other, while commands are waiting and no other task has taken over."""
         me = asyncio.current_task()
         loop = asyncio.get_running_loop()
@@ -260,18 +260,20 @@ class GroupCommit:
                 line.turn = None
             self._settle(work, scope, line)
 
-    def _next(self, line: Line) -> list[Waiting[Any, Any]]:
+    def _next(self, line: CommandQueue) -> list[QueuedCommand[Any, Any]]:
         group = line.next(self._limits.commands, self._limits.size_bytes)
         now = asyncio.get_running_loop().time()
         self.tally.waited_s += sum(now - queued.since for queued in group)
         return group
 
-    def _settle(self, work: Work[S, C, V], scope: S, line: Line) -> None:
+    def _settle(self, work: Work[S, C, V], scope: S, line: CommandQueue) -> None:
         """After commands have ended, start those that waited for the same keys, or remove an empty line."""
         if line.turn is None and not line.blocked:
             self._go(work, scope, line)
 
-    async def _commit(self, work: Work[S, C, V], scope: S, line: Line, group: list[Waiting[C, V]]) -> None:
+    async def _commit(
+        self, work: Work[S, C, V], scope: S, line: CommandQueue, group: list[QueuedCommand[C, V]]
+    ) -> None:
         self.tally.count(len(group))
         if len(group) == 1:
             await self._single(work, scope, line, group[0])
@@ -309,7 +311,7 @@ class GroupCommit:
                 self._end(line, queued, verdict)
 
     async def _after_group(
-        self, work: Work[S, C, V], scope: S, line: Line, queued: Waiting[C, V], failure: Exception | None
+        self, work: Work[S, C, V], scope: S, line: CommandQueue, queued: QueuedCommand[C, V], failure: Exception | None
     ) -> None:
         try:
             await self._single(work, scope, line, queued, failure)
@@ -318,7 +320,12 @@ class GroupCommit:
             self._settle(work, scope, line)
 
     async def _single(
-        self, work: Work[S, C, V], scope: S, line: Line, queued: Waiting[C, V], failure: Exception | None = None
+        self,
+        work: Work[S, C, V],
+        scope: S,
+        line: CommandQueue,
+        queued: QueuedCommand[C, V],
+        failure: Exception | None = None,
     ) -> None:
         async def decide(tx: Transaction) -> V:
             (verdict,) = await work(tx, scope, [queued.command])
@@ -343,7 +350,7 @@ class GroupCommit:
             raise
         self._end(line, queued, verdict)
 
-    def _end(self, line: Line, queued: Waiting[C, V], verdict: V | Exception) -> None:
+    def _end(self, line: CommandQueue, queued: QueuedCommand[C, V], verdict: V | Exception) -> None:
         line.busy.difference_update(queued.keys)
         if queued.verdict.done():
             return  # its caller was cancelled
@@ -352,7 +359,7 @@ class GroupCommit:
         else:
             queued.verdict.set_result(verdict)
 
-    def _abandon(self, line: Line, group: Sequence[Waiting[C, V]], error: BaseException) -> None:
+    def _abandon(self, line: CommandQueue, group: Sequence[QueuedCommand[C, V]], error: BaseException) -> None:
         """The group was cancelled. Tell each caller what is known about its command."""
         unconfirmed = unconfirmed_behind(error)
         for queued in group:

@@ -24,7 +24,7 @@ one."""
 
 
 @dataclass(slots=True, eq=False)
-class Waiting(Generic[C, V]):
+class QueuedCommand(Generic[C, V]):
     """One waiting command. `deadline` and `since` are times of the loop's clock.
 
     `linger_s`: how long it can afford to wait for others.
@@ -43,10 +43,10 @@ class Waiting(Generic[C, V]):
 
 
 @dataclass(slots=True)
-class Line:
+class CommandQueue:
     """The commands of one kind and scope: those that wait, and the keys of those in progress."""
 
-    waiting: deque[Waiting[Any, Any]] = field(default_factory=deque)
+    waiting: deque[QueuedCommand[Any, Any]] = field(default_factory=deque)
     busy: set[Hashable] = field(default_factory=set)
     turn: asyncio.Task[None] | None = None
     """The task that takes the next group."""
@@ -56,7 +56,7 @@ class Line:
     _joined: asyncio.Future[bool] | None = None
     """Gets a result when another command joins."""
 
-    def join(self, waiting: Waiting[Any, Any]) -> None:
+    def join(self, waiting: QueuedCommand[Any, Any]) -> None:
         """Add a command."""
         self.waiting.append(waiting)
         if self._joined is not None and not self._joined.done():
@@ -114,11 +114,11 @@ class Line:
             return 0.0
         return min((queued.since + queued.linger_s - now for queued in self.waiting), default=0.0)
 
-    def next(self, most: int, size_bytes: int) -> list[Waiting[Any, Any]]:
+    def next(self, most: int, size_bytes: int) -> list[QueuedCommand[Any, Any]]:
         """Remove the next group from the waiting commands, and return it, oldest first."""
         now = asyncio.get_running_loop().time()
-        group: list[Waiting[Any, Any]] = []
-        passed: deque[Waiting[Any, Any]] = deque()
+        group: list[QueuedCommand[Any, Any]] = []
+        passed: deque[QueuedCommand[Any, Any]] = deque()
         held = set(self.busy)
         size = 0
         while self.waiting and len(group) < most:

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Self, TypeVar
 
 from orbit.mysql.connection.dial import Dialer
 from orbit.mysql.connection.driver import Connection, errno_of
-from orbit.mysql.connection.hosts import Checked, Hosts
+from orbit.mysql.connection.hosts import Hosts, PrimaryCheck
 from orbit.mysql.connection.keepalive import Keepalive
 from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import (
@@ -101,7 +101,7 @@ class Lane:
         self._connection: Connection | None = None
         self._admitted = False
         self._generation = 0
-        self._checked = Checked()
+        self._checked = PrimaryCheck()
         self._used_at = 0.0
         self._busy = False
         self._closed = False
@@ -240,7 +240,7 @@ class Lane:
         if self._connection is not None and self._hosts.outdated(self._generation, now):
             await self.hang_up()
         if self._connection is not None and self._hosts.needs_check(self._checked, now, writes=writes):
-            self._checked = Checked(now, self._hosts.primary)
+            self._checked = PrimaryCheck(now, self._hosts.primary)
             if not await self._dialer.is_on_primary(self._connection, deadline):
                 if self._connection.lost:
                     self._hosts.lost(self._generation)
@@ -250,7 +250,7 @@ class Lane:
             self._connection = await (dial(deadline) if allowance is None else allowance.connect(dial, deadline))
             self._generation = self._hosts.generation
             self._admitted = False
-            self._checked = Checked(now, self._hosts.primary)
+            self._checked = PrimaryCheck(now, self._hosts.primary)
             self.tally.opened += 1
         return self._connection
 

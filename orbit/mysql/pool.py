@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeVar
 
 from orbit.backoff import backoff
-from orbit.mysql.abandoned import Abandoned, committing
+from orbit.mysql.abandoned import AbandonedSessions, committing
 from orbit.mysql.allowance import Allowance, take_turn
 from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.errors import Kind, NotCommitted, unconfirmed_behind
@@ -105,7 +105,7 @@ class LanePool:
         self.hosts = Hosts(dsn.hosts) if hosts is None else hosts
         self.database = dsn.database
         self.size = size
-        self._abandoned = Abandoned(size, lambda budget_s: self.read(committing, budget_s=budget_s))
+        self._abandoned = AbandonedSessions(size, lambda budget_s: self.read(committing, budget_s=budget_s))
         self._make = partial(Lane, dsn, times=times, tally=self.tally, hosts=self.hosts, allowance=allowance)
         self._name = name
         self._times = times

@@ -13,7 +13,7 @@ AT_ONCE_BYTES: Final = 32 * 1024
 """Larger data is not kept, because copying it would cost more than a system call."""
 
 
-class Gathered:
+class CoalescingTransport:
     """A transport that keeps written data until the end of the current turn of the event loop.
 
     Everything else goes to the original transport. Use `gathered` to create it.
@@ -65,4 +65,4 @@ class Gathered:
 
 def gathered(transport: asyncio.Transport, loop: asyncio.AbstractEventLoop) -> asyncio.Transport:
     """Return a transport that writes once for each turn of the event loop."""
-    return cast("asyncio.Transport", Gathered(transport, loop))
+    return cast("asyncio.Transport", CoalescingTransport(transport, loop))

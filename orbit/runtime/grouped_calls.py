@@ -30,7 +30,7 @@ PATIENCE_S: Final = 0.1
 
 
 @dataclass(slots=True, eq=False)
-class _Waiting(Generic[Q, A]):
+class _PendingCall(Generic[Q, A]):
     question: Q
     size: int
     answer: asyncio.Future[A]
@@ -58,7 +58,7 @@ class GroupedCalls(Generic[Q, A]):
         self._calls = calls
         self._size_bytes = size_bytes
         self._patience_s = patience_s
-        self._waiting: deque[_Waiting[Q, A]] = deque()
+        self._waiting: deque[_PendingCall[Q, A]] = deque()
         self._under_way = 0
         self._timer: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
@@ -79,7 +79,9 @@ class GroupedCalls(Generic[Q, A]):
         return await self._join(question, 0)
 
     async def _join(self, question: Q, size: int) -> A:
-        call: _Waiting[Q, A] = _Waiting(question, size, asyncio.get_running_loop().create_future(), copy_context())
+        call: _PendingCall[Q, A] = _PendingCall(
+            question, size, asyncio.get_running_loop().create_future(), copy_context()
+        )
         self._waiting.append(call)
         self._be_patient()
         return await call.answer
@@ -128,8 +130,8 @@ class GroupedCalls(Generic[Q, A]):
             task.add_done_callback(self._tasks.discard)
         self._be_patient()
 
-    def _take(self) -> list[_Waiting[Q, A]]:
-        group: list[_Waiting[Q, A]] = []
+    def _take(self) -> list[_PendingCall[Q, A]]:
+        group: list[_PendingCall[Q, A]] = []
         size = 0
         while self._waiting and len(group) < self._calls:
             call = self._waiting[0]
@@ -141,7 +143,7 @@ class GroupedCalls(Generic[Q, A]):
             self._waiting.popleft()
         return group
 
-    async def _carry(self, group: list[_Waiting[Q, A]]) -> None:
+    async def _carry(self, group: list[_PendingCall[Q, A]]) -> None:
         sending = asyncio.current_task()
         assert sending is not None
 
@@ -165,7 +167,7 @@ class GroupedCalls(Generic[Q, A]):
             # The callers that just got their answers run first. So their next calls can be part of the next group.
             asyncio.get_running_loop().call_soon(self._landed)
 
-    def _answer(self, group: list[_Waiting[Q, A]], answers: Sequence[A | Exception]) -> None:
+    def _answer(self, group: list[_PendingCall[Q, A]], answers: Sequence[A | Exception]) -> None:
         for call, answer in zip(group, answers, strict=False):
             if call.answer.done():
                 continue

@@ -29,7 +29,7 @@ _PROCESS: Final = ProcessCollector(registry=None)
 """Memory, CPU time, open files and start time of this process."""
 
 
-class _Given(Collector):
+class _Collector(Collector):
     def __init__(self, metrics: Iterable[Metric]) -> None:
         self._metrics = metrics
 
@@ -40,7 +40,7 @@ class _Given(Collector):
 def page(metrics: Iterable[Metric], *, of_process: bool = True) -> Page:
     """Return the page with these metrics, and by default those of the process."""
     registry = CollectorRegistry()
-    registry.register(_Given([*metrics, *(_PROCESS.collect() if of_process else ())]))
+    registry.register(_Collector([*metrics, *(_PROCESS.collect() if of_process else ())]))
     return Page(HTTPStatus.OK, CONTENT_TYPE_LATEST, generate_latest(registry))
 
 

@@ -132,21 +132,21 @@ async def answering(address: Address, answer: Answer, *, takes_forms: bool = Fal
     Otherwise like `monitoring`, but nothing is logged.
     """
     listeners = await _listen(address)
-    places = _Places()
+    slots = _Slots()
     exchanges: set[asyncio.Task[None]] = set()
 
     def begin(connection: socket.socket) -> None:
-        serving = _serve(connection, answer, places, takes_forms=takes_forms)
+        serving = _serve(connection, answer, slots, takes_forms=takes_forms)
         task = asyncio.create_task(serving, name="monitoring-exchange")
         exchanges.add(task)
-        places.idle(task)
+        slots.idle(task)
         task.add_done_callback(end)
 
     def end(task: asyncio.Task[None]) -> None:
         exchanges.discard(task)
-        places.leave(task)
+        slots.leave(task)
 
-    accepting = [asyncio.create_task(_accept(listener, places, begin), name="monitoring") for listener in listeners]
+    accepting = [asyncio.create_task(_accept(listener, slots, begin), name="monitoring") for listener in listeners]
     try:
         yield Address(*listeners[0].getsockname()[:2])
     finally:
@@ -157,8 +157,8 @@ async def answering(address: Address, answer: Answer, *, takes_forms: bool = Fal
             listener.close()
 
 
-class _Places:
-    """The places for connections. A connection is known by its task."""
+class _Slots:
+    """The slots for connections. A connection is known by its task."""
 
     def __init__(self) -> None:
         self._free = asyncio.Semaphore(CONNECTIONS)
@@ -166,7 +166,7 @@ class _Places:
         self._idle: dict[asyncio.Task[None], None] = {}
 
     async def take(self) -> None:
-        """Take a place, if necessary that of an idle connection. Wait if all others are busy. Safe to cancel."""
+        """Take a slot, if necessary that of an idle connection. Wait if all others are busy. Safe to cancel."""
         if self._free.locked() and self._idle:
             oldest = next(iter(self._idle))
             del self._idle[oldest]
@@ -174,15 +174,15 @@ class _Places:
         await self._free.acquire()
 
     def idle(self, task: asyncio.Task[None]) -> None:
-        """From now on, this connection may lose its place."""
+        """From now on, this connection may lose its slot."""
         self._idle[task] = None
 
     def busy(self, task: asyncio.Task[None]) -> None:
-        """From now on, this connection keeps its place until it is idle again."""
+        """From now on, this connection keeps its slot until it is idle again."""
         self._idle.pop(task, None)
 
     def leave(self, task: asyncio.Task[None]) -> None:
-        """Give the place back."""
+        """Give the slot back."""
         self._idle.pop(task, None)
         self._free.release()
 
@@ -206,8 +206,8 @@ async def _listen(address: Address) -> list[socket.socket]:
     return listeners
 
 
-async def _accept(listener: socket.socket, places: _Places, begin: Callable[[socket.socket], None]) -> Never:
-    """Accept connections, one after the other. Those that come too fast, or find no place, wait in the kernel."""
+async def _accept(listener: socket.socket, slots: _Slots, begin: Callable[[socket.socket], None]) -> Never:
+    """Accept connections, one after the other. Those that come too fast, or find no slot, wait in the kernel."""
     loop = asyncio.get_running_loop()
     while True:
         try:
@@ -216,7 +216,7 @@ async def _accept(listener: socket.socket, places: _Places, begin: Callable[[soc
             await asyncio.sleep(AGAIN_S)
             continue
         try:
-            await places.take()
+            await slots.take()
         except asyncio.CancelledError:
             connection.close()
             raise
@@ -224,7 +224,7 @@ async def _accept(listener: socket.socket, places: _Places, begin: Callable[[soc
         await asyncio.sleep(PAUSE_S)
 
 
-async def _serve(connection: socket.socket, answer: Answer, places: _Places, *, takes_forms: bool) -> None:
+async def _serve(connection: socket.socket, answer: Answer, slots: _Slots, *, takes_forms: bool) -> None:
     """Answer one request, within the time limits."""
     try:
         reader, writer = await asyncio.open_connection(sock=connection, limit=HEAD_BYTES)
@@ -232,7 +232,7 @@ async def _serve(connection: socket.socket, answer: Answer, places: _Places, *, 
         connection.close()
         return
     try:
-        await _exchange(reader, writer, answer, places, takes_forms=takes_forms)
+        await _exchange(reader, writer, answer, slots, takes_forms=takes_forms)
     except (OSError, EOFError, TimeoutError):
         pass  # the client's problem
     finally:
@@ -241,7 +241,7 @@ async def _serve(connection: socket.socket, answer: Answer, places: _Places, *, 
 
 
 async def _exchange(
-    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, answer: Answer, places: _Places, *, takes_forms: bool
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, answer: Answer, slots: _Slots, *, takes_forms: bool
 ) -> None:
     task = asyncio.current_task()
     assert task is not None
@@ -253,11 +253,11 @@ async def _exchange(
         if isinstance(head, HTTPStatus):
             page, with_body = plain(head), True
         else:
-            places.busy(task)
+            slots.busy(task)
             method, request = head
             page, with_body = await _page(method, request, answer), method != "HEAD"
         await _send(writer, page, with_body=with_body)
-        places.idle(task)
+        slots.idle(task)
         # The client closes first. Closing here while it still sends would reset the connection before it can read.
         while await reader.read(HEAD_BYTES):  # noqa: ASYNC110 - slows down a client that never stops
             await asyncio.sleep(PAUSE_S)

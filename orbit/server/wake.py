@@ -2,7 +2,7 @@
 again".
 
 A notification has no data. A notified task reads the database. There are no notifications between nodes. Instead,
-`lookout` regularly asks the database whether there is something to do for a watched queue or subscription, and
+`poller` regularly asks the database whether there is something to do for a watched queue or subscription, and
 notifies its tasks. This is also enough if a node dies after a COMMIT, before it has sent the notification. Other tasks
 check the database every `Limits.node_poll_s`.
 
@@ -145,7 +145,7 @@ class Wake:
         tx.when_over(over)
 
     def later(self, key: str, delay_s: float) -> None:
-        """Notify after a delay, more punctually than `lookout`. Beyond `TIMERS_MAX`, it is left to that."""
+        """Notify after a delay, more punctually than `poller`. Beyond `TIMERS_MAX`, it is left to that."""
 
         def due() -> None:
             self._timers -= 1

@@ -15,7 +15,7 @@ import pytest
 
 LATE_MAX_S = 0.04
 VERY_LATE_MAX_S = 0.15
-"""Longer than the pause between two queries of a node's lookout."""
+"""Longer than the pause between two queries of a node's poller."""
 STALL_MAX_S = 0.03
 EARLY = 300
 """After so many reads and turns, a test is disturbed less and less often, so that long ones still end in time."""

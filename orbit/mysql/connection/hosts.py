@@ -27,7 +27,7 @@ TRUSTED_S: Final = 5.0
 _log: Final = logging.getLogger(__name__)
 
 
-class Checked(NamedTuple):
+class PrimaryCheck(NamedTuple):
     """When a lane last asked whether its server is the primary, and what `Hosts.primary` was then."""
 
     at: float = 0.0
@@ -64,7 +64,7 @@ class Hosts:
         """Whether a connection should be replaced before its next transaction."""
         return generation != self.generation or self._looks(now)
 
-    def needs_check(self, last: Checked, now: float, *, writes: bool) -> bool:
+    def needs_check(self, last: PrimaryCheck, now: float, *, writes: bool) -> bool:
         """Whether a lane must first ask if its server is still the primary.
 
         A write usually finds that out by failing. But once another lane has reached another primary, even a writing

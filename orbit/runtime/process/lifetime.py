@@ -49,7 +49,7 @@ class NewSignals:
         return now - before >= ONCE_S
 
 
-class _Early:
+class _EarlySignals:
     """Handles signals until the command does this itself."""
 
     def __init__(self) -> None:
@@ -72,7 +72,7 @@ class _Early:
         exit_now(FAILURE if self.drains else 128 + number if self.as_shell else INTERRUPTED)
 
 
-_early: Final = _Early()
+_early: Final = _EarlySignals()
 
 
 def begin(*, drains: bool = False, as_shell: bool = False) -> None:

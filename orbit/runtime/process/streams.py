@@ -39,7 +39,7 @@ def occupy_closed() -> None:
             os.open(os.devnull, os.O_WRONLY if descriptor == 0 else os.O_RDONLY)
 
 
-class Background(io.RawIOBase):
+class BackgroundWriter(io.RawIOBase):
     """Writes to a descriptor in a thread of its own. Writing never waits and never fails.
 
     If the reader has stopped, up to LINES pieces of text are kept. The rest is dropped, and one line says how much it
@@ -135,7 +135,7 @@ class Background(io.RawIOBase):
                 return
 
 
-def background_stderr() -> Background | None:
+def background_stderr() -> BackgroundWriter | None:
     """Let `sys.stderr` write in the background: logs, warnings, and whatever a library prints.
 
     Return what writes, or None if `sys.stderr` was replaced, for example by a test. Can be called again.
@@ -144,18 +144,18 @@ def background_stderr() -> Background | None:
         # If the process was started without a stderr, descriptor 2 can be anything by now, such as a socket.
         descriptor = os.open(os.devnull, os.O_WRONLY) if sys.stderr is None else 2
         sys.stderr = io.TextIOWrapper(
-            Background(descriptor),  # with write_through, no buffer is needed
+            BackgroundWriter(descriptor),  # with write_through, no buffer is needed
             encoding="utf-8" if sys.stderr is None else sys.stderr.encoding,
             errors="backslashreplace",
             write_through=True,
         )
         atexit.register(drain_stderr)
     target = getattr(sys.stderr, "buffer", None)
-    return target if isinstance(target, Background) else None
+    return target if isinstance(target, BackgroundWriter) else None
 
 
 def drain_stderr() -> None:
     """Wait until everything was written to stderr, but not long."""
     target = getattr(sys.stderr, "buffer", None)
-    if isinstance(target, Background):
+    if isinstance(target, BackgroundWriter):
         target.drain(LAST_LINES_S)

@@ -36,7 +36,7 @@ def mysql_server(
     environment is then not used. If no way works, this raises NoMySQL, with the error of each way. With `data`, later
     starts take the way of the first, because another one would not have the databases.
     """
-    obtain = _Obtain(environ, on_progress, data)
+    obtain = _Provisioner(environ, on_progress, data)
     if data is not None and "way" in data.kept:
         way = ServerSource[data.kept["way"]]
         try:
@@ -64,7 +64,7 @@ def mysql_server(
     raise NoMySQL(report(said, None if ServerSource.ENVIRONMENT in chosen.candidates else helpful_command(names)))
 
 
-class _Obtain:
+class _Provisioner:
     """Checks which ways are possible on this machine, and carries them out."""
 
     def __init__(

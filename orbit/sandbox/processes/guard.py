@@ -45,7 +45,7 @@ _POLL_S = 0.05
 _PS_EVERY_S = 0.5
 
 
-class Received:
+class ReceivedSignals:
     """The signals so far: those to the process group, which the command has too, and those to the sandbox alone."""
 
     def __init__(self) -> None:
@@ -67,7 +67,7 @@ def main() -> int:
     """Run the command. Return its exit status like a shell: 128 + signal, 127 or 126 if it cannot be started."""
     sandbox, command = int(sys.argv[1]), sys.argv[2:]
     orphans = Orphans()
-    received = Received()
+    received = ReceivedSignals()
     try:
         process = subprocess.Popen(command)  # noqa: S603 - the user's command
     except OSError as error:
@@ -82,7 +82,9 @@ def main() -> int:
 class Guard:
     """A running command."""
 
-    def __init__(self, process: subprocess.Popen[bytes], received: Received, sandbox: int, orphans: Orphans) -> None:
+    def __init__(
+        self, process: subprocess.Popen[bytes], received: ReceivedSignals, sandbox: int, orphans: Orphans
+    ) -> None:
         self._orphans = orphans
         self._process = process
         self._received = received

@@ -34,7 +34,7 @@ Key: TypeAlias = tuple[str, int]
 
 
 class Stage(StrEnum):
-    """The state of a delivery in the book."""
+    """The state of a delivery in the lease table."""
 
     WAITING = "WAITING"
     RUNNING = "RUNNING"
@@ -57,8 +57,8 @@ class Lease:
 
 
 @dataclass(slots=True)
-class Held:
-    """A delivery in the book. `lease` is its newest lease, and `session` the connection on which that arrived.
+class HeldDelivery:
+    """A delivery in the lease table. `lease` is its newest lease, and `session` the connection on which that arrived.
 
     After `renew_until`, the lease is not renewed any more, because the handler probably hangs.
     """
@@ -119,7 +119,7 @@ class ConsumerCounts:
 
 
 @dataclass(slots=True)
-class Book:
+class LeaseTable:
     """The deliveries of one consumer and its outstanding reports. At most `concurrency` run and `prefetch` wait."""
 
     concurrency: int
@@ -134,8 +134,8 @@ class Book:
     """How many of the held deliveries an earlier connection brought."""
     _earliest: float = math.inf
     """No waiting delivery must be started before this time; some may only have to be started later."""
-    _held: dict[str, Held] = field(default_factory=dict)
-    _waiting: dict[str, Held] = field(default_factory=dict)
+    _held: dict[str, HeldDelivery] = field(default_factory=dict)
+    _waiting: dict[str, HeldDelivery] = field(default_factory=dict)
     _unsent: dict[Key, Report] = field(default_factory=dict)
     _sent: dict[Key, Report] = field(default_factory=dict)
     _finished: OrderedDict[str, None] = field(default_factory=OrderedDict)
@@ -185,7 +185,7 @@ class Book:
         return self._earliest if self._waiting else None
 
     def take(self, lease: Lease) -> None:
-        """Add a lease. It is ignored if the book already has the same or a newer lease of the delivery."""
+        """Add a lease. It is ignored if the lease table already has the same or a newer lease of the delivery."""
         delivery_id = lease.proof.delivery_id
         held = self._held.get(delivery_id)
         if held is not None and lease.proof.epoch <= held.lease.proof.epoch:
@@ -200,13 +200,13 @@ class Book:
             if held.stage is Stage.FINISHED:
                 self._owe(Report(lease.proof))
         elif delivery_id in self._finished:
-            self._held[delivery_id] = Held(lease, Stage.FINISHED, self.session)
+            self._held[delivery_id] = HeldDelivery(lease, Stage.FINISHED, self.session)
             self._owe(Report(lease.proof))
         elif not self.taking or self._full:
             self._counts["released"] += 1
             self._owe(Report(lease.proof, started=False))
         else:
-            self._waiting[delivery_id] = self._held[delivery_id] = Held(lease, Stage.WAITING, self.session)
+            self._waiting[delivery_id] = self._held[delivery_id] = HeldDelivery(lease, Stage.WAITING, self.session)
             self._earliest = min(self._earliest, lease.start_by)
 
     def reject(self, proof: Proof, *, started: bool = True, delay: Delay | None = None) -> None:
@@ -214,7 +214,7 @@ class Book:
         self._counts.update(received=1, invalid=1)
         self._owe(Report(proof, started, delay))
 
-    def start(self, now: float) -> Held | None:
+    def start(self, now: float) -> HeldDelivery | None:
         """Return the next delivery to run, now RUNNING. None if none is waiting or there is no free place."""
         self.expire(now)
         if self.running >= self.concurrency or not self._waiting:
@@ -243,20 +243,20 @@ class Book:
         else:
             held.renew_until = -math.inf
 
-    def finish(self, held: Held) -> None:
+    def finish(self, held: HeldDelivery) -> None:
         """Record that the handler has returned. An ACK with the newest proof will be reported."""
         self.running -= 1
         held.stage = Stage.FINISHED
         self._owe(Report(held.lease.proof))
 
-    def fail(self, held: Held, delay: Delay | None = None) -> None:
+    def fail(self, held: HeldDelivery, delay: Delay | None = None) -> None:
         """Record that the handler has raised. The delivery comes again after `delay`, or when its lease ends."""
         self.running -= 1
         self._forget(held)
         self._counts["failed"] += 1
         self._owe(Report(held.lease.proof, started=True, delay=delay))
 
-    def withdraw(self, held: Held, delay: Delay | None = None) -> None:
+    def withdraw(self, held: HeldDelivery, delay: Delay | None = None) -> None:
         """Give back a delivery whose handler was never called or has done nothing: it loses no attempt."""
         self.running -= 1
         self._forget(held)
@@ -344,14 +344,14 @@ class Book:
         self._unsent.pop((proof.delivery_id, proof.epoch), None)
         self._sent.pop((proof.delivery_id, proof.epoch), None)
 
-    def _give_back(self, waiting: Sequence[Held]) -> None:
+    def _give_back(self, waiting: Sequence[HeldDelivery]) -> None:
         for held in waiting:
             del self._waiting[held.lease.proof.delivery_id]
             self._forget(held)
             self._counts["released"] += 1
             self._owe(Report(held.lease.proof, started=False))
 
-    def _forget(self, held: Held) -> None:
+    def _forget(self, held: HeldDelivery) -> None:
         del self._held[held.lease.proof.delivery_id]
         self._carried -= held.session != self.session
 

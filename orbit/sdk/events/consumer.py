@@ -23,9 +23,9 @@ from orbit.runtime import lease_clock
 from orbit.runtime.throttle import GROUP_S
 from orbit.sdk.client import OrbitClient
 from orbit.sdk.errors import InvalidConfiguration, OrbitError, SessionRefused, WrongQueue
-from orbit.sdk.events.book import Book, ConsumerCounts, Key, Lease, Report
+from orbit.sdk.events.book import ConsumerCounts, Key, Lease, LeaseTable, Report
 from orbit.sdk.events.connection import EventConnection
-from orbit.sdk.events.handling import Handler, Handling, InvalidDelivery, SetHandler, check
+from orbit.sdk.events.handling import Dispatcher, Handler, InvalidDelivery, SetHandler, check
 from orbit.sdk.events.renewing import keep_renewing
 from orbit.sdk.session.changes import Changes
 from orbit.sdk.session.supervise import Timing, end, supervise, together
@@ -113,9 +113,9 @@ class EventConsumer:
         self._timing = timing or Timing()
         self._consumer_id = new_id()
         self._changes = Changes()
-        self._book = Book(concurrency, prefetch, renew_s)
-        self._handling = Handling(
-            self._book, handler, self._changes.notify, self.pause, subscription_id=subscription_id
+        self._lease_table = LeaseTable(concurrency, prefetch, renew_s)
+        self._dispatcher = Dispatcher(
+            self._lease_table, handler, self._changes.notify, self.pause, subscription_id=subscription_id
         )
         self._bound = False  # whether the subscription is known to belong to the configured queue
         self._groups_acks = isinstance(handler, SetHandler)
@@ -143,7 +143,7 @@ class EventConsumer:
     @property
     def counts(self) -> ConsumerCounts:
         """The current counts of all deliveries so far. They are always exact."""
-        return self._book.counts
+        return self._lease_table.counts
 
     async def until(self, condition: Callable[[ConsumerCounts], bool]) -> ConsumerCounts:
         """Wait until the counts satisfy `condition`, and return them. There is no time limit. Safe to cancel."""
@@ -201,7 +201,7 @@ class EventConsumer:
             self._look()
             link.cancel()
             try:
-                await self._handling.cancel()
+                await self._dispatcher.cancel()
             finally:
                 try:
                     await end([link])
@@ -221,9 +221,9 @@ class EventConsumer:
             assert self._drain_until is not None
             return self._drain_until - min(VERDICTS_RESERVE_S, (self._drain_until - begun) / 5)
 
-        await self._changes.until(lambda: self._book.running == 0, handlers_until)
-        await self._handling.cancel()
-        await self._changes.until(lambda: self._book.settled or link.done(), lambda: self._drain_until)
+        await self._changes.until(lambda: self._lease_table.running == 0, handlers_until)
+        await self._dispatcher.cancel()
+        await self._changes.until(lambda: self._lease_table.settled or link.done(), lambda: self._drain_until)
 
     async def _link(self) -> None:
         await supervise(
@@ -252,7 +252,7 @@ class EventConsumer:
         finally:
             self._connected = False
             self._confirmed = None
-            self._book.lost()
+            self._lease_table.lost()
             self._changes.notify()
             await connection.close()
 
@@ -262,22 +262,22 @@ class EventConsumer:
         welcomed()
         self._sessions += 1
         if self._sessions > 1:
-            self._book.reconnected()
+            self._lease_table.reconnected()
         self._connected = True
         _log.info("subscription %s: connected", self._subscription_id)
         # First send the reports from earlier connections, so that the platform does not deliver finished events again.
-        while batch := self._book.batch(BATCH_MAX, give_back=True):
+        while batch := self._lease_table.batch(BATCH_MAX, give_back=True):
             await self._report(connection, batch)
         parts = [self._keep_capacity(connection), self._keep_reporting(connection)]
         if welcome.renewable_s is not None:
-            parts.append(keep_renewing(connection, self._book, self._limits.delivery_lease_s))
+            parts.append(keep_renewing(connection, self._lease_table, self._limits.delivery_lease_s))
         await together(*parts)
 
     def _hello(self) -> Hello:
         """Return the hello. From the second session on, it lists the deliveries that this consumer has."""
         held: tuple[Held, ...] | None = None
         if self._sessions:
-            held = tuple(Held(delivery_id=name, epoch=epoch) for name, epoch in sorted(self._book.leases))
+            held = tuple(Held(delivery_id=name, epoch=epoch) for name, epoch in sorted(self._lease_table.leases))
         if held is not None and len(held) > CAPACITY_MAX:
             held = None
         return Hello(subscription_id=self._subscription_id, consumer_id=self._consumer_id, held=held)
@@ -285,12 +285,12 @@ class EventConsumer:
     async def _keep_capacity(self, connection: EventConnection) -> None:
         """Announce the capacity at the start, after each change, and regularly as a heartbeat."""
         while True:
-            capacity = self._book.capacity
-            await connection.announce(capacity, self._book.room(self._handling.handler.held_bytes))
+            capacity = self._lease_table.capacity
+            await connection.announce(capacity, self._lease_table.room(self._dispatcher.handler.held_bytes))
             self._confirmed = capacity
             self._changes.notify()
             beat = lease_clock.now() + self._limits.heartbeat_s
-            await self._changes.until(lambda: self._book.capacity != self._confirmed, beat)
+            await self._changes.until(lambda: self._lease_table.capacity != self._confirmed, beat)
 
     async def _keep_reporting(self, connection: EventConnection) -> None:
         """Send a report at once if none is under way. Otherwise, the next ones form a batch.
@@ -300,7 +300,7 @@ class EventConsumer:
 
         def due() -> bool:
             least = BATCH_MAX if self._under_way else 1
-            return self._book.has_batch(give_back=self._may_give_back(), least=least)
+            return self._lease_table.has_batch(give_back=self._may_give_back(), least=least)
 
         group_at = 0.0
         acks = SET_MAX if connection.sets else BATCH_MAX
@@ -312,25 +312,25 @@ class EventConsumer:
                     await self._changes.until(self._is_report_urgent, group_at)
                 group_at = 0.0 if self._is_report_urgent() else lease_clock.now() + GROUP_S
                 await slots.acquire()
-                if batch := self._book.batch(BATCH_MAX, give_back=self._may_give_back(), acks=acks):
+                if batch := self._lease_table.batch(BATCH_MAX, give_back=self._may_give_back(), acks=acks):
                     group.create_task(self._report(connection, batch)).add_done_callback(lambda _: slots.release())
                 else:
                     slots.release()
 
     def _is_report_urgent(self) -> bool:
         """Whether a drain or further deliveries may be waiting for the unsent reports."""
-        if not self._book.taking:
+        if not self._lease_table.taking:
             return True
         # A consumer that is idle despite a backlog may have reached a limit that it cannot see. For example, the window
         # can be reduced, or be filled by other consumers or by expired deliveries.
-        if self._has_backlog and not self._book.running:
+        if self._has_backlog and not self._lease_table.running:
             return True
         # A later attempt can be suspected of killing consumers. Orbit only sends the next suspect after its report.
-        return not self._book.has_only_first_acks(fewer_than=self._ack_group)
+        return not self._lease_table.has_only_first_acks(fewer_than=self._ack_group)
 
     def _may_give_back(self) -> bool:
         # Until the platform has confirmed capacity 0, it would deliver returned events again at once.
-        return self._book.taking or self._confirmed == 0
+        return self._lease_table.taking or self._confirmed == 0
 
     async def _report(self, connection: EventConnection, batch: tuple[Report, ...]) -> None:
         """Send reports until there are verdicts. After a temporary refusal, wait and repeat on the same connection."""
@@ -355,7 +355,7 @@ class EventConsumer:
                 break
             await self._timing.sleep(reconnect_delay(failures, self._timing.jitter()))
             failures += 1
-        for verdict in self._book.settle(verdicts, batch):
+        for verdict in self._lease_table.settle(verdicts, batch):
             _log.warning(
                 "delivery %s epoch %d: the platform refused the report: %s",
                 verdict.delivery_id,
@@ -377,10 +377,10 @@ class EventConsumer:
                 if event.queue_id != self._queue_id:
                     raise InvalidValue("event.queue_id", "must be the queue of the subscription")
             except (InvalidJSON, InvalidValue) as error:
-                self._handling.invalid(self._on_invalid, delivery, error)
+                self._dispatcher.invalid(self._on_invalid, delivery, error)
                 continue
             self._has_backlog = (delivery.server_time - event.occurred_at).total_seconds() > GROUP_S
-            self._book.take(
+            self._lease_table.take(
                 Lease(
                     proof=delivery.proof,
                     event=event,
@@ -395,12 +395,12 @@ class EventConsumer:
         self._look()
 
     def _look(self) -> None:
-        """Apply pause and drain to the book, start handlers, and wake up waiting tasks."""
+        """Apply pause and drain to the lease table, start handlers, and wake up waiting tasks."""
         if self._paused or self._drain_until is not None:
-            self._book.stop_taking()
+            self._lease_table.stop_taking()
         else:
-            self._book.taking = True
-        self._handling.look()
+            self._lease_table.taking = True
+        self._dispatcher.look()
         self._changes.notify()
 
     def _check_queue(self, queue_id: str) -> None:

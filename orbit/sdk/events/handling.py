@@ -1,4 +1,4 @@
-"""Run the handlers for the deliveries in the book. This module owns the handlers' tasks."""
+"""Run the handlers for the deliveries in the lease table. This module owns the handlers' tasks."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from orbit.protocol.json.values import COUNT_MAX, parse_id
 from orbit.protocol.trace import TraceContext
 from orbit.runtime import lease_clock
 from orbit.sdk.errors import InvalidConfiguration, Unavailable
-from orbit.sdk.events.book import Book, Held
+from orbit.sdk.events.book import HeldDelivery, LeaseTable
 from orbit.sdk.events.connection import NeededDelay
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
 from orbit.sdk.usercode.forks import leave_child
@@ -116,19 +116,19 @@ def check(handler: object) -> None:
         raise InvalidConfiguration(f"handler: the event is acknowledged when the handler has ended; {DEFINE}")
 
 
-class Handling:
+class Dispatcher:
     """The running handlers. It calls `changed` after one has ended, and `pause` if one has raised Unavailable."""
 
     def __init__(
         self,
-        book: Book,
+        table: LeaseTable,
         handler: Handler | SetHandler,
         changed: Callable[[], None],
         pause: Callable[[], None],
         *,
         subscription_id: str = "",
     ) -> None:
-        self._book = book
+        self._lease_table = table
         self._subscription_id = subscription_id
         self.handler = handler if isinstance(handler, SetHandler) else SetHandler(partial(self._one, handler), 1)
         self._changed = changed
@@ -141,12 +141,12 @@ class Handling:
 
     def look(self) -> None:
         """Start deliveries, give back those that have waited too long, and repeat this when the next one has."""
-        ready = iter(partial(self._book.start, lease_clock.now()), None)
+        ready = iter(partial(self._lease_table.start, lease_clock.now()), None)
         while held := {entry.lease.proof.delivery_id: entry for entry in islice(ready, self.handler.size)}:
             task = asyncio.create_task(self._handle(held), name=f"orbit-handler-{next(iter(held))}")
             self._tasks.add(task)
             task.add_done_callback(partial(self._ended, held))
-        start_by = self._book.next_start_by
+        start_by = self._lease_table.next_start_by
         if start_by is not None and (self._timer is None or start_by < self._timer_at):
             if self._timer is not None:
                 self._timer.cancel()
@@ -193,9 +193,9 @@ class Handling:
                 started, delay = asked
             else:
                 _log.error("delivery %s: on_invalid raised %s", invalid.delivery_id, class_name(failure))
-        self._book.reject(delivery.proof, started=started, delay=delay)
+        self._lease_table.reject(delivery.proof, started=started, delay=delay)
 
-    async def _handle(self, held: dict[str, Held]) -> None:
+    async def _handle(self, held: dict[str, HeldDelivery]) -> None:
         ahead_s = lease_clock.to_monotonic(0.0)
         deliveries = [
             Delivery(
@@ -232,14 +232,14 @@ class Handling:
             await answer
         end(deliveries, None)
 
-    def _end(self, held: dict[str, Held], deliveries: Iterable[Delivery], error: BaseException | None) -> None:
+    def _end(self, held: dict[str, HeldDelivery], deliveries: Iterable[Delivery], error: BaseException | None) -> None:
         leave_child(self._process, error)
-        step: Callable[[Held], None] = self._book.finish
+        step: Callable[[HeldDelivery], None] = self._lease_table.finish
         unavailable = False
         if error is not None:
             unavailable = all(is_a(member, Unavailable) for member in members(error))
             started, delay = _retry_of(error) or (not unavailable or _had_started(error), None)
-            step = partial(self._book.fail if started else self._book.withdraw, delay=delay)
+            step = partial(self._lease_table.fail if started else self._lease_table.withdraw, delay=delay)
         for delivery in deliveries:
             step(held.pop(delivery.delivery_id))
         if unavailable:
@@ -247,11 +247,11 @@ class Handling:
         self.look()
         self._changed()
 
-    def _ended(self, held: dict[str, Held], task: asyncio.Task[None]) -> None:
+    def _ended(self, held: dict[str, HeldDelivery], task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         # Only a task that was cancelled before its first step leaves any. Otherwise `_handle` catches everything.
         for entry in held.values():
-            self._book.withdraw(entry)
+            self._lease_table.withdraw(entry)
             self._changed()
 
     def _late(self) -> None:

@@ -11,7 +11,7 @@ from orbit.sdk.errors import SessionRefused
 
 if TYPE_CHECKING:
     from orbit.protocol.events.frames import Proof
-    from orbit.sdk.events.book import Book
+    from orbit.sdk.events.book import LeaseTable
     from orbit.sdk.events.connection import EventConnection
 
 LOOKS: Final = 6
@@ -20,22 +20,22 @@ LOOKS: Final = 6
 _log = logging.getLogger(__name__)
 
 
-async def keep_renewing(connection: EventConnection, book: Book, lease_s: float) -> None:
+async def keep_renewing(connection: EventConnection, table: LeaseTable, lease_s: float) -> None:
     """Renew on this connection until cancelled. `lease_s` is the usual length of a lease.
 
     If the platform refuses for the moment, this tries again at the next look. Raises other errors of the connection.
     """
     while True:
         await lease_clock.sleep(lease_s / LOOKS)
-        due = book.to_renew(lease_clock.now())
+        due = table.to_renew(lease_clock.now())
         for start in range(0, len(due), BATCH_MAX):
             # Handlers can end while an earlier part is being renewed.
-            running = {proof.delivery_id for proof in book.to_renew(lease_clock.now())}
+            running = {proof.delivery_id for proof in table.to_renew(lease_clock.now())}
             if proofs := [proof for proof in due[start : start + BATCH_MAX] if proof.delivery_id in running]:
-                await _renew(connection, book, proofs)
+                await _renew(connection, table, proofs)
 
 
-async def _renew(connection: EventConnection, book: Book, proofs: list[Proof]) -> None:
+async def _renew(connection: EventConnection, table: LeaseTable, proofs: list[Proof]) -> None:
     try:
         renewed = await connection.renew(proofs)
     except SessionRefused as error:
@@ -44,7 +44,7 @@ async def _renew(connection: EventConnection, book: Book, proofs: list[Proof]) -
         _log.warning("%s; renewing the leases later", error)
         return
     for verdict, deadline, renew_at in renewed:
-        book.renewed(verdict, deadline, renew_at)
+        table.renewed(verdict, deadline, renew_at)
         if verdict.code is not None:
             _log.warning(
                 "delivery %s: its lease cannot be renewed (%s); it may be delivered again while its handler runs",

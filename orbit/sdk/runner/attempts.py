@@ -19,7 +19,7 @@ from orbit.sdk.runner.counts import RunnerCounts, Tally
 from orbit.sdk.runner.gate import Gate
 from orbit.sdk.runner.handlers import RegisteredHandler, StopReason
 from orbit.sdk.runner.link import Link
-from orbit.sdk.runner.live import Execution, Identity, Live
+from orbit.sdk.runner.live import Execution, Identity, LiveAttempt
 from orbit.sdk.runner.pipeline import CancelTask, Pipeline
 from orbit.sdk.runner.processes.children import Children
 from orbit.sdk.runner.processes.server import ForkServer
@@ -30,7 +30,7 @@ from orbit.sdk.session.changes import Changes
 from orbit.sdk.worker.lease import StartedTask
 
 HELD_FACTOR: Final = 4
-"""The maximum number of attempts for each place. Further assignments are dropped, and their leases end."""
+"""The maximum number of attempts for each slot. Further assignments are dropped, and their leases end."""
 
 CANCEL_S: Final = 1.0
 """How long to wait for cancelled tasks at the end."""
@@ -38,7 +38,7 @@ CANCEL_S: Final = 1.0
 _log = logging.getLogger(__name__)
 
 
-class Places:
+class Slots:
     """Lets at most `most` handlers run at a time, in the order of their requests."""
 
     def __init__(self, most: int, changes: Changes) -> None:
@@ -49,19 +49,19 @@ class Places:
         self.closed = False
 
     async def enter(self, give_up: Callable[[], bool], until: float) -> bool:
-        """Wait for a free place until a time, or until `give_up()` is true. Return whether there was one.
+        """Wait for a free slot until a time, or until `give_up()` is true. Return whether there was one.
 
         Nobody waits during a drain.
         """
         await self._changes.until(lambda: give_up() or self.draining or self._taken < self._most, until)
-        # There is no await between this check and taking the place, so two tasks cannot take the same one.
+        # There is no await between this check and taking the slot, so two tasks cannot take the same one.
         if give_up() or self._taken >= self._most:
             return False
         self._taken += 1
         return True
 
     def leave(self) -> None:
-        """Release the place."""
+        """Release the slot."""
         self._taken -= 1
         self._changes.notify()
 
@@ -83,17 +83,17 @@ class Attempts:
         self._link: Link | None = None
         self._pipeline: Pipeline | None = None
         self.submissions: Submissions | None = None
-        self._places = Places(concurrency, self.changes)
-        self._slots: Threads | Children = (
+        self._slots = Slots(concurrency, self.changes)
+        self._executor: Threads | Children = (
             Threads(concurrency, self.changes.notify)
             if server is None
             else Children(server, limits, self.changes, self._fail)
         )
         self._tally = Tally(self.changes.notify)
-        self._live: dict[Identity, Live] = {}
-        self._tasks: dict[asyncio.Task[Execution], Live] = {}
+        self._live: dict[Identity, LiveAttempt] = {}
+        self._tasks: dict[asyncio.Task[Execution], LiveAttempt] = {}
         self.has_backlog = False
-        """Whether a report has started a task, and no place has been free since. Any thread can read this."""
+        """Whether a report has started a task, and no slot has been free since. Any thread can read this."""
         self.defect: BaseException | None = None
         """An error in the runner itself, after which it must end."""
 
@@ -102,8 +102,8 @@ class Attempts:
         self._link = link
         self._pipeline = Pipeline(
             link,
-            self._places,
             self._slots,
+            self._executor,
             self._tally,
             self._limits,
             cancel_task=cancel_task,
@@ -135,7 +135,7 @@ class Attempts:
         """The capacity to announce."""
         held = self._live.values()
         return room(
-            self._slots.room,
+            self._executor.room,
             lingering=sum(live.judged and live.running for live in held),
             reporting=sum(live.judged and not live.settled for live in held),
         )
@@ -143,7 +143,7 @@ class Attempts:
     @property
     def free(self) -> int:
         """How many more tasks could start now. Safe in any thread."""
-        return 0 if self.draining else max(0, self._slots.room - len(self._tasks) - len(self._submitting))
+        return 0 if self.draining else max(0, self._executor.room - len(self._tasks) - len(self._submitting))
 
     @property
     def _submitting(self) -> Collection[asyncio.Task[None]]:
@@ -151,7 +151,7 @@ class Attempts:
 
     def stalled(self) -> str | None:
         """Return why no task can run until the worker is restarted, or None. Safe in any thread."""
-        if isinstance(self._slots, Children) and self._slots.all_refused:
+        if isinstance(self._executor, Children) and self._executor.all_refused:
             return "no child process can start"
         now = lease_clock.now()
         held = [live for live in tuple(self._live.values()) if live.running and live.time_limit < now]
@@ -162,7 +162,7 @@ class Attempts:
     @property
     def draining(self) -> bool:
         """Whether the worker wants no more tasks."""
-        return self._places.draining
+        return self._slots.draining
 
     @property
     def over(self) -> bool:
@@ -179,7 +179,7 @@ class Attempts:
         now = lease_clock.now()
         return bool(self._submitting) or any(not live.over and now < live.deadline for live in self.known())
 
-    def known(self) -> list[Live]:
+    def known(self) -> list[LiveAttempt]:
         """The attempts that a new connection must resume."""
         return [live for live in self._live.values() if not live.settled]
 
@@ -214,7 +214,7 @@ class Attempts:
         return Execution(
             task=given.task,
             handler=self._handlers[Capability.of(given.task)],
-            live=Live(given.attempt, start_by, self.changes.notify),
+            live=LiveAttempt(given.attempt, start_by, self.changes.notify),
             start_by=start_by,
             start_id=new_id(),
             finish_id=new_id(),
@@ -237,11 +237,11 @@ class Attempts:
             live.cancel()
 
     def drain(self) -> None:
-        """Take no more tasks. Attempts that have a place go on, because without a start, they would be used up.
+        """Take no more tasks. Attempts that have a slot go on, because without a start, they would be used up.
 
-        Those that would have to wait for a place are dropped.
+        Those that would have to wait for a slot are dropped.
         """
-        self._places.draining = True
+        self._slots.draining = True
         if self._server is not None:
             self._server.times.begin_drain()
         for live in self._live.values():
@@ -250,7 +250,7 @@ class Attempts:
 
     def start_no_more(self) -> None:
         """Drop the attempts that have not started."""
-        self._places.closed = True
+        self._slots.closed = True
         self.changes.notify()
 
     def stop(self) -> None:
@@ -273,12 +273,12 @@ class Attempts:
         for live in self._live.values():
             if live.running:
                 _log.error("attempt %s: its handler does not end; not waiting any longer", live.attempt.attempt_id)
-        if isinstance(self._slots, Children):
-            await self._slots.retire(CANCEL_S)
+        if isinstance(self._executor, Children):
+            await self._executor.retire(CANCEL_S)
 
     def end_slots(self) -> None:
         """Let the threads end, or kill the children. This is apart from `close`, which can be cancelled."""
-        self._slots.close()
+        self._executor.close()
 
     def _fail(self, error: BaseException) -> None:
         self.defect = self.defect or error

@@ -25,7 +25,7 @@ class Health:
     stalled: str | None = None
 
 
-class Vitals:
+class HealthTracker:
     """The facts that determine the health. The event loop writes them, and any thread can read the result."""
 
     def __init__(self, limits: Limits, clock: Callable[[], float] = time.monotonic) -> None:
@@ -36,15 +36,15 @@ class Vitals:
         self._deaf: str | None = None
         self._ended: str | None = "it has not been started"
         self._blocked_since: float | None = None
-        self._no_place: Callable[[], str | None] = lambda: None
+        self._no_slot: Callable[[], str | None] = lambda: None
 
     def blocked(self, *, now: bool) -> None:
         """The event loop has stopped answering, or answers again."""
         self._blocked_since = self._clock() if now else None
 
-    def begun(self, no_place: Callable[[], str | None] = lambda: None) -> None:
-        """The runner was started. `no_place` returns why no handler can run any more."""
-        self._no_place = no_place
+    def begun(self, no_slot: Callable[[], str | None] = lambda: None) -> None:
+        """The runner was started. `no_slot` returns why no handler can run any more."""
+        self._no_slot = no_slot
         self._ended = None
         self._waiting_since = self._clock()
 
@@ -76,7 +76,7 @@ class Vitals:
         if self._ended is not None:
             return Health(healthy=False, reasons=(self._ended,))
         now = self._clock()
-        stalled, blocked_since = self._no_place(), self._blocked_since
+        stalled, blocked_since = self._no_slot(), self._blocked_since
         if blocked_since is not None and now - blocked_since > HEARTBEATS_MISSED * self._limits.heartbeat_s:
             stalled = f"the worker's event loop has been blocked for {now - blocked_since:.0f} s"
         reasons = [] if stalled is None else [stalled]

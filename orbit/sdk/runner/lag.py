@@ -13,7 +13,7 @@ import threading
 import time
 from typing import Final
 
-from orbit.sdk.runner.health import Vitals
+from orbit.sdk.runner.health import HealthTracker
 
 LOOK_S: Final = 0.5
 """How often to check the event loop."""
@@ -27,8 +27,8 @@ _log = logging.getLogger(__name__)
 class LagWatch:
     """Watches the event loop between `start` and `stop`. It logs one warning each time the loop is blocked."""
 
-    def __init__(self, vitals: Vitals, *, look_s: float = LOOK_S, warn_s: float = WARN_S) -> None:
-        self._vitals = vitals
+    def __init__(self, health_tracker: HealthTracker, *, look_s: float = LOOK_S, warn_s: float = WARN_S) -> None:
+        self._health_tracker = health_tracker
         self._look_s = look_s
         self._warn_s = warn_s
         self._loop = asyncio.get_running_loop()
@@ -58,10 +58,10 @@ class LagWatch:
             except RuntimeError:  # the loop is closed
                 return
             if not self._answered.wait(self._warn_s):
-                self._vitals.blocked(now=True)
+                self._health_tracker.blocked(now=True)
                 self._warn()
                 self._answered.wait()
-                self._vitals.blocked(now=False)
+                self._health_tracker.blocked(now=False)
                 if not self._over.is_set():
                     _log.warning("the event loop runs again after %.1f s", time.monotonic() - asked_at)
 

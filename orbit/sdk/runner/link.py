@@ -20,8 +20,8 @@ from orbit.protocol.worker.attempt import Attempt
 from orbit.protocol.worker.frames import Description
 from orbit.runtime import lease_clock
 from orbit.sdk.errors import OrbitError, WorkerDisconnected, WorkerError, WorkerProtocolError
-from orbit.sdk.runner.health import Vitals
-from orbit.sdk.runner.rules import AGAIN_MAX_S, DEFECTS_MAX, RequestType, Then, after, is_defect
+from orbit.sdk.runner.health import HealthTracker
+from orbit.sdk.runner.rules import AGAIN_MAX_S, DEFECTS_MAX, NextStep, RequestType, after, is_defect
 from orbit.sdk.session.changes import Changes
 from orbit.sdk.session.supervise import SETTLED_S, Timing, supervise, together
 from orbit.sdk.worker.connection import WorkerConnection
@@ -30,7 +30,7 @@ from orbit.sdk.worker.lease import WorkerLease
 HEARTBEATS_IN_FLIGHT: Final = 1
 RENEWALS_SHARE: Final = 4
 """This share of the operations in flight is reserved for renewals and resumptions, and the rest for starts and reports.
-So neither kind can block the other, and the heartbeat always has its own place."""
+So neither kind can block the other, and the heartbeat always has its own slot."""
 
 VIOLATIONS_MAX: Final = 5
 """The worker stops if so many sessions in a row have ended soon because a message violated the protocol."""
@@ -40,7 +40,7 @@ _log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 
-class Known(Protocol):
+class ResumableAttempt(Protocol):
     """An attempt that a new connection must resume."""
 
     @property
@@ -68,7 +68,7 @@ class Holder(Protocol):
     def has_leases(self) -> bool:
         """Return whether an attempt has a lease that is lost unless the platform answers in time."""
 
-    def known(self) -> Sequence[Known]:
+    def known(self) -> Sequence[ResumableAttempt]:
         """Return the attempts that are not over."""
 
     def take(self, assignment: Assignment) -> None:
@@ -81,7 +81,7 @@ class Holder(Protocol):
 class PermanentRefusal(Exception):
     """An operation was permanently refused. `then` says whether the platform may accept another report."""
 
-    def __init__(self, then: Then, code: str) -> None:
+    def __init__(self, then: NextStep, code: str) -> None:
         super().__init__(then, code)
         self.then = then
         self.code = code
@@ -102,7 +102,7 @@ class Link:
         *,
         limits: Limits,
         timing: Timing,
-        vitals: Vitals,
+        health_tracker: HealthTracker,
         has_new_token: Callable[[], bool],
         groups: tuple[int, ...] = (),
         description: Description | None = None,
@@ -115,7 +115,7 @@ class Link:
         self._holder = holder
         self._limits = limits
         self._timing = timing
-        self._vitals = vitals
+        self._health_tracker = health_tracker
         self._changes = changes
         self.sessions = 0
         self._open: WorkerConnection | None = None  # the connection, after all attempts were resumed
@@ -186,12 +186,12 @@ class Link:
                     defects += is_defect(error)
                     then = after(request_type, error, defects)
                     code = error.code if isinstance(error, WorkerError) else type(error).__name__
-                    if then is Then.RECONNECT:
+                    if then is NextStep.RECONNECT:
                         self._leave(connection, error)
-            unsure = unsure or then in (Then.UNSURE, Then.RECONNECT)
-            if then in (Then.GIVE_UP, Then.REPLACE):
+            unsure = unsure or then in (NextStep.UNSURE, NextStep.RECONNECT)
+            if then in (NextStep.GIVE_UP, NextStep.REPLACE):
                 raise PermanentRefusal(then, code)
-            if then is not Then.RECONNECT:
+            if then is not NextStep.RECONNECT:
                 wait_s = min(AGAIN_MAX_S, reconnect_delay(failures, self._timing.jitter()))
                 failures += 1
                 await self._changes.until(tired, lease_clock.now() + wait_s)
@@ -214,7 +214,7 @@ class Link:
             raise
         try:
             welcomed()
-            self._vitals.welcomed()
+            self._health_tracker.welcomed()
             self.sessions += 1
             begun = lease_clock.now()
             await together(self._until_over(connection), self._until_spoiled(), self._converse(connection))
@@ -231,7 +231,7 @@ class Link:
             raise WorkerDisconnected(str(error)) from None
         finally:
             self._open = self._spoiled = self._announced = None
-            self._vitals.lost()
+            self._health_tracker.lost()
             self._changes.notify()
             await connection.close()
 
@@ -283,11 +283,11 @@ class Link:
             failures = [task.exception() for task in tasks if not task.cancelled()]
         for name, task in zip(parts, tasks, strict=True):
             if task in done and task.cancelled():
-                self._vitals.deafened(name)
+                self._health_tracker.deafened(name)
                 raise WorkerDisconnected(f"the session's task for {name} has ended unexpectedly")
         raise next(failure for failure in failures if failure is not None)
 
-    async def _resume(self, connection: WorkerConnection, known: Known) -> None:
+    async def _resume(self, connection: WorkerConnection, known: ResumableAttempt) -> None:
         failures, defects = 0, 0
         while True:
             try:
@@ -296,12 +296,12 @@ class Link:
             except OrbitError as error:
                 defects += is_defect(error)
                 then = after(RequestType.RESUME, error, defects)
-                if then is Then.RECONNECT:
+                if then is NextStep.RECONNECT:
                     raise
             else:
                 known.granted(lease)
                 return
-            if then is Then.GIVE_UP:
+            if then is NextStep.GIVE_UP:
                 # If the platform cannot answer, the last known lease is valid until it ends.
                 if defects < DEFECTS_MAX:
                     known.lost()
@@ -318,7 +318,7 @@ class Link:
             self._offered = self._offered or now[0] > 0
             await self._announce(connection, sequence, now)
             self._announced = now
-            self._vitals.acknowledged()
+            self._health_tracker.acknowledged()
             self._changes.notify()
             beat = lease_clock.now() + self._limits.heartbeat_s
             await self._changes.until(lambda: self._now() != self._announced, beat)
@@ -337,7 +337,7 @@ class Link:
                 )
             except WorkerError as error:
                 # If the platform cannot reach its database, the session and the running handlers continue.
-                if after(RequestType.RENEW, error) is not Then.UNSURE:
+                if after(RequestType.RENEW, error) is not NextStep.UNSURE:
                     raise
             else:
                 return

@@ -1,7 +1,7 @@
 """The state of one attempt in a runner.
 
-`Execution` is immutable. Each step of the pipeline takes one and returns the next one. `Live` is mutable. Through it,
-other tasks can change the attempt during a step: with a new lease, or a reason to stop.
+`Execution` is immutable. Each step of the pipeline takes one and returns the next one. `LiveAttempt` is mutable.
+Through it, other tasks can change the attempt during a step: with a new lease, or a reason to stop.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ Identity: TypeAlias = tuple[str, str, int]
 """Task id, attempt id and epoch."""
 
 
-class Live:
+class LiveAttempt:
     """The mutable state of an attempt. Only for the event loop's thread."""
 
     def __init__(self, attempt: Attempt, start_by: float, changed: Callable[[], None]) -> None:
@@ -151,7 +151,7 @@ class Execution:
 
     task: AssignedTask = field(repr=False)
     handler: RegisteredHandler
-    live: Live = field(repr=False, compare=False)
+    live: LiveAttempt = field(repr=False, compare=False)
     start_by: float
     start_id: str
     finish_id: str

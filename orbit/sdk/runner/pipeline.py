@@ -1,4 +1,4 @@
-"""The steps of one attempt: wait for a free place, ask to start, call the handler, report, and wait for a late handler.
+"""The steps of one attempt: wait for a free slot, ask to start, call the handler, report, and wait for a late handler.
 
 Each step takes an Execution and returns the next one. If it is over, the other steps are skipped. `rules` decides what
 an answer from the platform means, and `outcome` what the end of a handler means.
@@ -50,8 +50,8 @@ CancelTask: TypeAlias = Callable[[str], Awaitable[object]]
 _log = logging.getLogger(__name__)
 
 
-class Places(Protocol):
-    """A limited number of places for running handlers."""
+class Slots(Protocol):
+    """A limited number of slots for running handlers."""
 
     @property
     def draining(self) -> bool:
@@ -62,10 +62,10 @@ class Places(Protocol):
         """Whether no more handlers may start."""
 
     async def enter(self, give_up: Callable[[], bool], until: float) -> bool:
-        """Wait for a free place. Return whether there was one."""
+        """Wait for a free slot. Return whether there was one."""
 
     def leave(self) -> None:
-        """Release the place."""
+        """Release the slot."""
 
 
 class Pipeline:
@@ -74,8 +74,8 @@ class Pipeline:
     def __init__(
         self,
         link: Link,
-        places: Places,
-        slots: Threads | Children,
+        slots: Slots,
+        executor: Threads | Children,
         tally: Tally,
         limits: Limits,
         *,
@@ -85,13 +85,13 @@ class Pipeline:
     ) -> None:
         """`take_started` gets a task that a report has started, and the time at which that was sent."""
         self._reporter = Reporter(
-            link, tally, wants_next=lambda: not (places.draining or places.closed), take_started=take_started, gate=gate
+            link, tally, wants_next=lambda: not (slots.draining or slots.closed), take_started=take_started, gate=gate
         )
         self._gate = gate
         self._cancel_task = cancel_task
         self._link = link
-        self._places = places
         self._slots = slots
+        self._executor = executor
         self._tally = tally
         self._limits = limits
 
@@ -113,7 +113,7 @@ class Pipeline:
             await self._hold_report(execution)
             if inside and not live.running:
                 inside = False
-                self._places.leave()
+                self._slots.leave()
             execution = await self._reporter.confirm(execution)
             live.settle()
             # Do not cancel an operation in progress, because that would end the connection.
@@ -121,7 +121,7 @@ class Pipeline:
             return await self._reporter.linger(execution)
         finally:
             if inside:
-                self._places.leave()
+                self._slots.leave()
             self._tally.count(**_left_behind(execution))
             live.settle()
             live.cancel_renewing()
@@ -129,9 +129,9 @@ class Pipeline:
                 live.checking.cancel()
 
     async def _reserve(self, execution: Execution) -> Execution:
-        """Wait for a free place while enough of the lease is left."""
+        """Wait for a free slot while enough of the lease is left."""
         live = execution.live
-        if await self._places.enter(lambda: self._places.closed or live.over or live.asked, execution.start_by):
+        if await self._slots.enter(lambda: self._slots.closed or live.over or live.asked, execution.start_by):
             return execution.to(Stage.STARTING)
         if execution.started is not None:  # without a report, nobody would know that it has had no effect
             live.stop(StopReason.SHUTDOWN)
@@ -151,7 +151,7 @@ class Pipeline:
         def give_up(unsure: bool) -> bool:
             late = lease_clock.now() >= execution.start_by
             # A drain allows one try. The platform may have refused it because of the queue's limit.
-            closed = self._places.closed or (self._places.draining and called_at > 0)
+            closed = self._slots.closed or (self._slots.draining and called_at > 0)
             return not unsure and (late or closed or live.over or live.asked)
 
         async def start(connection: WorkerConnection) -> WorkerResult:
@@ -269,7 +269,7 @@ class Pipeline:
         waiting.add_done_callback(lambda _: live.changes.notify())
         try:
             await live.changes.until(
-                lambda: waiting.done() or self._places.draining or live.told is not None,
+                lambda: waiting.done() or self._slots.draining or live.told is not None,
                 (lease_clock.now() + execution.deadline) / 2,
             )
         finally:
@@ -302,7 +302,7 @@ class Pipeline:
                 return True
 
     def _children_for(self, handler: RegisteredHandler) -> Children | None:
-        return self._slots if isinstance(self._slots, Children) and not handler.is_async else None
+        return self._executor if isinstance(self._executor, Children) and not handler.is_async else None
 
     def _call_here(self, execution: Execution, deadline: float) -> Call:
         live, task, handler = execution.live, execution.task, execution.handler
@@ -311,7 +311,7 @@ class Pipeline:
             handler,
             task.payload,
             context,
-            threads=self._slots if isinstance(self._slots, Threads) else None,
+            threads=self._executor if isinstance(self._executor, Threads) else None,
             limits=self._limits,
             ended=live.notify,
             span=tracing.attempt(task),
@@ -320,7 +320,7 @@ class Pipeline:
                 task.payload,
                 context,
                 task.queue_id,
-                is_draining=lambda: self._places.draining,
+                is_draining=lambda: self._slots.draining,
                 is_overdue=lambda: lease_clock.now() >= live.deadline,
             ),
         )

@@ -15,9 +15,9 @@ from orbit.sdk.runner.link import Link, PermanentRefusal
 from orbit.sdk.runner.live import Execution
 from orbit.sdk.runner.outcome import Code, Report, judge, unknown
 from orbit.sdk.runner.rules import (
+    NextStep,
     RequestType,
     Stage,
-    Then,
     after_report,
 )
 from orbit.sdk.worker.connection import WorkerConnection
@@ -73,7 +73,7 @@ class Reporter:
             error_code=report.error_code,
             retryable=report.retryable,
             retry_after_ms=report.retry_after_ms,
-            # A handler without an outcome still has its place.
+            # A handler without an outcome still has its slot.
             start_next=not execution.unheard and self._wants_next(),
             may_wait=self._may_wait(execution, report),
         )
@@ -110,7 +110,7 @@ def _replacement(execution: Execution, refused: PermanentRefusal) -> Report | No
     """Return another report instead of a refused one, or None if the platform would refuse that too."""
     report = execution.report
     assert report is not None, "made before this stage"
-    then = refused.then if refused.then is Then.REPLACE else after_report(report.outcome, refused.code)
-    code = Code.CANCELLED_UNASKED if refused.then is not Then.REPLACE else Code.INVALID_RESULT
+    then = refused.then if refused.then is NextStep.REPLACE else after_report(report.outcome, refused.code)
+    code = Code.CANCELLED_UNASKED if refused.then is not NextStep.REPLACE else Code.INVALID_RESULT
     other = unknown(code)
-    return None if then is not Then.REPLACE or other == report else other
+    return None if then is not NextStep.REPLACE or other == report else other

@@ -46,25 +46,25 @@ CLEANUP_S: Final = 2.0
 """The end of an attempt's time that a handler in a child process gets for cleaning up; see `cleanup_s`."""
 
 
-class Force(NamedTuple):
+class GracePeriods(NamedTuple):
     """So many seconds after a handler in a child process was told to stop, it gets an exception, and it is killed."""
 
     interrupt_s: float
     kill_s: float
 
 
-FORCE: Final[Mapping[StopReason, Force]] = MappingProxyType(
+FORCE: Final[Mapping[StopReason, GracePeriods]] = MappingProxyType(
     {
         # Its outcome still counts, so it has time to say what it has left.
-        StopReason.CANCEL_REQUESTED: Force(5.0, 7.0),
-        StopReason.DEADLINE: Force(0.02, CLEANUP_S),
+        StopReason.CANCEL_REQUESTED: GracePeriods(5.0, 7.0),
+        StopReason.DEADLINE: GracePeriods(0.02, CLEANUP_S),
         # Within the safety margin of a lease. No other reason lets a child live longer than this one would.
-        StopReason.LEASE_LOST: Force(0.02, 0.1),
-        StopReason.SHUTDOWN: Force(0.4, 0.9),
+        StopReason.LEASE_LOST: GracePeriods(0.02, 0.1),
+        StopReason.SHUTDOWN: GracePeriods(0.4, 0.9),
     }
 )
 
-TERMINATE: Final = Force(0.2, 0.2 + CLEANUP_S)
+TERMINATE: Final = GracePeriods(0.2, 0.2 + CLEANUP_S)
 """What follows a SIGTERM for one handler. If it has its own function for that signal, this comes first."""
 
 LAPSE_TOLERANCE_S: Final = 0.5
@@ -106,7 +106,7 @@ class RequestType(StrEnum):
     FINISH = "finish"
 
 
-class Then(StrEnum):
+class NextStep(StrEnum):
     """What to do after an operation did not succeed."""
 
     AGAIN = "again"  # it was not carried out: wait, and send the same message again
@@ -116,26 +116,26 @@ class Then(StrEnum):
     REPLACE = "replace"  # this report was refused, but the platform may accept another one
 
 
-_ALWAYS: Final[Mapping[str, Then]] = MappingProxyType(
+_ALWAYS: Final[Mapping[str, NextStep]] = MappingProxyType(
     {
-        ErrorCode.UNAVAILABLE: Then.UNSURE,
-        ErrorCode.INTERNAL: Then.UNSURE,
-        ErrorCode.RATE_LIMITED: Then.AGAIN,
-        ErrorCode.SESSION_FENCED: Then.RECONNECT,
+        ErrorCode.UNAVAILABLE: NextStep.UNSURE,
+        ErrorCode.INTERNAL: NextStep.UNSURE,
+        ErrorCode.RATE_LIMITED: NextStep.AGAIN,
+        ErrorCode.SESSION_FENCED: NextStep.RECONNECT,
     }
 )
-_OF_FINISH: Final[Mapping[str, Then]] = MappingProxyType(
+_OF_FINISH: Final[Mapping[str, NextStep]] = MappingProxyType(
     {
         # A newer platform can have smaller limits for numbers than this version of the SDK.
-        ErrorCode.INVALID_ARGUMENT: Then.REPLACE,
-        ErrorCode.PAYLOAD_TOO_LARGE: Then.REPLACE,
+        ErrorCode.INVALID_ARGUMENT: NextStep.REPLACE,
+        ErrorCode.PAYLOAD_TOO_LARGE: NextStep.REPLACE,
     }
 )
 
 
-_BOUNDED: Final[Mapping[RequestType, Then]] = MappingProxyType(
+_BOUNDED: Final[Mapping[RequestType, NextStep]] = MappingProxyType(
     # A renewal needs no limit here, because the end of the lease limits it.
-    {RequestType.RESUME: Then.GIVE_UP, RequestType.START: Then.GIVE_UP, RequestType.FINISH: Then.REPLACE}
+    {RequestType.RESUME: NextStep.GIVE_UP, RequestType.START: NextStep.GIVE_UP, RequestType.FINISH: NextStep.REPLACE}
 )
 
 
@@ -144,32 +144,32 @@ def is_defect(error: OrbitError) -> bool:
     return isinstance(error, WorkerError) and error.code == ErrorCode.INTERNAL
 
 
-def after(request_type: RequestType, error: OrbitError, defects: int = 0) -> Then:
+def after(request_type: RequestType, error: OrbitError, defects: int = 0) -> NextStep:
     """Decide what to do after an operation has raised. `defects` counts its internal errors, including this one."""
     if defects >= DEFECTS_MAX and request_type in _BOUNDED:
         return _BOUNDED[request_type]
     if isinstance(error, WorkerError):
         special = _OF_FINISH.get(error.code) if request_type is RequestType.FINISH else None
         # An unknown code from a newer platform counts as a refusal, because a handler must not run on a guess.
-        return special or _ALWAYS.get(error.code, Then.GIVE_UP)
+        return special or _ALWAYS.get(error.code, NextStep.GIVE_UP)
     if isinstance(error, NotSent):
-        return Then.AGAIN
+        return NextStep.AGAIN
     if isinstance(error, InvalidRequest):
-        return Then.REPLACE if request_type is RequestType.FINISH else Then.GIVE_UP
-    return Then.RECONNECT
+        return NextStep.REPLACE if request_type is RequestType.FINISH else NextStep.GIVE_UP
+    return NextStep.RECONNECT
 
 
-def after_report(outcome: Outcome, code: str) -> Then:
+def after_report(outcome: Outcome, code: str) -> NextStep:
     """Decide what to do after a report was permanently refused. CANCELLED needs a request to cancel."""
     if outcome is Outcome.CANCELLED and code == ErrorCode.STATE_CONFLICT:
-        return Then.REPLACE
-    return Then.GIVE_UP
+        return NextStep.REPLACE
+    return NextStep.GIVE_UP
 
 
 def room(concurrency: int, lingering: int, reporting: int) -> int:
-    """Return the capacity to announce: all places except those of handlers that continue after their report.
+    """Return the capacity to announce: all slots except those of handlers that continue after their report.
 
-    It is 0 if more reports than places wait for an answer, so that they cannot fill the memory.
+    It is 0 if more reports than slots wait for an answer, so that they cannot fill the memory.
     """
     if reporting > concurrency:
         return 0

@@ -90,7 +90,7 @@ class WorkerRunner:
     @property
     def health(self) -> Health:
         """Whether the worker can work now, and if not, why. Safe in any thread."""
-        return worker_of(self).vitals.judge()
+        return worker_of(self).health_tracker.judge()
 
     @property
     def healthy(self) -> bool:

@@ -46,7 +46,7 @@ class Submissions:
         self._ended = ended
         self._loop = asyncio.get_running_loop()
         self.tasks: set[asyncio.Task[None]] = set()
-        """There are at most as many as the worker has places."""
+        """There are at most as many as the worker has slots."""
 
     def offer(self, submit: Submit) -> Future[str | None]:
         """Submit a task once, and return its id. After None, submit it by HTTP, which also tells what is wrong.

@@ -18,7 +18,7 @@ class AttemptEnded(Exception):
     """The handler has ended, so no transaction may begin for it."""
 
 
-class _Open(NamedTuple):
+class _OpenTransaction(NamedTuple):
     """`task` is None for a transaction that blocks its thread."""
 
     thread_id: int
@@ -31,7 +31,7 @@ class Transactions:
 
     def __init__(self) -> None:
         self._lock, self._process = threading.Lock(), os.getpid()
-        self._open: set[_Open] = set()
+        self._open: set[_OpenTransaction] = set()
         self._is_closed = False
         self.is_aborted = False
         """Whether the handler has failed, so that its open transactions must not commit."""
@@ -44,7 +44,9 @@ class Transactions:
     @contextmanager
     def one_open(self, *, is_async: bool) -> Iterator[None]:
         """Count the block as an open transaction. Raises AttemptEnded."""
-        opened = _Open(threading.get_ident(), asyncio.current_task() if is_async else None, concurrent.futures.Future())
+        opened = _OpenTransaction(
+            threading.get_ident(), asyncio.current_task() if is_async else None, concurrent.futures.Future()
+        )
         with self._lock:
             if self._is_closed:
                 raise AttemptEnded
@@ -81,7 +83,7 @@ class Transactions:
         for opened in self._close():
             await asyncio.wait([asyncio.wrap_future(opened.ended)])
 
-    def _close(self) -> list[_Open]:
+    def _close(self) -> list[_OpenTransaction]:
         """Return the transactions that can still be running.
 
         A signal's exception can skip the line that ends one. The caller's own thread and a finished task run none.

@@ -21,7 +21,7 @@ from orbit.sdk.runner.attempts import Attempts
 from orbit.sdk.runner.counts import RunnerCounts
 from orbit.sdk.runner.description import describe
 from orbit.sdk.runner.handlers import StopReason
-from orbit.sdk.runner.health import Vitals
+from orbit.sdk.runner.health import HealthTracker
 from orbit.sdk.runner.lag import LagWatch
 from orbit.sdk.runner.link import Link
 from orbit.sdk.runner.processes.child import serve
@@ -56,7 +56,7 @@ class Worker:
 
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
-        self.vitals = Vitals(registry.limits or Limits())
+        self.health_tracker = HealthTracker(registry.limits or Limits())
         self._attempts: Attempts | None = None
         self._drain_until: float | None = None  # on the loop's clock
         self._drained = False
@@ -167,23 +167,23 @@ class Worker:
 
         self.fork()
         self._begun = registry.in_use = True
-        self.vitals = Vitals(limits)
+        self.health_tracker = HealthTracker(limits)
         attempts = self._attempts = Attempts(handlers.values(), registry.concurrency, limits, self._server)
-        self.vitals.begun(attempts.stalled)
+        self.health_tracker.begun(attempts.stalled)
         link = Link(
             dial,
             attempts,
             attempts.changes,
             limits=limits,
             timing=registry.timing or Timing(),
-            vitals=self.vitals,
+            health_tracker=self.health_tracker,
             has_new_token=client.has_new_token,
             groups=registry.groups(registration.capabilities),
             description=describe(registry.name, registry.queue_names(), limits),
         )
         attempts.use(link, client.cancel_task, registry.gate)
         separate_children()
-        watch = LagWatch(self.vitals)
+        watch = LagWatch(self.health_tracker)
         watch.start()
         talking = asyncio.create_task(link.run(), name="orbit-runner-link")
         talking.add_done_callback(lambda _: attempts.changes.notify())
@@ -201,7 +201,7 @@ class Worker:
             finally:
                 attempts.end_slots()
                 watch.stop()
-                self.vitals.ended("it has ended")
+                self.health_tracker.ended("it has ended")
                 self._ended.set()
         failure = attempts.defect or (None if talking.cancelled() else talking.exception())
         if failure is not None:

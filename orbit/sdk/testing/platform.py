@@ -320,10 +320,10 @@ class FakeConnection(PeerConnection):
         if held.attempt.attempt_id not in self._told:
             self._told.add(held.attempt.attempt_id)
             task_id, attempt_id, epoch = held.attempt.identity
-            wish = Cancellation(
+            cancellation = Cancellation(
                 task_id=task_id, attempt_id=attempt_id, epoch=epoch, cancel_requested_at=task.cancel_requested_at
             )
-            self.send(self.session.push("task.cancel", wish, new_id()))
+            self.send(self.session.push("task.cancel", cancellation, new_id()))
 
     def _lease(self, task: FakeTask, held: FakeAttempt) -> Lease:
         active = held.state is not AttemptState.ENDED

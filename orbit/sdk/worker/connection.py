@@ -39,7 +39,7 @@ from orbit.sdk.session.channel import Channel
 from orbit.sdk.session.conversation import Conversation
 from orbit.sdk.worker.errors import lost, worker_error
 from orbit.sdk.worker.lease import StartedTask, WorkerLease, WorkerResult, confirmed, confirmed_result, confirmed_start
-from orbit.sdk.worker.unread import Unread
+from orbit.sdk.worker.unread import PushBuffer
 
 WorkerRegistration: TypeAlias = Hello
 """The identity of a worker process. Create it once with `new_worker_registration`, and use it for every connection."""
@@ -105,8 +105,10 @@ class WorkerConnection:
         # The tasks that read the pushes must run before one of the queues is full.
         least = min(limits.assignment_buffer, limits.cancellation_buffer)
         self._conversation = Conversation(channel, VOCABULARY, limits, self._take, pushes_at_once=max(1, least // 2))
-        self._assignments: Unread[Assignment] = Unread("assignments", limits.assignment_buffer, lambda: self.error)
-        self._cancellations: Unread[Cancellation] = Unread(
+        self._assignments: PushBuffer[Assignment] = PushBuffer(
+            "assignments", limits.assignment_buffer, lambda: self.error
+        )
+        self._cancellations: PushBuffer[Cancellation] = PushBuffer(
             "cancellations", limits.cancellation_buffer, lambda: self.error
         )
         self._welcome: Welcome | None = None

@@ -12,7 +12,7 @@ from orbit.sdk.session.changes import Changes
 T = TypeVar("T")
 
 
-class Unread(Generic[T]):
+class PushBuffer(Generic[T]):
     """At most `most` unread pushes. One more raises WorkerBackpressure."""
 
     def __init__(self, what: str, most: int, ended: Callable[[], OrbitError | None]) -> None:

@@ -18,7 +18,7 @@ from orbit.protocol.worker.attempt import AttemptState
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Standing:
+class LeaseFacts:
     """The facts about an attempt and its task. `now` is the database's time. `newest`: there is no later attempt."""
 
     now: datetime
@@ -54,39 +54,37 @@ def reserve(now: datetime, lease_s: float, *, deadline_at: datetime, latest_star
     return _earliest(now + timedelta(seconds=lease_s), deadline_at, latest_start_at)
 
 
-def start(standing: Standing, lease_s: float, attempt_timeout_ms: int, margin_s: float) -> Grant:
+def start(facts: LeaseFacts, lease_s: float, attempt_timeout_ms: int, margin_s: float) -> Grant:
     """Permit the execution. Its timeout begins now. Raises ApiError STATE_CONFLICT or STALE_EPOCH.
 
     A worker stops `margin_s` before the end of its time. If no more time than this is left, the start is refused,
     because the worker would not call the handler, and the effect of the started task would be uncertain.
     """
-    _require_lease(standing)
-    if standing.state is AttemptState.RUNNING:
+    _require_lease(facts)
+    if facts.state is AttemptState.RUNNING:
         raise ApiError(ErrorCode.STATE_CONFLICT, "the attempt was already started with another message id")
-    if standing.cancel_requested:
+    if facts.cancel_requested:
         raise ApiError(ErrorCode.STATE_CONFLICT, "somebody asked to cancel the task")
-    timeout_at = standing.now + timedelta(milliseconds=attempt_timeout_ms)
-    until = _earliest(standing.now + timedelta(seconds=lease_s), timeout_at, standing.deadline_at)
-    too_late = standing.latest_start_at is not None and standing.now >= standing.latest_start_at
-    if too_late or until - standing.now <= timedelta(seconds=margin_s):
+    timeout_at = facts.now + timedelta(milliseconds=attempt_timeout_ms)
+    until = _earliest(facts.now + timedelta(seconds=lease_s), timeout_at, facts.deadline_at)
+    too_late = facts.latest_start_at is not None and facts.now >= facts.latest_start_at
+    if too_late or until - facts.now <= timedelta(seconds=margin_s):
         raise ApiError(ErrorCode.STATE_CONFLICT, "it is too late to start the task")
     return Grant(until, timeout_at)
 
 
-def renew(standing: Standing, lease_s: float) -> Grant:
+def renew(facts: LeaseFacts, lease_s: float) -> Grant:
     """Extend the lease within the attempt's time limits. Raises ApiError STATE_CONFLICT or STALE_EPOCH."""
-    _require_lease(standing)
-    latest_start_at = standing.latest_start_at if standing.state is AttemptState.LEASED else None
-    until = _earliest(
-        standing.now + timedelta(seconds=lease_s), standing.timeout_at, standing.deadline_at, latest_start_at
-    )
-    return Grant(until, standing.timeout_at)
+    _require_lease(facts)
+    latest_start_at = facts.latest_start_at if facts.state is AttemptState.LEASED else None
+    until = _earliest(facts.now + timedelta(seconds=lease_s), facts.timeout_at, facts.deadline_at, latest_start_at)
+    return Grant(until, facts.timeout_at)
 
 
-def _require_lease(standing: Standing) -> None:
-    if not standing.newest:
+def _require_lease(facts: LeaseFacts) -> None:
+    if not facts.newest:
         raise ApiError(ErrorCode.STALE_EPOCH, "a later attempt of the task has begun")
-    if not standing.active:
+    if not facts.active:
         raise ApiError(ErrorCode.STATE_CONFLICT, "the attempt has no lease any more")
 
 

@@ -29,7 +29,7 @@ from orbit.protocol.worker.attempt import Decision
 from orbit.server.decide.task import Change
 
 
-class Wish(Enum):
+class CancelOutcome(Enum):
     """The result of a request to cancel that does not change the state."""
 
     STORED = "the request is stored"
@@ -48,16 +48,16 @@ _REVIEW: Final = Change(
     decision=Decision.RECONCILIATION_REQUIRED,
 )
 
-CANCELLING: Final[Mapping[tuple[TaskState, bool], Change | Wish]] = MappingProxyType(
+CANCELLING: Final[Mapping[tuple[TaskState, bool], Change | CancelOutcome]] = MappingProxyType(
     {
         (TaskState.WAITING, False): _CANCELLED,
         (TaskState.WAITING, True): _REVIEW,
         (TaskState.LEASED, False): _CANCELLED,
         (TaskState.LEASED, True): _REVIEW,
-        (TaskState.RUNNING, False): Wish.STORED,
-        (TaskState.RUNNING, True): Wish.STORED,
-        (TaskState.NEEDS_REVIEW, True): Wish.STORED,
-        (TaskState.CANCELLED, False): Wish.KNOWN,
+        (TaskState.RUNNING, False): CancelOutcome.STORED,
+        (TaskState.RUNNING, True): CancelOutcome.STORED,
+        (TaskState.NEEDS_REVIEW, True): CancelOutcome.STORED,
+        (TaskState.CANCELLED, False): CancelOutcome.KNOWN,
     }
 )
 """The results by state and `effect_uncertain`. Tasks in other states can no longer be cancelled."""
@@ -65,13 +65,13 @@ CANCELLING: Final[Mapping[tuple[TaskState, bool], Change | Wish]] = MappingProxy
 
 def cancel(
     state: TaskState, *, effect_uncertain: bool, requested: bool, attempt_id: str | None = None
-) -> Change | Wish:
+) -> Change | CancelOutcome:
     """Decide what a request to cancel does. `requested` is true if the task already has a stored request.
 
     `attempt_id` is the attempt of a LEASED task, which also ends. Raises ApiError STATE_CONFLICT if it is too late.
     """
     if requested:
-        return Wish.KNOWN
+        return CancelOutcome.KNOWN
     found = CANCELLING.get((state, effect_uncertain))
     if found is None:
         raise ApiError(ErrorCode.STATE_CONFLICT, f"the task is {state.value} and cannot be cancelled any more")

@@ -172,7 +172,7 @@ class Delayed(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Ruling:
+class Decision:
     """The result for a list of proofs: a verdict for each, in order, and the deliveries to change, in lock order."""
 
     verdicts: tuple[Verdict, ...]
@@ -202,7 +202,7 @@ def lease_over(attempts: int, attempt_budget: int) -> Step:
     return Step.EXPIRE if attempts >= attempt_budget else Step.LAPSE
 
 
-def acknowledge(proofs: Iterable[Proof], deliveries: Mapping[str, Facts], *, subscription_id: str) -> Ruling:
+def acknowledge(proofs: Iterable[Proof], deliveries: Mapping[str, Facts], *, subscription_id: str) -> Decision:
     """Decide about a list of ACKs. `deliveries` has the locked rows that exist."""
 
     def judge(proof: Proof, facts: Facts) -> tuple[Verdict, Step | None]:
@@ -215,7 +215,7 @@ def acknowledge(proofs: Iterable[Proof], deliveries: Mapping[str, Facts], *, sub
     return _rule(((proof, proof) for proof in proofs), deliveries, subscription_id, judge)
 
 
-def release(releases: Iterable[Released], deliveries: Mapping[str, Facts], *, subscription_id: str) -> Ruling:
+def release(releases: Iterable[Released], deliveries: Mapping[str, Facts], *, subscription_id: str) -> Decision:
     """Decide about a list of releases. A delivery that had started or is delayed can still be acknowledged."""
 
     def judge(released: Released, facts: Facts) -> tuple[Verdict, Step | Delayed | None]:
@@ -329,7 +329,7 @@ def _rule(
     deliveries: Mapping[str, Facts],
     subscription_id: str,
     judge: Callable[[T, Facts], tuple[Verdict, Step | Delayed | None]],
-) -> Ruling:
+) -> Decision:
     """Decide about the items in order. Each decision includes the effects of earlier items in the list."""
     known = dict(deliveries)
     verdicts: list[Verdict] = []
@@ -345,7 +345,7 @@ def _rule(
         if step is not None:
             known[proof.delivery_id] = _after(facts, step)
             changed.setdefault(step, []).append(facts.delivery_no)
-    return Ruling(tuple(verdicts), {step: tuple(sorted(numbers)) for step, numbers in changed.items()})
+    return Decision(tuple(verdicts), {step: tuple(sorted(numbers)) for step, numbers in changed.items()})
 
 
 def _flaw(proof: Proof, facts: Facts | None, subscription_id: str) -> ErrorCode | None:

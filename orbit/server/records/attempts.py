@@ -46,7 +46,7 @@ OPEN: Final = _A.state.in_([literal_column("'LEASED'"), literal_column("'RUNNING
 """Attempts that have not ended, even if their lease has expired."""
 
 # For commands: the attempt, its task, and the newest session of its instance, which a subquery does not lock.
-_STANDING: Final = (
+_LEASE_FACTS: Final = (
     *NEEDED,
     _T.state.label("task_state"),
     _T.queue_id,
@@ -72,11 +72,11 @@ _STANDING: Final = (
     .label("revision"),
     NOW.label("now"),
 )
-COLUMNS: Final = tuple(column.key for column in _STANDING)
+COLUMNS: Final = tuple(column.key for column in _LEASE_FACTS)
 """The column names of READ and the LOCK_ statements."""
 
 _ONE: Final = (
-    select(*_STANDING)
+    select(*_LEASE_FACTS)
     .select_from(tasks)
     .join(attempts, _A.task_id == _T.task_id)
     .where(_T.task_id == bindparam("task_id"), _A.attempt_id == bindparam("attempt_id"))
@@ -86,7 +86,7 @@ LOCK_BOTH: Final = compile_statement(_ONE.with_for_update())
 LOCK_ATTEMPT: Final = compile_statement(_ONE.with_for_update(of=attempts))
 """OceanBase also locks the task, and does so first, as the order of locks demands."""
 _SEVERAL: Final = (
-    select(*_STANDING)
+    select(*_LEASE_FACTS)
     .select_from(attempts)
     .join(tasks, _T.task_id == _A.task_id)
     .with_hint(attempts, "FORCE INDEX (PRIMARY)", "mysql")
@@ -98,7 +98,7 @@ LOCK_FREE: Final = compile_statement(_SEVERAL.with_for_update(skip_locked=True))
 """Several attempts with their tasks, without those that another transaction has locked."""
 LOCK_FREE_ATTEMPTS: Final = compile_statement(_SEVERAL.with_for_update(of=attempts, skip_locked=True))
 LOCK_NEWEST: Final = compile_statement(
-    select(*_STANDING)
+    select(*_LEASE_FACTS)
     .select_from(tasks)
     .join(attempts, and_(_A.task_id == _T.task_id, _A.epoch == _T.attempt_count))
     .where(_T.task_id == bindparam("task_id"))
@@ -126,7 +126,7 @@ RECEIPT_OF_REPORT: Final = compile_statement(
     .limit(literal_column("1"))
 )
 _STARTED: Final = (
-    *_STANDING,
+    *_LEASE_FACTS,
     _T.handler_version,
     _T.payload_version,
     _T.payload,

@@ -79,7 +79,7 @@ def _joined(table: Table, key: str, value: ColumnElement[bool]) -> ColumnElement
     return select(value).where(table.c[key] == _I[key]).correlate(worker_instances).scalar_subquery()
 
 
-_SITUATION: Final = (
+_WORKER_STATE: Final = (
     select(
         _I.instance_id,
         _I.revision,
@@ -97,11 +97,11 @@ _SITUATION: Final = (
     .with_hint(worker_instances, "FORCE INDEX (PRIMARY)", "mysql")
     .where(_I.instance_id.in_(bindparam("instance_ids", expanding=True)))
 )
-LOOK: Final = compile_statement(_SITUATION.add_columns(_TO_END))
-LOCK: Final = compile_statement(_SITUATION.with_for_update())
+LOOK: Final = compile_statement(_WORKER_STATE.add_columns(_TO_END))
+LOCK: Final = compile_statement(_WORKER_STATE.with_for_update())
 """MySQL reads the row when it has the lock, but the attempts as they were when the statement began. There are no new
 ones in between: a session makes one claim at a time, and its hello has waited for the claims of earlier sessions."""
-LOCK_FREE: Final = compile_statement(_SITUATION.with_for_update(skip_locked=True))
+LOCK_FREE: Final = compile_statement(_WORKER_STATE.with_for_update(skip_locked=True))
 _ASKED_TO_END: Final = select(
     attempts.c.task_id, attempts.c.attempt_id, attempts.c.epoch, tasks.c.cancel_requested_at
 ).join_from(attempts, tasks, attempts.c.task_id == tasks.c.task_id)

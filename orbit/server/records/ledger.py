@@ -336,7 +336,7 @@ class Ledger:
             changed["effect_uncertain"] = change.effect_uncertain
         if change.available_at is not None:
             changed["available_at"] = change.available_at
-            # A worker with a rate limit gives its tasks turns that are closer together than the lookout's queries.
+            # A worker with a rate limit gives its tasks turns that are closer together than the poller's queries.
             self._wake.later(queue_key(self.queue_id), (change.available_at - self.now).total_seconds())
         if change.cancel_requested:
             changed["cancel_requested_at"] = at

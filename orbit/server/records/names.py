@@ -8,7 +8,7 @@ from orbit.mysql.statement import bound, compile_statement, compile_whole, same
 from orbit.server.records.tables import applications, namespaces, queues
 
 
-class Named:
+class NameStatements:
     """How to find and create a row by the columns of its name. `id` is the column of its id."""
 
     def __init__(self, table: Table, id_: str, *name: str) -> None:
@@ -19,9 +19,9 @@ class Named:
         )
 
 
-APPLICATION: Final = Named(applications, "application_id", "name")
-NAMESPACE: Final = Named(namespaces, "namespace_id", "name")
-QUEUE: Final = Named(queues, "queue_id", "namespace_id", "environment", "name")
+APPLICATION: Final = NameStatements(applications, "application_id", "name")
+NAMESPACE: Final = NameStatements(namespaces, "namespace_id", "name")
+QUEUE: Final = NameStatements(queues, "queue_id", "namespace_id", "environment", "name")
 APPLICATIONS: Final = compile_whole(select(applications))
 NAMESPACES: Final = compile_whole(select(namespaces))
 LOCK_NAMESPACE: Final = compile_statement(select(namespaces).where(same(namespaces, "namespace_id")).with_for_update())

@@ -37,7 +37,7 @@ SOON: Final[Any] = (
     .where(_S.due_at <= literal_column("UTC_TIMESTAMP(6) + INTERVAL 2 SECOND"))
     .order_by(_S.due_at)
 )
-"""The schedules that can be due before the lookout's next query."""
+"""The schedules that can be due before the poller's next query."""
 UPCOMING: Final = compile_statement(
     SOON.where(_S.queue_id.not_in(bindparam("left_out", expanding=True))).limit(bindparam("page"))
 )

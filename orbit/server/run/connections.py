@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from uvicorn.protocols.http.httptools_impl import RequestResponseCycle
 
     from orbit.protocol.limits import Limits
-    from orbit.server.run.places import Places
+    from orbit.server.run.places import ConnectionSlots
 
 LINGER_S: Final = 2.0
 LINGER_BYTES: Final = 256 * 1024
@@ -63,11 +63,11 @@ class HttpConnection(HttpToolsProtocol):
     If the application reads the body, the application has its own limits.
     """
 
-    def __init__(self, *arguments: Any, limits: Limits, places: Places, **named: Any) -> None:
+    def __init__(self, *arguments: Any, limits: Limits, slots: ConnectionSlots, **named: Any) -> None:
         super().__init__(*arguments, **named)
         self.logger = _LOGGER
         self._limits = limits
-        self._places = places
+        self._slots = slots
         self._in_body = False
         self._unread = 0
         """Bytes of an incomplete head, or of a body whose request was already answered."""
@@ -81,14 +81,14 @@ class HttpConnection(HttpToolsProtocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # - as uvicorn has it
         """Start the time limit for the first head. A WebSocket gets this transport too."""
         super().connection_made(gathered(transport, self.loop))
-        if self._places.take(self.transport):
+        if self._slots.take(self.transport):
             self._expect(self._limits.head_s)
         else:
             self._refuse(_CROWDED)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Stop the time limit."""
-        self._places.leave(self.transport)
+        self._slots.leave(self.transport)
         self._expect(None)
         super().connection_lost(exc)
 
@@ -138,7 +138,7 @@ class HttpConnection(HttpToolsProtocol):
             self._stop(self._too_long())
         self._in_body, self._unread = True, 0
         self._expect(None)
-        self._places.busy(self.transport)
+        self._slots.busy(self.transport)
         if len(self.pipeline) >= AHEAD_MOST:
             self._deaf = True
             # It gets its answer in its turn.
@@ -163,7 +163,7 @@ class HttpConnection(HttpToolsProtocol):
         """After the answer, wait a short time for the rest of a body that is not read."""
         super().on_response_complete()
         if self._answered:
-            self._places.idle(self.transport)
+            self._slots.idle(self.transport)
         if self._in_body and not self.transport.is_closing():
             self._expect(self._limits.head_s)
 
@@ -222,14 +222,14 @@ class HttpConnection(HttpToolsProtocol):
 class WebSocketConnection(WebSocketsSansIOProtocol):
     """A WebSocket connection. Refused handshakes get the platform's error body."""
 
-    def __init__(self, *arguments: Any, places: Places, **named: Any) -> None:
+    def __init__(self, *arguments: Any, slots: ConnectionSlots, **named: Any) -> None:
         super().__init__(*arguments, **named)
         self.logger = _LOGGER
-        self._places = places
+        self._slots = slots
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Give the place back that the HTTP connection had taken, and wake up a waiting `send`."""
-        self._places.leave(self.transport)
+        """Give the slot back that the HTTP connection had taken, and wake up a waiting `send`."""
+        self._slots.leave(self.transport)
         self.writable.set()
         super().connection_lost(exc)
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from orbit.server.run.monitor import Monitor
 
 
-class ForParent:
+class ParentRoutes:
     """Adds two routes to a node's application. Until the parent asks, nothing is imported or connected for them."""
 
     def __init__(self, app: Starlette, dsn: DSN, allowance: Allowance) -> None:

@@ -32,7 +32,7 @@ from orbit.server.platform import Platform
 from orbit.server.records.migrate import MigrationError, UnknownSchema, migrate
 from orbit.server.run.app import create_app
 from orbit.server.run.bootstrap import administer
-from orbit.server.run.embedded_monitor import ForParent
+from orbit.server.run.embedded_monitor import ParentRoutes
 from orbit.server.run.fence import Fence, refuse_load
 from orbit.server.run.lease import limits_for
 from orbit.server.run.serve import server
@@ -129,7 +129,7 @@ async def _serve(dsn: DSN, request: Serve, answer: Callable[[Answer], None], par
             logging.getLogger(name).setLevel(logging.WARNING)
     fence = Fence(partial(exit_now, RESTORED))
     hosts, allowance = Hosts(dsn.hosts, guard=fence.guard), Allowance(request.connections)
-    # Each lane also needs a connection to read, and the lookout has one. The page takes the place of an unused one.
+    # Each lane also needs a connection to read, and the poller has one. The page takes the place of an unused one.
     lanes = max(1, (request.connections - 1) // 2)
     async with LanePool(dsn, lanes, name="node", hosts=hosts, allowance=allowance) as pool:
         queue_id = await check_embedded(pool, waits=request.background)
@@ -143,11 +143,11 @@ async def _serve(dsn: DSN, request: Serve, answer: Callable[[Answer], None], par
 
         asyncio.wrap_future(parent_left).add_done_callback(stop)
         # The connections that a burst has left go back to the application, which has the same account. One more than
-        # usual stays for the lookout.
+        # usual stays for the poller.
         with socket.socket(fileno=request.listener) as listening, allowance.keeping_one_more():
             async with (
                 cancelled_at_exit(asyncio.create_task(allowance.close_spare(), name="spare connections")),
-                ForParent(app, dsn, allowance),
+                ParentRoutes(app, dsn, allowance),
                 fence.raising(pool) if request.background else nullcontext(),
             ):
                 await node.serve(sockets=[listening])

@@ -1,6 +1,6 @@
 """Limit the open connections of a node, so that nobody can use up its memory or its files.
 
-Anybody can open connections, also without a token. If there is no place for a new connection, it gets the place of the
+Anybody can open connections, also without a token. If there is no slot for a new connection, it gets the slot of the
 one that has waited longest without sending a complete request. So a flood of idle connections only displaces itself.
 Only if all connections are in use, a new one is refused.
 """
@@ -44,8 +44,8 @@ def files_for(connections: int) -> int:
     return min(connections, max(files - OTHER_FILES, files // 2))
 
 
-class Places:
-    """The places for connections. A connection is known by its transport, also after an upgrade to WebSocket."""
+class ConnectionSlots:
+    """The slots for connections. A connection is known by its transport, also after an upgrade to WebSocket."""
 
     def __init__(self, most: int) -> None:
         self._most = most
@@ -57,7 +57,7 @@ class Places:
         self._say_at = 0.0
 
     def take(self, connection: asyncio.Transport) -> bool:
-        """Take a place for a new connection, which is idle at first. Return False if all others are in use."""
+        """Take a slot for a new connection, which is idle at first. Return False if all others are in use."""
         if len(self._taken) >= self._most:
             self._say()
             if not self._idle:
@@ -77,11 +77,11 @@ class Places:
             self._idle[connection] = None
 
     def busy(self, connection: asyncio.Transport) -> None:
-        """This connection has sent a complete request, so it keeps its place."""
+        """This connection has sent a complete request, so it keeps its slot."""
         self._idle.pop(connection, None)
 
     def leave(self, connection: asyncio.Transport) -> None:
-        """Give the place back. Does nothing if this was already done."""
+        """Give the slot back. Does nothing if this was already done."""
         self._taken.discard(connection)
         self._idle.pop(connection, None)
         self._refused.pop(connection, None)

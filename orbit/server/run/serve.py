@@ -18,7 +18,7 @@ import uvicorn
 
 from orbit.protocol.limits import KIB
 from orbit.server.run.connections import HttpConnection, WebSocketConnection
-from orbit.server.run.places import Places, files_for
+from orbit.server.run.places import ConnectionSlots, files_for
 
 if TYPE_CHECKING:
     import asyncio
@@ -96,13 +96,13 @@ def server(app: Any, limits: Limits, listening: Callable[[str], None]) -> Server
     `await server.serve(sockets=[listener(…)])` runs it until `should_exit` is set. It then closes WebSockets with 1012,
     waits at most GRACE_S for requests, and stops the application.
     """
-    places = Places(files_for(limits.connections))
+    slots = ConnectionSlots(files_for(limits.connections))
     config = uvicorn.Config(
         app,
         loop="none",
         # uvicorn creates one object for each connection, with its own arguments.
-        http=cast("type[asyncio.Protocol]", partial(HttpConnection, limits=limits, places=places)),
-        ws=cast("type[asyncio.Protocol]", partial(WebSocketConnection, places=places)),
+        http=cast("type[asyncio.Protocol]", partial(HttpConnection, limits=limits, slots=slots)),
+        ws=cast("type[asyncio.Protocol]", partial(WebSocketConnection, slots=slots)),
         ws_max_size=limits.frame_bytes,
         ws_per_message_deflate=False,
         ws_ping_interval=20,

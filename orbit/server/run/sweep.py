@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.errors import DatabaseError, log_fields
 from orbit.runtime.logs import get_logger
 from orbit.server.decide.delivery import Step, lease_over
-from orbit.server.lookout import Lookout, News
+from orbit.server.poller import Poller, PollResult
 from orbit.server.records import deliveries as sql
 from orbit.server.services.retention import Retention
 from orbit.server.services.sums import add_up
@@ -36,7 +36,7 @@ _log = get_logger(__name__)
 class Sweeper:
     """One node's sweeper. `last_pass` is the time of its last successful pass, or 0.
 
-    Each pass begins with the query of `lookout`, and usually ends there, because nothing has expired. The pause between
+    Each pass begins with the query of `poller`, and usually ends there, because nothing has expired. The pause between
     passes is `Limits.node_poll_s`, or twice as long if no task and no delivery waits. While other nodes are running, it
     is much shorter, and random, so that the nodes do not all work at the same time. `draw` returns random numbers in
     [0, 1) for this. A pause ends early when a delivery's delay does, so that a retry is on time.
@@ -47,8 +47,8 @@ class Sweeper:
         # Use a separate generator, so that this does not influence other users of the module.
         self._draw = draw or random.Random().random  # noqa: S311 - spreads passes, guards nothing
         self._failing = False
-        self._lookout = Lookout(platform)
-        self._news = News()
+        self._poller = Poller(platform)
+        self._last_poll = PollResult()
         self._swept_at = 0.0  # when the last pass with something to do began, on the loop's clock
         self.last_pass = 0.0
         self.retention = Retention(platform.pool, platform.limits.transaction_s, platform.tally.removed)
@@ -58,7 +58,7 @@ class Sweeper:
         try:
             await self._run()
         finally:
-            await self._lookout.close()
+            await self._poller.close()
 
     async def _run(self) -> None:
         while True:
@@ -78,26 +78,26 @@ class Sweeper:
 
     def _pause_s(self) -> float:
         poll_s = self._platform.limits.node_poll_s
-        if self._news.others:
+        if self._last_poll.others:
             return min(poll_s, (0.5 + self._draw()) * self._platform.limits.node_others_s)
-        return poll_s if self._news.waiting else 2 * poll_s
+        return poll_s if self._last_poll.waiting else 2 * poll_s
 
     def _until_delivery_s(self) -> float:
         """Return when a pass can end the next lease or delay of a delivery. `pass_once` limits how often it sweeps."""
-        if self._failing:  # the news is old
+        if self._failing:  # the last poll is out of date
             return math.inf
         allowed_s = self._swept_at + self._platform.limits.node_poll_s / 2 - asyncio.get_running_loop().time()
-        return max(self._news.delivery_s, allowed_s, PAUSE_MIN_S)
+        return max(self._last_poll.delivery_s, allowed_s, PAUSE_MIN_S)
 
     async def pass_once(self) -> int:
         """Notify waiting sessions, and end what has expired, if anything has. Return the number of ended rows.
 
         Raises and cancels as `sweep_once` does.
         """
-        news = self._news = await self._lookout.look()
+        polled = self._last_poll = await self._poller.poll()
         now = asyncio.get_running_loop().time()
         # Some rows cannot be ended now, because others have locked them.
-        if not news.due or now - self._swept_at < self._platform.limits.node_poll_s / 2:
+        if not polled.due or now - self._swept_at < self._platform.limits.node_poll_s / 2:
             return 0
         self._swept_at = now
         return await self.sweep_once()

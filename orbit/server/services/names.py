@@ -124,7 +124,9 @@ async def list_queues(tx: Transaction) -> list[Queue]:
     return sorted(found, key=lambda record: (record.namespace, record.environment, record.name))
 
 
-async def _find(tx: Transaction, table: sql.Named, identity: Mapping[str, str], kind: str, *, create: bool) -> Found:
+async def _find(
+    tx: Transaction, table: sql.NameStatements, identity: Mapping[str, str], kind: str, *, create: bool
+) -> Found:
     row = await tx.fetch_one(table.find, identity)
     if row is not None:
         return Found(str(row[0]), created=False)

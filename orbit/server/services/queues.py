@@ -37,7 +37,7 @@ async def list_queues(platform: Platform, caller: Caller) -> QueuePage:
 
 
 @dataclass(frozen=True, slots=True)
-class _Act:
+class _Action:
     """An operator's change of a queue, with its name in the audit."""
 
     name: str
@@ -51,8 +51,8 @@ async def set_paused(platform: Platform, caller: Caller, queue_id: str, *, pause
     Raises ApiError NOT_FOUND or PERMISSION_DENIED and the errors of `LanePool.run`. After a cancellation, just repeat
     the call.
     """
-    act = _Act("queue.pause" if paused else "queue.resume", sql.SET_PAUSED, {"paused": paused})
-    return await _perform(platform, caller, queue_id, act)
+    action = _Action("queue.pause" if paused else "queue.resume", sql.SET_PAUSED, {"paused": paused})
+    return await _perform(platform, caller, queue_id, action)
 
 
 async def set_name_paused(platform: Platform, caller: Caller, queue_id: str, name: str, *, paused: bool) -> Queue:
@@ -88,19 +88,19 @@ async def set_limits(platform: Platform, caller: Caller, queue_id: str, limits: 
     if (limits.start_limit is UNSET) != (limits.start_window_ms is UNSET):
         raise InvalidValue("start_window_ms", "must be present with start_limit, and only then")
     values = {name: None if value is UNSET else value for name, value in asdict(limits).items()}
-    return await _perform(platform, caller, queue_id, _Act("queue.limits", sql.SET_LIMITS, values))
+    return await _perform(platform, caller, queue_id, _Action("queue.limits", sql.SET_LIMITS, values))
 
 
-async def _perform(platform: Platform, caller: Caller, queue_id: str, act: _Act) -> Queue:
+async def _perform(platform: Platform, caller: Caller, queue_id: str, action: _Action) -> Queue:
     await check_queue(platform, caller, queue_id)
 
     async def work(tx: Transaction) -> Queue:
         await tx.fetch_one(sql.LOCK, {"queue_id": queue_id})
         before = await _read(tx, queue_id)
-        await tx.execute(act.statement, {"id": queue_id, **act.values})
+        await tx.execute(action.statement, {"id": queue_id, **action.values})
         after = await _read(tx, queue_id)
         if after != before:
-            await audit.note(tx, caller, act.name, queue_id, dict(act.values))
+            await audit.note(tx, caller, action.name, queue_id, dict(action.values))
         return after
 
     queue = await platform.write(work)

@@ -18,7 +18,7 @@ from orbit.server.records import retention as sql
 from orbit.server.records.replay import REMOVED_UNTIL
 from orbit.server.records.schedules import CLOCK
 from orbit.server.services.access import check_queue
-from orbit.server.services.retention import Place, Retention
+from orbit.server.services.retention import Position, Retention
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
@@ -57,7 +57,7 @@ async def remove(platform: Platform, caller: Caller, queue_id: str, request: Rem
         requested=True,
     )
     retention = Retention(platform.pool, platform.limits.transaction_s, platform.tally.removed)
-    removed, place = await retention.step(rule, Place() if request.after is UNSET else _place(request.after))
+    removed, place = await retention.step(rule, Position() if request.after is UNSET else _place(request.after))
     return TasksRemoved(removed=removed, next=UNSET if place is None else _text(place))
 
 
@@ -65,13 +65,13 @@ def _time(text: str, name: str) -> datetime:
     return parse_time(text, name).replace(tzinfo=None)
 
 
-def _text(place: Place) -> str:
+def _text(place: Position) -> str:
     return f"{place.application_id}/{place.state}/{format_time(place.at)}/{place.task_id}"
 
 
-def _place(after: str) -> Place:
+def _place(after: str) -> Position:
     try:
         application_id, state, at, task_id = after.split("/")
-        return Place(parse_id(application_id, "after"), state, _time(at, "after"), parse_id(task_id, "after"))
+        return Position(parse_id(application_id, "after"), state, _time(at, "after"), parse_id(task_id, "after"))
     except (ValueError, InvalidValue):
         raise InvalidValue("after", "must be the `next` of an earlier answer") from None

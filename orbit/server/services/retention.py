@@ -47,7 +47,7 @@ _STATES: Final = sorted(state.value for state in (*COMPLETED, TaskState.NEEDS_RE
 _LONG_AGO: Final = datetime(1000, 1, 1)  # noqa: DTZ001 - the first DATETIME, in UTC as all of them
 
 
-class Place(NamedTuple):
+class Position(NamedTuple):
     """A position in the order in which a queue's tasks are looked at."""
 
     application_id: str = ""
@@ -59,12 +59,12 @@ class Place(NamedTuple):
 class _Page(NamedTuple):
     """Tasks that are old enough to be the end of a history that goes, and the place after which they were found."""
 
-    start: Place
-    tasks: list[Place]
-    end: Place
+    start: Position
+    tasks: list[Position]
+    end: Position
 
 
-class _Planned(NamedTuple):
+class _PlannedRemoval(NamedTuple):
     """A task as it was when its history was found to be due. `history` is the id of the first task of that."""
 
     history: str
@@ -83,14 +83,14 @@ class Retention:
         """Remove everything that is too old now. Raises the errors of `LanePool.run`. Safe to cancel and to repeat."""
         queues = await self._fetch(sql.QUEUES)
         for queue_id, before in queues:
-            place: Place | None = Place()
+            place: Position | None = Position()
             while place is not None:
                 _, place = await self._step(Rule(queue_id, before, before), place)
         if queues:
             await self._remove_receipts()
             await self._remove_instances()
 
-    async def step(self, rule: Rule, after: Place) -> tuple[int, Place | None]:
+    async def step(self, rule: Rule, after: Position) -> tuple[int, Position | None]:
         """Remove some tasks. Return their number, and where to go on. Raises and cancels as `run_once` does."""
         count, place = await self._step(rule, after)
         if place is None:
@@ -103,20 +103,20 @@ class Retention:
         for queue_id, before in await self._fetch(sql.QUEUES):
             rule = Rule(queue_id, before, before)
             found[queue_id] = 0
-            async for page in self._old(rule, Place()):
+            async for page in self._old(rule, Position()):
                 task_ids = [task.task_id for task in page.tasks]
                 histories = await due_histories(self._pool, self._budget_s, rule, task_ids)
                 # A history can be found from several pages, but only one has its last task.
                 found[queue_id] += sum(len(history) for history in histories if history[-1].task_id in task_ids)
         return found
 
-    async def _step(self, rule: Rule, after: Place) -> tuple[int, Place | None]:
+    async def _step(self, rule: Rule, after: Position) -> tuple[int, Position | None]:
         async with aclosing(self._old(rule, after)) as pages:
             async for page in pages:
                 return await self._remove_page(rule, page)
         return 0, None
 
-    async def _old(self, rule: Rule, after: Place) -> AsyncGenerator[_Page]:
+    async def _old(self, rule: Rule, after: Position) -> AsyncGenerator[_Page]:
         """Yield the tasks that ended long enough ago, page by page."""
         applications = [after.application_id] if after.application_id else []
         last = after.application_id
@@ -125,14 +125,16 @@ class Retention:
         for stream in product(applications, _STATES):
             if stream < after[:2]:
                 continue
-            place = after if stream == after[:2] else Place(*stream)
+            place = after if stream == after[:2] else Position(*stream)
             scope = {"queue_id": rule.queue_id, "before": rule.before(place.state), "page": PAGE}
             while rows := await self._fetch(sql.OLD, **scope, **place._asdict()):
-                start, place = place, Place(*stream, *rows[-1][:2])
-                old = [Place(*stream, at, task_id) for at, task_id, code in rows if at < rule.before(place.state, code)]
+                start, place = place, Position(*stream, *rows[-1][:2])
+                old = [
+                    Position(*stream, at, task_id) for at, task_id, code in rows if at < rule.before(place.state, code)
+                ]
                 yield _Page(start, old, place)
 
-    async def _remove_page(self, rule: Rule, page: _Page) -> tuple[int, Place]:
+    async def _remove_page(self, rule: Rule, page: _Page) -> tuple[int, Position]:
         """Remove the histories of a page, or as many as time allows. Return the number of tasks, and where to go on."""
         deadline = time.monotonic() + STEP_S
         count, reached = 0, page.start
@@ -150,13 +152,13 @@ class Retention:
                 return count, reached
         return count, page.end
 
-    async def _batches(self, histories: Sequence[Sequence[Member]]) -> AsyncGenerator[list[_Planned]]:
+    async def _batches(self, histories: Sequence[Sequence[Member]]) -> AsyncGenerator[list[_PlannedRemoval]]:
         """Yield the tasks in their order, in lists for one transaction each."""
-        planned = [_Planned(history[0].task_id, task) for history in histories for task in history]
+        planned = [_PlannedRemoval(history[0].task_id, task) for history in histories for task in history]
         for start in range(0, len(planned), BATCH):
             some = planned[start : start + BATCH]
             sizes = dict(await self._fetch(sql.SIZES, task_ids=[entry.task.task_id for entry in some]))
-            batch: list[_Planned] = []
+            batch: list[_PlannedRemoval] = []
             batch_bytes = 0
             for entry in some:
                 size = sizes.get(entry.task.task_id, 0)
@@ -167,7 +169,7 @@ class Retention:
                 batch_bytes += size
             yield batch
 
-    async def _remove_batch(self, rule: Rule, batch: Sequence[_Planned], held: set[str]) -> int:
+    async def _remove_batch(self, rule: Rule, batch: Sequence[_PlannedRemoval], held: set[str]) -> int:
         """Remove these tasks, and return their number. The histories in `held` stay, and more are added to it.
 
         A history is held if a task of it is locked or has changed, as by a retry. No later task may go before that one.

@@ -20,7 +20,7 @@ from orbit.server.platform import Platform
 from orbit.server.services.tasks import submit
 from orbit.server.services.workers import new_tasks
 from orbit.server.services.workers.assignments import Claimed
-from orbit.server.services.workers.situation import look
+from orbit.server.services.workers.worker_state import look
 from orbit.server.wake import Wake
 from tests.support.database import admin
 from tests.support.database.lanes import BUDGET_S, PATIENT
@@ -197,9 +197,11 @@ async def test_a_recall_waits_for_the_commit_of_its_submission(platform_dsn: DSN
         request = SubmitTask(queue_id=shop.queue_id, payload=Raw(b"1"), **TEXT.to_body())
         armed = proxy.arm(HoldCommit(release))
         async with idle(hand), timing_out_if_silent(PATIENT.commit_s, armed):
-            asker = new_tasks.Asker(shop.platform.handoff.first(new_tasks.kind_of(shop.queue_id, TEXT)), message_id)
+            submitter = new_tasks.Submitter(
+                shop.platform.handoff.first(new_tasks.kind_of(shop.queue_id, TEXT)), message_id
+            )
             with pytest.raises(CommitUnconfirmed):
-                await submit.submit(shop.platform, shop.caller, "one", submit.check(request, 1, Limits()), asker)
+                await submit.submit(shop.platform, shop.caller, "one", submit.check(request, 1, Limits()), submitter)
 
         recalling = asyncio.create_task(new_tasks.recall(shop.platform, hand.session, message_id))
         waits = "SELECT 1 FROM information_schema.processlist WHERE db = DATABASE() AND info LIKE %s"

@@ -38,5 +38,5 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the lookout's tests first. When another test cuts a connection, its named locks last another minute."""
-    items.sort(key=lambda item: item.path.name != "test_lookout.py")
+    """Run the poller's tests first. When another test cuts a connection, its named locks last another minute."""
+    items.sort(key=lambda item: item.path.name != "test_poller.py")

@@ -35,7 +35,7 @@ class Clock:
         self._cancelled = False
         self._fail_test = signal.signal(signal.SIGALRM, self._expire)
         # Every start passes here, whether it comes from a fixture, a test or `open_sandbox`.
-        self._patch.setattr(obtain._Obtain, "by", self._stopped()(obtain._Obtain.by))
+        self._patch.setattr(obtain._Provisioner, "by", self._stopped()(obtain._Provisioner.by))
 
     def cancel(self) -> None:
         with self._lock:

@@ -25,7 +25,7 @@ from orbit.server.platform import Platform
 from orbit.server.run.bootstrap import bootstrap
 from orbit.server.services import access
 from orbit.server.services.events import deliveries, subscriptions
-from orbit.server.services.events.deliveries import Given
+from orbit.server.services.events.deliveries import SentDelivery
 from orbit.server.services.tasks import submit
 from orbit.server.wake import Wake
 from tests.support.platform.layout import in_layout
@@ -77,7 +77,7 @@ class Shop:
     platform: Platform
     caller: Caller
     remembers: bool = False
-    given: dict[tuple[str, int], Given] = field(default_factory=dict)
+    given: dict[tuple[str, int], SentDelivery] = field(default_factory=dict)
 
     @classmethod
     async def open(cls, platform: Platform, dsn: DSN) -> Shop:
@@ -120,7 +120,7 @@ class Shop:
         claimed = await deliveries.claim(self.platform, subscription_id, consumer_id, room)
         if self.remembers:
             for one, number in zip(claimed.deliveries, claimed.numbers, strict=True):
-                self.given[one.proof.delivery_id, one.proof.epoch] = Given(number, one.proof, ends=0)
+                self.given[one.proof.delivery_id, one.proof.epoch] = SentDelivery(number, one.proof, ends=0)
         return list(claimed.deliveries)
 
     async def ack(self, subscription_id: str, *proofs: Proof) -> list[Verdict]:

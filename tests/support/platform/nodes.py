@@ -57,7 +57,7 @@ class Node:
     app: Starlette
 
     async def stop_sweeping(self) -> None:
-        """End the sweeper, and with it the lookout, which tells sessions what other nodes have done."""
+        """End the sweeper, and with it the poller, which tells sessions what other nodes have done."""
         sweeping = self.app.state.sweeping
         sweeping.cancel()
         async with asyncio.timeout(STOP_S):

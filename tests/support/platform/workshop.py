@@ -22,7 +22,7 @@ from orbit.protocol.worker.frames import Capacity
 from orbit.server.records.layout import table_name
 from orbit.server.records.tables import metadata
 from orbit.server.services.tasks import submit
-from orbit.server.services.workers import assignments, attempts, claim, expiry, instances, situation
+from orbit.server.services.workers import assignments, attempts, claim, expiry, instances, worker_state
 from tests.support.platform.deliveries import BUDGET_S, newcomer
 from tests.support.platform.rows import sql
 from tests.support.wire.worker_client import registration, report
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from orbit.server.services.caller import Caller
     from orbit.server.services.workers.assignments import Claimed
     from orbit.server.services.workers.session import Session
-    from orbit.server.services.workers.situation import Situation
+    from orbit.server.services.workers.worker_state import WorkerState
 
 
 T = TypeVar("T")
@@ -186,17 +186,17 @@ class Hand:
         """Read what the worker has, and claim tasks."""
         return await self.ask_in_group(await self.look())
 
-    async def look(self) -> Situation:
+    async def look(self) -> WorkerState:
         """What the worker has now."""
-        return await situation.look(self.platform, self.session)
+        return await worker_state.look(self.platform, self.session)
 
-    async def ask_in_group(self, known: Situation) -> Claimed:
+    async def ask_in_group(self, known: WorkerState) -> Claimed:
         """Claim tasks as a WebSocket session does, together with everything that is asked at the same time."""
         return await claim.claim(self.platform, self.session, lambda: known)
 
     async def again(self) -> list[Assignment]:
         """The assignments of all attempts that have not started, as for a worker that does not know them."""
-        unstarted = (await situation.look(self.platform, self.session)).unstarted
+        unstarted = (await worker_state.look(self.platform, self.session)).unstarted
         return await assignments.again(self.platform, self.session, unstarted)
 
     async def claim(self) -> list[Assignment]:

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from orbit.mysql.abandoned import Abandoned
+from orbit.mysql.abandoned import AbandonedSessions
 from orbit.mysql.errors import NotCommitted
 from tests.support.timeouts import time_out
 
@@ -36,7 +36,7 @@ class Server:
 async def test_commits_that_ended_unseen_keep_nobody_waiting() -> None:
     """As after some cancelled requests: while one caller looks, the others go on."""
     server = Server()
-    abandoned = Abandoned(2, server.look)
+    abandoned = AbandonedSessions(2, server.look)
     server.answers.clear()
     for connection_id in (1, 2):
         await abandoned.admit(1)
@@ -53,7 +53,7 @@ async def test_commits_that_ended_unseen_keep_nobody_waiting() -> None:
 async def test_who_wants_to_write_waits_while_they_still_commit() -> None:
     server = Server()
     server.committing = {1, 2, 3}
-    abandoned = Abandoned(2, server.look)
+    abandoned = AbandonedSessions(2, server.look)
     for connection_id in (1, 2):
         abandoned.add(connection_id)
     for _ in range(3):

@@ -23,7 +23,7 @@ from orbit.sdk.runner.processes.ends import name_of, outcome_of_exit
 from orbit.sdk.runner.processes.family import kill_group
 from orbit.sdk.runner.processes.messages import Done, Exit, Job, Reader, frame
 from orbit.sdk.runner.processes.server import ForkServer
-from orbit.sdk.runner.rules import FORCE, TERMINATE, Force
+from orbit.sdk.runner.rules import FORCE, TERMINATE, GracePeriods
 from orbit.sdk.runner.threads import AGAIN_S
 from orbit.sdk.session.changes import Changes
 
@@ -109,7 +109,7 @@ class ChildCall:
     def await_exit(self, answer: Done) -> None:
         """Keep the answer until the child is gone, which is killed if it takes too long."""
         self.answer = answer
-        self._after_stop = _earlier(self._after_stop, lease_clock.now(), Force(math.inf, RETIRE_S))
+        self._after_stop = _earlier(self._after_stop, lease_clock.now(), GracePeriods(math.inf, RETIRE_S))
         self.set_times()
 
     def end(self, outcome: HandlerOutcome, at: float | None = None) -> None:
@@ -144,8 +144,8 @@ class ChildCall:
             self._child.set_times(*_earlier(self._after_stop, self._leased_until, FORCE[StopReason.LEASE_LOST]))
 
 
-def _earlier(times: tuple[float, float], told_at: float, force: Force) -> tuple[float, float]:
-    return min(times[0], told_at + force.interrupt_s), min(times[1], told_at + force.kill_s)
+def _earlier(times: tuple[float, float], told_at: float, grace: GracePeriods) -> tuple[float, float]:
+    return min(times[0], told_at + grace.interrupt_s), min(times[1], told_at + grace.kill_s)
 
 
 class _Child:
@@ -231,7 +231,7 @@ class Children:
         self._loop = asyncio.get_running_loop()
         self._children: dict[int, _Child] = {}
         self._idle: list[_Child] = []
-        self._waiting: deque[ChildCall] = deque()  # at most one for each of the worker's places
+        self._waiting: deque[ChildCall] = deque()  # at most one for each of the worker's slots
         self._usable: set[int] = set()
         """The slots whose newest child became ready."""
         self._refused: set[int] = set()

@@ -26,7 +26,7 @@ from orbit.protocol.trace import TraceContext
 from orbit.runtime.logs import get_logger
 from orbit.server.decide import delivery as decide
 from orbit.server.decide.claim import ANY_ROOM, RetryRoom, retries_allowed, within
-from orbit.server.decide.delivery import Delayed, Facts, Phase, Ruling, Step
+from orbit.server.decide.delivery import Decision, Delayed, Facts, Phase, Step
 from orbit.server.records import deliveries as sql
 from orbit.server.services.caller import Caller
 from orbit.server.services.events.subscriptions import load
@@ -54,14 +54,14 @@ class _Changed(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Opened:
+class OpenedSubscription:
     """A subscription that the caller may consume, and the time of the database."""
 
     queue_id: str
     now: datetime
 
 
-class Given(NamedTuple):
+class SentDelivery(NamedTuple):
     """What a node remembers about a delivery that it gave to a consumer: its number, and the proof of its lease.
 
     `number` is None for a delivery that was leased as it was created. `ends` is when its lease has certainly ended, on
@@ -89,13 +89,13 @@ class Claimed:
     full: bool = False
 
 
-async def open_subscription(platform: Platform, caller: Caller, subscription_id: str) -> Opened:
+async def open_subscription(platform: Platform, caller: Caller, subscription_id: str) -> OpenedSubscription:
     """Check that the caller may consume a subscription. Raises ApiError NOT_FOUND or PERMISSION_DENIED otherwise."""
 
-    async def work(tx: Transaction) -> Opened:
+    async def work(tx: Transaction) -> OpenedSubscription:
         subscription = await load(tx, caller, subscription_id)
         ((now,),) = await tx.fetch(sql.CLOCK)
-        return Opened(subscription.queue_id, now.replace(tzinfo=UTC))
+        return OpenedSubscription(subscription.queue_id, now.replace(tzinfo=UTC))
 
     return await platform.read(work)
 
@@ -281,7 +281,7 @@ async def acknowledge(platform: Platform, subscription_id: str, ack: Ack | SetAc
 
 
 async def acknowledge_sets(
-    platform: Platform, subscription_id: str, ack: SetAck, given: Mapping[tuple[str, int], Given]
+    platform: Platform, subscription_id: str, ack: SetAck, given: Mapping[tuple[str, int], SentDelivery]
 ) -> Refusals:
     """Acknowledge deliveries, and return the refusals.
 
@@ -344,7 +344,7 @@ async def _settle(
     platform: Platform,
     subscription_id: str,
     proofs: Sequence[Proof],
-    judge: Callable[..., Ruling],
+    judge: Callable[..., Decision],
     *,
     unsent: bool = False,
 ) -> Verdicts:

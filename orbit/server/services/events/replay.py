@@ -34,7 +34,7 @@ ENTRIES_MAX: Final = 10_000
 _LONG_AGO: Final = datetime(1000, 1, 1)  # noqa: DTZ001 - the first DATETIME, in UTC as all of them
 
 
-class Wanted(NamedTuple):
+class ReplayQuery(NamedTuple):
     """The query of a list. `since` is in UTC, without a time zone."""
 
     source: ReplaySource = ReplaySource.ACKNOWLEDGED
@@ -60,7 +60,7 @@ class _Reader(NamedTuple):
         return await self.tx.fetch(statement, {name: values[name] for name in statement.names})
 
 
-async def list_page(platform: Platform, caller: Caller, subscription_id: str, wanted: Wanted) -> ReplayPage:
+async def list_page(platform: Platform, caller: Caller, subscription_id: str, wanted: ReplayQuery) -> ReplayPage:
     """List events, those of each task in the order of versions. Raises ApiError and InvalidValue. Safe to cancel."""
     if wanted.source is ReplaySource.EARLIER:
         require(caller, Permission.TASKS_READ)
@@ -155,7 +155,7 @@ async def _reader(platform: Platform, tx: Transaction, caller: Caller, subscript
     return _Reader(tx, viewer, platform.limits.transaction_s)
 
 
-async def _delivered(reader: _Reader, wanted: Wanted) -> _Found:
+async def _delivered(reader: _Reader, wanted: ReplayQuery) -> _Found:
     number = await _last_before(reader, wanted.since) if wanted.after is None else parse_counter(wanted.after, "after")
     rows = await reader.fetch(sql.DELIVERIES[wanted.source], number=number, page=PAGE)
     total = None if wanted.after else (await reader.fetch(sql.COUNT_DELIVERIES, number=number))[0][0]
@@ -176,7 +176,7 @@ async def _last_before(reader: _Reader, since: datetime) -> int:
     return low
 
 
-async def _earlier(reader: _Reader, wanted: Wanted) -> _Found:
+async def _earlier(reader: _Reader, wanted: ReplayQuery) -> _Found:
     time, task_id = (wanted.since, "") if wanted.after is None else _place(wanted.after)
     time = max(time, _LONG_AGO)
     total = None if task_id else (await reader.fetch(sql.COUNT_TASKS, time=time))[0][0]
@@ -194,7 +194,7 @@ async def _earlier(reader: _Reader, wanted: Wanted) -> _Found:
     return _Found(rows, len(tasks), f"{format_time(tasks[-1][0])}_{tasks[-1][1]}" if more else None, total)
 
 
-async def _of_task(reader: _Reader, wanted: Wanted) -> _Found:
+async def _of_task(reader: _Reader, wanted: ReplayQuery) -> _Found:
     rows = await reader.fetch(sql.OF_TASKS, task_ids=[wanted.task_id], most=ENTRIES_MAX)
     if wanted.source is ReplaySource.ACKNOWLEDGED:
         rows = [row for row in rows if row[3] == "ACKED"]

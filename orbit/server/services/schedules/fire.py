@@ -69,7 +69,7 @@ def task_of(row: Mapping[str, Any], key: str, task_id: str) -> NewTask:
 
 
 async def keep_firing(platform: Platform) -> None:
-    """Fire schedules until cancelled. It asks the database only after the lookout has seen that one is nearly due."""
+    """Fire schedules until cancelled. It asks the database only after the poller has seen that one is nearly due."""
     wait_s = _REST_S
     with platform.wake.watch(schedules_key()) as watch:
         while True:
@@ -78,7 +78,7 @@ async def keep_firing(platform: Platform) -> None:
             try:
                 wait_s = await fire_due(platform)
             except DatabaseError:
-                await asyncio.sleep(_OUTAGE_S)  # the lookout would end a wait on the watch
+                await asyncio.sleep(_OUTAGE_S)  # the poller would end a wait on the watch
                 wait_s = _REST_S  # the sweeper reports outages
 
 
@@ -154,7 +154,7 @@ async def _fire(platform: Platform, met: _Obstacles, queue_id: str, ids: Sequenc
     if half := len(ids) // 2:
         return await _fire(platform, met, queue_id, ids[:half]) + await _fire(platform, met, queue_id, ids[half:])
     _log.warning("schedule failed", schedule_id=ids[0], queue_id=queue_id, reason=reason)
-    with suppress(DatabaseError):  # it stays due, which the lookout notices
+    with suppress(DatabaseError):  # it stays due, which the poller notices
         await platform.write(lambda tx: tx.execute(sql.POSTPONE, {"id": ids[0], "last_error": reason}))
     return 0
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from orbit.protocol.errors import ApiError, ErrorCode
 from orbit.protocol.http.tasks import Task, TaskState
 from orbit.server.decide import cancel as decide
-from orbit.server.decide.cancel import Wish
+from orbit.server.decide.cancel import CancelOutcome
 from orbit.server.records import attempts as sql
 from orbit.server.records.ledger import Ledger, TaskRow, lock_task, locked_task
 from orbit.server.services import audit
@@ -46,10 +46,10 @@ async def cancel(platform: Platform, caller: Caller, task_id: str, *, only_unsta
             requested=task["cancel_requested_at"] is not None,
             attempt_id=None if attempt is None else attempt["attempt_id"],
         )
-        if found is Wish.KNOWN:
+        if found is CancelOutcome.KNOWN:
             return task
         before = task["state"]
-        if isinstance(found, Wish):
+        if isinstance(found, CancelOutcome):
             task = await ledger.store_intent(task)
         else:
             task = await _end(tx, ledger, task, attempt, found)

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class _Said:
+class _CheckedResolution:
     """A checked resolution, with canonical texts and the digest of its content."""
 
     result: str | None = field(repr=False)
@@ -61,19 +61,19 @@ async def resolve(platform: Platform, caller: Caller, operation_key: str, task_i
     and the errors of `operations.once`. After a cancellation, the next call with the same key finds out the outcome.
     """
     size = len(bytes(request.evidence)) + (0 if request.result is UNSET else len(bytes(request.result)))
-    said = await offload(size, _examine, task_id, request, platform.limits)
+    checked = await offload(size, _examine, task_id, request, platform.limits)
 
     async def work(tx: Transaction) -> None:
         ledger = await Ledger.open(tx, platform.wake, caller.queue_id)
         row = read.owned(caller, await ledger.lock_task(task_id))
-        change = decide.resolve(TaskState(row["state"]), request, said.result)
+        change = decide.resolve(TaskState(row["state"]), request, checked.result)
         row = await ledger.write(row, change)
         details: dict[str, Value] = {"outcome": request.outcome.value, "version": str(row["version"])}
         if request.error_code is not UNSET:
             details["error_code"] = request.error_code
-        await audit.note(tx, caller, "task.resolve", task_id, details, evidence=said.evidence)
+        await audit.note(tx, caller, "task.resolve", task_id, details, evidence=checked.evidence)
 
-    await once(platform, _operation(caller, "tasks.resolve", operation_key, said.content_sha256, task_id), work)
+    await once(platform, _operation(caller, "tasks.resolve", operation_key, checked.content_sha256, task_id), work)
     return await read.get(platform, caller, task_id)
 
 
@@ -115,7 +115,7 @@ def _operation(caller: Caller, kind: str, key: str, content_sha256: str, resourc
     return Operation(caller=caller, kind=kind, key=key, content_sha256=content_sha256, resource_id=resource_id)
 
 
-def _examine(task_id: str, request: ResolveTask, limits: Limits) -> _Said:
+def _examine(task_id: str, request: ResolveTask, limits: Limits) -> _CheckedResolution:
     decide.check(request)
     proof = decide.evidence(request, limits)
     result = decide.result(request, limits)
@@ -128,7 +128,7 @@ def _examine(task_id: str, request: ResolveTask, limits: Limits) -> _Said:
         content["result"] = Raw(result.encode())
     if request.error_code is not UNSET:
         content["error_code"] = request.error_code
-    return _Said(result, proof, _digest(content))
+    return _CheckedResolution(result, proof, _digest(content))
 
 
 def _digest(content: Value) -> str:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from orbit.protocol.limits import Limits
     from orbit.protocol.trace import TraceContext
     from orbit.server.platform import Platform
-    from orbit.server.services.workers.new_tasks import Asker
+    from orbit.server.services.workers.new_tasks import Submitter
 
 HALF: Final = 64
 """From twice as many tasks on, one request is committed in two halves. The database writes one of them while this
@@ -52,16 +52,16 @@ def check(request: SubmitTask, payload: Value, limits: Limits, trace: TraceConte
 
 
 async def submit(
-    platform: Platform, caller: Caller, operation_key: str, asked: Submission, asker: Asker | None = None
+    platform: Platform, caller: Caller, operation_key: str, asked: Submission, submitter: Submitter | None = None
 ) -> TaskRow | str:
     """Create a task and return its row. If this key created one before, return the id of that task instead.
 
     The caller's permission was already checked. Raises ApiError (NOT_FOUND, PERMISSION_DENIED, IDEMPOTENCY_CONFLICT)
     or InvalidValue, and what `operations.settle` raises. After a cancellation, the next call with the same key
-    finds out the outcome. If a worker is the `asker`, a task that this creates may also be started for it.
+    finds out the outcome. If a worker is the `submitter`, a task that this creates may also be started for it.
     """
     await check_queue(platform, caller, asked.request.queue_id)
-    new = _New.of(caller, operation_key, asked, *new_ids(2), asker=asker)
+    new = _PendingTask.of(caller, operation_key, asked, *new_ids(2), submitter=submitter)
     if (refusal := submission.refusal_if_new(asked.request)) is not None:
         stored = await platform.read(lambda tx: repeated(tx, new.operation))
         if stored is None:
@@ -98,7 +98,9 @@ async def submit_many(
     together = list(first.values())
     # Tasks of the same time are started in the order of their ids.
     ids, event_ids = sorted(new_ids(len(together))), new_ids(len(together))
-    new = [_New.of(caller, *asked[number], *both) for number, *both in zip(together, ids, event_ids, strict=True)]
+    new = [
+        _PendingTask.of(caller, *asked[number], *both) for number, *both in zip(together, ids, event_ids, strict=True)
+    ]
     results: dict[int, TaskRow | str | Exception] = {
         number: _result(entry, verdict)
         for number, entry, verdict in zip(together, new, await _create(platform, new) if new else (), strict=True)
@@ -116,12 +118,12 @@ async def submit_many(
 
 
 @dataclass(frozen=True, slots=True)
-class _New:
+class _PendingTask:
     """A task to create, and its receipt."""
 
     operation: Operation
     task: NewTask
-    asker: Asker | None = None
+    submitter: Submitter | None = None
 
     @classmethod
     def of(
@@ -132,8 +134,8 @@ class _New:
         task_id: str,
         event_id: str,
         *,
-        asker: Asker | None = None,
-    ) -> _New:
+        submitter: Submitter | None = None,
+    ) -> _PendingTask:
         task = NewTask(
             task_id=task_id,
             event_id=event_id,
@@ -150,10 +152,10 @@ class _New:
             content_sha256=asked.content_sha256,
             resource_id=task.task_id,
         )
-        return cls(operation, task, asker)
+        return cls(operation, task, submitter)
 
 
-def _result(new: _New, verdict: TaskRow | Exception) -> TaskRow | str | Exception:
+def _result(new: _PendingTask, verdict: TaskRow | Exception) -> TaskRow | str | Exception:
     if not isinstance(verdict, Seen):
         return verdict
     assert verdict.receipt is not None
@@ -168,11 +170,11 @@ class _Command:
     """Tasks that are created together, or not at all."""
 
     platform: Platform
-    new: Sequence[_New]
+    new: Sequence[_PendingTask]
     dated: asyncio.Event | None
 
 
-async def _create(platform: Platform, new: Sequence[_New]) -> Sequence[TaskRow | Exception | None]:
+async def _create(platform: Platform, new: Sequence[_PendingTask]) -> Sequence[TaskRow | Exception | None]:
     """Create several tasks. None stands for a task that was not created, perhaps because of another one."""
     clock = asyncio.get_running_loop().time
     until = clock() + platform.limits.transaction_s
@@ -180,7 +182,7 @@ async def _create(platform: Platform, new: Sequence[_New]) -> Sequence[TaskRow |
     parts = [new] if middle < HALF else [new[:middle], new[middle:]]
     made: list[asyncio.Task[Sequence[TaskRow | Seen] | Exception]] = []
 
-    async def commit(part: Sequence[_New], dated: asyncio.Event) -> Sequence[TaskRow | Seen] | Exception:
+    async def commit(part: Sequence[_PendingTask], dated: asyncio.Event) -> Sequence[TaskRow | Seen] | Exception:
         try:
             return await _commit(platform, part, until - clock(), dated)
         except Exception as error:  # noqa: BLE001 - it belongs to these tasks
@@ -204,7 +206,7 @@ async def _create(platform: Platform, new: Sequence[_New]) -> Sequence[TaskRow |
 
 
 def _verdicts(
-    part: Sequence[_New], made: Sequence[TaskRow | Seen] | Exception, *, in_time: bool
+    part: Sequence[_PendingTask], made: Sequence[TaskRow | Seen] | Exception, *, in_time: bool
 ) -> Sequence[TaskRow | Exception | None]:
     if not isinstance(made, Exception):
         return made
@@ -213,7 +215,7 @@ def _verdicts(
 
 
 async def _commit(
-    platform: Platform, new: Sequence[_New], budget_s: float, dated: asyncio.Event | None = None
+    platform: Platform, new: Sequence[_PendingTask], budget_s: float, dated: asyncio.Event | None = None
 ) -> Sequence[TaskRow | Seen]:
     """Create these tasks, in one transaction with those of other callers. Raises Seen if there is only one task.
 
@@ -243,21 +245,21 @@ async def _accept(tx: Transaction, scope: tuple[str, str], group: Sequence[_Comm
     """Write several tasks of one application and queue in one transaction."""
     queue_id, platform = scope[0], group[0].platform
     everything = [entry for command in group for entry in command.new]
-    for asker in filter(None, (entry.asker for entry in everything)):
-        asker.started = None  # an earlier try was rolled back
+    for submitter in filter(None, (entry.submitter for entry in everything)):
+        submitter.started = None  # an earlier try was rolled back
     seen = await find(tx, [entry.operation for entry in everything])
     new = [entry for entry, known in zip(everything, seen, strict=True) if known is None]
     created: list[TaskRow] = []
     if new:
-        waiter = new_tasks.waiter_for(platform, [(entry.task.request, entry.asker) for entry in new])
-        inquiry = claim_step.Inquiry(platform, [] if waiter is None else [waiter.who], 1)
+        waiter = new_tasks.waiter_for(platform, [(entry.task.request, entry.submitter) for entry in new])
+        claim_query = claim_step.ClaimQuery(platform, [] if waiter is None else [waiter.who], 1)
         try:
             ledger, answers = await Ledger.open_with(
                 tx,
                 platform.wake,
                 queue_id,
                 before=[receipts([entry.operation for entry in new])],
-                then=inquiry.questions,
+                then=claim_query.questions,
             )
         except DuplicateKey:
             if len(group) > 1:  # it is not known whose key that is, so each runs again alone
@@ -272,8 +274,8 @@ async def _accept(tx: Transaction, scope: tuple[str, str], group: Sequence[_Comm
         if waiter is None:
             ledger.wake_queue()
         else:
-            claims = await inquiry.eligible(tx, answers[1:])
-            tasks = [(row, entry.asker) for row, entry in zip(created, new, strict=True)]
+            claims = await claim_query.eligible(tx, answers[1:])
+            tasks = [(row, entry.submitter) for row, entry in zip(created, new, strict=True)]
             await new_tasks.hand_off(platform, tx, ledger, waiter, claims, tasks=tasks)
     rows = iter(created)
     found = iter([known or next(rows) for known in seen])

@@ -24,11 +24,11 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
     from orbit.server.records.ledger import Ledger, TaskRow
-    from orbit.server.services.workers.key_search import Held
+    from orbit.server.services.workers.key_search import BlockedTask
     from orbit.server.services.workers.session import Session
 
 
-class Next(StrEnum):
+class NextClaim(StrEnum):
     """When to try the next claim."""
 
     AT_ONCE = "at once"
@@ -47,11 +47,11 @@ class Claimed:
     """
 
     assignments: Sequence[Assignment] = ()
-    then: Next = Next.LATER
+    then: NextClaim = NextClaim.LATER
     full: bool = False
     unconfirmed: bool = False
     started: Sequence[Lease] = ()
-    held: Sequence[Held] = ()
+    held: Sequence[BlockedTask] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,9 +19,9 @@ from orbit.server.decide import dispatch
 from orbit.server.records import claims as sql
 from orbit.server.records import instances as instance_sql
 from orbit.server.services.workers import next_tasks, permits
-from orbit.server.services.workers.assignments import Claimed, Next, Permit, lease
+from orbit.server.services.workers.assignments import Claimed, NextClaim, Permit, lease
 from orbit.server.services.workers.search import Candidates, Search
-from orbit.server.services.workers.situation import situation_of
+from orbit.server.services.workers.worker_state import state_of
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Answer, BoundStatement, Transaction
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from orbit.server.platform import Platform
     from orbit.server.records.ledger import Ledger, TaskRow
     from orbit.server.services.workers.session import Session
-    from orbit.server.services.workers.situation import Situation
+    from orbit.server.services.workers.worker_state import WorkerState
 
 
 @dataclass(slots=True)
@@ -43,7 +43,7 @@ class Claim:
     """
 
     session: Session
-    situation: Situation
+    state: WorkerState
     found: Candidates
     rows: list[TaskRow] = field(default_factory=list)
     reports: Sequence[str] = ()
@@ -53,10 +53,10 @@ class Claim:
     @property
     def room(self) -> int:
         """How many tasks it can take."""
-        return min(self.situation.room, len(self.reports)) if self.only_reports else self.situation.room
+        return min(self.state.room, len(self.reports)) if self.only_reports else self.state.room
 
 
-class Inquiry:
+class ClaimQuery:
     """Lock instances without waiting, and search `count` tasks for each kind of worker.
 
     The caller sends `questions` along with its own statements, and passes their answers to `eligible`.
@@ -93,22 +93,22 @@ class Inquiry:
         for backlog, search in self._searches.items():
             own, at = answers[at : at + len(search.questions)], at + len(search.questions)
             sessions = [
-                (session, situation.after(started=started, ended=ended))
+                (session, state.after(started=started, ended=ended))
                 for session in self._alike[backlog]
-                if (situation := situation_of(self._platform, session, answers[0].rows)) is not None
-                and not situation.limited
+                if (state := state_of(self._platform, session, answers[0].rows)) is not None
+                and not state.limited
                 and session.backlog.paused == search.paused
             ]
             batch = min(self._platform.limits.claim_batch, self._count)
-            wanted = sum(min(situation.room, batch) for _, situation in sessions)
+            wanted = sum(min(state.room, batch) for _, state in sessions)
             if sessions:
                 found = await search.finish(tx, own, wanted)
-                claims += [Claim(session, situation, found) for session, situation in sessions]
+                claims += [Claim(session, state, found) for session, state in sessions]
         return claims
 
 
 async def assign(platform: Platform, tx: Transaction, ledger: Ledger, claims: Sequence[Claim]) -> list[Claimed]:
-    """Assign tasks for each claim, at most `Situation.room` and `Limits.claim_batch`."""
+    """Assign tasks for each claim, at most `WorkerState.room` and `Limits.claim_batch`."""
     batches = [min(claim.room, platform.limits.claim_batch) for claim in claims]
     rooms = [await _within_limits(tx, ledger, batch) for batch in batches]
     await _lock(tx, ledger.queue_id, claims, rooms)
@@ -117,12 +117,12 @@ async def assign(platform: Platform, tx: Transaction, ledger: Ledger, claims: Se
     for claim, batch, room in zip(claims, batches, rooms, strict=True):
         permitted = [(row, granted[row["task_id"]]) for row in claim.rows if row["task_id"] in granted]
         given = await _lease_and_start(platform, ledger, claim, permitted)
-        then = Next.LATER
+        then = NextClaim.LATER
         more = len(claim.found.task_ids) > batch or not claim.found.whole
         if (room and claim.found.remembered) or (given and more):
-            then = Next.AT_ONCE
+            then = NextClaim.AT_ONCE
         elif room and not permitted and (claim.found.task_ids or not claim.found.whole):
-            then = Next.SOON
+            then = NextClaim.SOON
         held = claim.found.held if room and not permitted else ()
         results.append(Claimed(given or (), then, full=batch == 0, held=held))
     return results

@@ -89,13 +89,13 @@ def _digest(content: strict.Value) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class KnownReceipts:
     """The receipts of earlier messages: digest and text, by instance and message id."""
 
     receipts: Mapping[tuple[str, str], tuple[str, str]]
 
     @classmethod
-    def of_rows(cls, rows: Iterable[tuple[Any, ...]]) -> Known:
+    def of_rows(cls, rows: Iterable[tuple[Any, ...]]) -> KnownReceipts:
         """Read the answer to `receipts_of`."""
         return cls({(instance_id, message_id): (sha256, text) for instance_id, message_id, sha256, text in rows})
 
@@ -111,7 +111,7 @@ class Known:
 
 
 def receipts_of(commands: Sequence[Command]) -> tuple[Statement, dict[str, list[str]]]:
-    """Return the query for the receipts of some messages. `Known.of_rows` reads the answer."""
+    """Return the query for the receipts of some messages. `KnownReceipts.of_rows` reads the answer."""
     names = {
         "instance_ids": sorted({command.instance_id for command in commands}),
         "message_ids": sorted(command.message_id for command in commands),

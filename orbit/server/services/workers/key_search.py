@@ -4,7 +4,7 @@ Tasks with a key are read in the order of `tasks.key_turn`, about PAGES pages of
 one page for each capability. The next search of the session continues there, and begins again where the delayed tasks
 begin. So a search does not take longer if many tasks are delayed or wait for the same key. If it cannot read all keys,
 tasks with other keys may have to wait for one of the next searches, which follow soon. They end when they have
-read all keys and found nothing. If a key has become free behind the walk, the node's lookout causes the next lap.
+read all keys and found nothing. If a key has become free behind the walk, the node's poller causes the next lap.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ PAGE: Final = 64
 PAGES: Final = 8
 
 
-class Held(NamedTuple):
+class BlockedTask(NamedTuple):
     """A task that only waits for its key, and the `Session.registration` of the worker that has this key."""
 
     task: Candidate
@@ -36,7 +36,7 @@ class Held(NamedTuple):
 
 
 @dataclass(slots=True)
-class Keyed:
+class KeyedCandidates:
     """The tasks whose keys are `free`, and some that are `blocked` by another. `whole` if all keys were read.
 
     `held` has those of the blocked tasks that are next after an attempt.
@@ -44,7 +44,7 @@ class Keyed:
 
     free: list[Candidate] = field(default_factory=list)
     blocked: list[Candidate] = field(default_factory=list)
-    held: list[Held] = field(default_factory=list)
+    held: list[BlockedTask] = field(default_factory=list)
     whole: bool = True
 
 
@@ -85,12 +85,12 @@ class KeySearch:
                 self._unfinished.remove(page.kind)
         return answers
 
-    async def finish(self, tx: Transaction) -> Keyed:
+    async def finish(self, tx: Transaction) -> KeyedCandidates:
         """Read the remaining pages, and return what all have found."""
         while self._next_pages():
             await self.read_with(tx)
         backlog, now = self._backlog, self._now
-        found = Keyed(whole=not self._unfinished)
+        found = KeyedCandidates(whole=not self._unfinished)
         heads: set[Candidate] = set()
         incomplete: set[tuple[Kind, str]] = set()
         for kind, row in self._rows:
@@ -98,7 +98,7 @@ class KeySearch:
             if row.ahead:
                 found.blocked.append(task)
                 if row.holder is not None:
-                    found.held.append(Held(task, row.key, row.holder))
+                    found.held.append(BlockedTask(task, row.key, row.holder))
             elif row.last_turn is not None or kind in self._unfinished:
                 # The pages need not have the first task of this key.
                 incomplete.add((kind, row.key))

@@ -13,7 +13,7 @@ from orbit.protocol.worker.attempt import (
 )
 from orbit.server.decide import authority
 from orbit.server.decide import task as decide_task
-from orbit.server.decide.authority import Standing
+from orbit.server.decide.authority import LeaseFacts
 from orbit.server.records.ledger import Ledger
 from orbit.server.services.workers.commands import Command, receipt_of
 from orbit.server.services.workers.endings import Row
@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from orbit.protocol.limits import Limits
 
 
-def standing_of(row: Row) -> Standing:
+def lease_facts_of(row: Row) -> LeaseFacts:
     """Return the facts that decide what an attempt may do."""
-    return Standing(
+    return LeaseFacts(
         now=row["now"],
         state=AttemptState(row["attempt_state"]),
         newest=row["epoch"] == row["attempt_count"],
@@ -38,7 +38,7 @@ def standing_of(row: Row) -> Standing:
 
 async def start(ledger: Ledger, limits: Limits, command: Command, row: Row) -> tuple[Row, Receipt]:
     """Start the task, and update `row`. Return the attempt's changes, for the caller to write. Raises ApiError."""
-    grant = authority.start(standing_of(row), limits.task_lease_s, row["attempt_timeout_ms"], limits.local_margin_s)
+    grant = authority.start(lease_facts_of(row), limits.task_lease_s, row["attempt_timeout_ms"], limits.local_margin_s)
     task = await ledger.write(row, decide_task.start(command.attempt.attempt_id))
     started = {
         "attempt_state": AttemptState.RUNNING.value,
@@ -57,16 +57,16 @@ def result_of(receipt: Receipt, row: Row) -> CommandResult:
 
 def lease_of(row: Row) -> Lease:
     """Return the current lease of an attempt from its row."""
-    standing = standing_of(row)
-    ended = standing.state is AttemptState.ENDED
+    facts = lease_facts_of(row)
+    ended = facts.state is AttemptState.ENDED
     asked_at = row["cancel_requested_at"]
     return Lease(
         task_id=row["task_id"],
         attempt_id=row["attempt_id"],
         epoch=row["epoch"],
-        state=standing.state,
-        active=standing.active,
-        server_time=standing.now.replace(tzinfo=UTC),
-        lease_until=None if ended else standing.lease_until.replace(tzinfo=UTC),
+        state=facts.state,
+        active=facts.active,
+        server_time=facts.now.replace(tzinfo=UTC),
+        lease_until=None if ended else facts.lease_until.replace(tzinfo=UTC),
         cancel_requested_at=None if ended or asked_at is None else asked_at.replace(tzinfo=UTC),
     )

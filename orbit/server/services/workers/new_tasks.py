@@ -32,7 +32,7 @@ WaitingWorker: TypeAlias = "Waiter[Session, Claimed]"
 
 
 @dataclass(slots=True, eq=False)
-class Asker:
+class Submitter:
     """A session that submits a task, and asks to start it. `started` is from the last transaction that has tried."""
 
     waiter: WaitingWorker
@@ -45,12 +45,12 @@ def kind_of(queue_id: str, work: Capability | SubmitTask) -> Hashable:
     return queue_id, work.handler, work.handler_version, work.payload_version
 
 
-def waiter_for(platform: Platform, tasks: Sequence[tuple[SubmitTask, Asker | None]]) -> WaitingWorker | None:
+def waiter_for(platform: Platform, tasks: Sequence[tuple[SubmitTask, Submitter | None]]) -> WaitingWorker | None:
     """Choose the session for `hand_off`. Several tasks from elsewhere are left to their workers' claims."""
-    (task, asker), *others = tasks
-    if asker is not None:
-        are_all_own = all(other is not None and other.waiter is asker.waiter for _, other in others)
-        return asker.waiter if are_all_own and not platform.draining.is_set() else None
+    (task, submitter), *others = tasks
+    if submitter is not None:
+        are_all_own = all(other is not None and other.waiter is submitter.waiter for _, other in others)
+        return submitter.waiter if are_all_own and not platform.draining.is_set() else None
     if others or task.concurrency_key is not UNSET:
         return None
     return platform.handoff.first(kind_of(task.queue_id, task))
@@ -63,7 +63,7 @@ async def hand_off(
     waiter: WaitingWorker,
     claims: Sequence[Claim],
     *,
-    tasks: Sequence[tuple[TaskRow, Asker | None]],
+    tasks: Sequence[tuple[TaskRow, Submitter | None]],
 ) -> None:
     """Assign the tasks that this transaction creates, if a claim would get them and no older one.
 
@@ -71,16 +71,18 @@ async def hand_off(
     """
     session = waiter.who
     idle = [claim for claim in claims if claim.found.whole and not claim.found.task_ids]
-    room = sum(claim.situation.room for claim in idle) if waiter.available else 0
-    chosen = [(task, asker) for task, asker in tasks if _can_have(session, task, ledger)][:room]
+    room = sum(claim.state.room for claim in idle) if waiter.available else 0
+    chosen = [(task, submitter) for task, submitter in tasks if _can_have(session, task, ledger)][:room]
     if len(chosen) < len(tasks):
         ledger.wake_queue()
     assigned, started = [], []
     # The lease and the start of a new task send no statement, so the session is still available after them.
-    for task, asker in chosen:
+    for task, submitter in chosen:
         leased = await lease(ledger, platform, session, task, Permit())
-        if asker and (begun := await next_tasks.start(ledger, platform.limits, session, leased, asker.message_id)):
-            asker.started = begun
+        if submitter and (
+            begun := await next_tasks.start(ledger, platform.limits, session, leased, submitter.message_id)
+        ):
+            submitter.started = begun
             started.append(begun.start.lease)
         else:
             assigned.append(leased.assignment)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from orbit.protocol.limits import Limits
     from orbit.server.platform import Platform
     from orbit.server.records.ledger import TaskRow
-    from orbit.server.services.workers.key_search import Held
+    from orbit.server.services.workers.key_search import BlockedTask
     from orbit.server.services.workers.session import Session
 
 
@@ -41,7 +41,7 @@ async def take(tx: Transaction, limits: Limits, queue_id: str, rows: Sequence[Ta
     return permits
 
 
-async def reserve(platform: Platform, session: Session, held: Sequence[Held]) -> bool:
+async def reserve(platform: Platform, session: Session, held: Sequence[BlockedTask]) -> bool:
     """Reserve the keys that keep a worker idle. Return whether a reservation was written. Safe to cancel.
 
     A holder that can run the same tasks finds them by itself, so a backlog among such workers costs nothing here.

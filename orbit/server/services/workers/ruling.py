@@ -39,9 +39,9 @@ from orbit.server.records.ledger import Ledger
 from orbit.server.services.offers import open_ledger
 from orbit.server.services.workers import claim_step, endings, instances, leases, next_tasks
 from orbit.server.services.workers.assignments import Claimed
-from orbit.server.services.workers.commands import Command, Known, receipt_of, receipts_of, record, reported
+from orbit.server.services.workers.commands import Command, KnownReceipts, receipt_of, receipts_of, record, reported
 from orbit.server.services.workers.endings import Record, Row
-from orbit.server.services.workers.leases import result_of, standing_of
+from orbit.server.services.workers.leases import lease_facts_of, result_of
 
 if TYPE_CHECKING:
     from orbit.mysql.statement import Statement
@@ -97,8 +97,8 @@ async def rule(tx: Transaction, scope: Scope, group: Sequence[CommandRequest | C
     platform, several = group[0].platform, len(group) > 1
     # Search for more tasks than all can get, because other nodes may have locked the first ones.
     most = sum(min(session.capacity_max, scope.limits.claim_batch) for session in sessions)
-    inquiry = claim_step.Inquiry(platform, sessions, most + scope.limits.claim_batch // 2 + 1)
-    searches = inquiry.questions
+    claim_query = claim_step.ClaimQuery(platform, sessions, most + scope.limits.claim_batch // 2 + 1)
+    searches = claim_query.questions
     locks = _locks(asked, several, single=sql.LOCK_BOTH, free=sql.LOCK_FREE)
     # If several tasks end at once, a consumer can claim their events together.
     report = asked[0].report if asked and not several else None
@@ -110,9 +110,9 @@ async def rule(tx: Transaction, scope: Scope, group: Sequence[CommandRequest | C
     for row in rows.values():
         row["now"] = ledger.at(row)
     repeated = [request for request in asked if _may_be_repeated(request, rows)]
-    receipts = Known({})
+    receipts = KnownReceipts({})
     if repeated:
-        receipts = Known.of_rows(await tx.fetch(*receipts_of([request.command for request in repeated])))
+        receipts = KnownReceipts.of_rows(await tx.fetch(*receipts_of([request.command for request in repeated])))
     context = _CommandContext(rows, receipts, several)
     refused = await _refuse_starts(tx, ledger, scope, context, asked)
     counted: list[CommandRequest] = []
@@ -124,7 +124,7 @@ async def rule(tx: Transaction, scope: Scope, group: Sequence[CommandRequest | C
             changed, started = await leases.start(ledger, scope.limits, request.command, row)
             endings.change_attempt(ledger, row, changed)
             return started
-        if standing_of(row).may_report:
+        if lease_facts_of(row).may_report:
             # The same report may already be stored as evidence from before the start. It counts now all the same.
             finished = await _finish(tx, ledger, request.command, row, request.report)
             claim_step.announce_release(platform, scope.queue_id, row["concurrency_key"])
@@ -148,7 +148,7 @@ async def rule(tx: Transaction, scope: Scope, group: Sequence[CommandRequest | C
             verdicts[request] = _with_next(verdicts[request], earlier)
     started = [name for name, row in rows.items() if row["attempt_state"] == AttemptState.RUNNING]
     ended = [name for name, row in rows.items() if row["attempt_state"] == AttemptState.ENDED]
-    claims = await inquiry.eligible(tx, answers[: len(searches)], started=started, ended=ended)
+    claims = await claim_query.eligible(tx, answers[: len(searches)], started=started, ended=ended)
     entitled = [request for request in claiming if isinstance(request, ClaimRequest) or request in counted]
     await _claim(tx, ledger, claims, entitled, verdicts)
     return [verdicts.get(request, ALONE) for request in group]
@@ -188,11 +188,11 @@ async def renew(tx: Transaction, scope: Scope, asked: Sequence[CommandRequest]) 
     locks = _locks(asked, several, single=sql.LOCK_ATTEMPT, free=sql.LOCK_FREE_ATTEMPTS)
     # The receipts are read after the attempts were locked, but all statements are sent in one round trip.
     *answers, receipts = await tx.together(*locks, receipts_of([request.command for request in asked]))
-    context = _CommandContext(_rows(answers), Known.of_rows(receipts.rows), several)
+    context = _CommandContext(_rows(answers), KnownReceipts.of_rows(receipts.rows), several)
     batch = Batch(tx)
 
     async def decided(request: CommandRequest, row: Row) -> Receipt:
-        grant = authority.renew(standing_of(row), scope.limits.task_lease_s)
+        grant = authority.renew(lease_facts_of(row), scope.limits.task_lease_s)
         batch.add(sql.RENEW_ATTEMPTS, {"attempt_id": row["attempt_id"], "lease_until": grant.lease_until})
         row["lease_until"] = grant.lease_until
         return receipt_of(request.command, row, recorded_at=row["now"], lease_until=grant.lease_until)
@@ -205,7 +205,7 @@ class _CommandContext:
     """The data for some commands: the locked rows by attempt, and the receipts of earlier messages."""
 
     rows: dict[str, Row]
-    receipts: Known
+    receipts: KnownReceipts
     several: bool
 
     def row_of(self, request: CommandRequest) -> Row | GoesAlone:
@@ -250,7 +250,7 @@ def _may_be_repeated(request: CommandRequest, rows: Mapping[str, Row]) -> bool:
     row = rows.get(request.command.attempt.attempt_id)
     if row is None or request.known:
         return request.known
-    return row["attempt_state"] != AttemptState.LEASED if request.report is None else not standing_of(row).may_report
+    return row["attempt_state"] != AttemptState.LEASED if request.report is None else not lease_facts_of(row).may_report
 
 
 async def _verdict(
@@ -325,7 +325,7 @@ def _may_start(context: _CommandContext, request: CommandRequest, limits: Limits
         row = context.row_of(request)
         if row is ALONE or context.receipts.of(request.command) is not None:
             return None
-        authority.start(standing_of(row), limits.task_lease_s, row["attempt_timeout_ms"], limits.local_margin_s)
+        authority.start(lease_facts_of(row), limits.task_lease_s, row["attempt_timeout_ms"], limits.local_margin_s)
     except ApiError:
         return None
     at: datetime = row["now"]

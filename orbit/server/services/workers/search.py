@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from orbit.server.decide.backlog import Candidate, Kind, Line
 from orbit.server.records import searches as sql
-from orbit.server.services.workers.key_search import Held, KeySearch
+from orbit.server.services.workers.key_search import BlockedTask, KeySearch
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -41,7 +41,7 @@ class Candidates(NamedTuple):
     whole: bool = True
     remembered: bool = False
     paused: frozenset[Kind] = frozenset()
-    held: Sequence[Held] = ()
+    held: Sequence[BlockedTask] = ()
 
 
 async def look(platform: Platform, session: Session, count: int, wanted: int) -> Candidates:

@@ -38,7 +38,7 @@ REPLAY: Final = (
         name="listReplay",
         summary="List the ids of events that can be replayed, oldest first.",
         permission=Permission.EVENTS_READ,
-        handler=lambda call: replay.list_page(call.platform, call.caller, call.id, replay.Wanted(**call.query)),
+        handler=lambda call: replay.list_page(call.platform, call.caller, call.id, replay.ReplayQuery(**call.query)),
         response=ReplayPage,
         query=_QUERY,
     ),

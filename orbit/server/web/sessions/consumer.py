@@ -38,7 +38,7 @@ from orbit.runtime.logs import get_logger
 from orbit.server.decide.claim import retry_room
 from orbit.server.handoff import Waiter
 from orbit.server.services.events import deliveries
-from orbit.server.services.events.deliveries import Given
+from orbit.server.services.events.deliveries import SentDelivery
 from orbit.server.wake import Watch, consumer_key, free_slot_key, subscription_key, window_key
 from orbit.server.web.sessions.paced import NOTICED_S
 from orbit.server.web.sessions.service import turn
@@ -86,7 +86,7 @@ class Consumer:
         """Not many more than have fitted into the last frame, because a claim measures all that it asks for."""
         self._heard_at = now()
         # The outstanding deliveries by id and epoch, in the order in which their leases end.
-        self._outstanding: dict[tuple[str, int], Given] = {}
+        self._outstanding: dict[tuple[str, int], SentDelivery] = {}
         self._unsent: dict[str, Proof] = {}
         """What may be leased to the consumer by the last transaction and was not sent, by the ids of the deliveries."""
         # This lock is held while a capacity is confirmed, and while deliveries are claimed and pushed. So after the
@@ -176,7 +176,7 @@ class Consumer:
                 for watch in self._watches:
                     watch.arm()
                 if not await self._round(push):
-                    # Free places only matter if deliveries are waiting for them. The node's lookout notifies both
+                    # Free places only matter if deliveries are waiting for them. The node's poller notifies both
                     # watches if there are pending deliveries.
                     if self._more:
                         await news_or_places.wait(self._platform.limits.node_rest_s)
@@ -267,7 +267,7 @@ class Consumer:
         limits, leased_at = self._platform.limits, now()
         ends = leased_at + limits.delivery_lease_s  # counted from after the claim, so slightly too late
         for delivery, number in zip(leased, numbers, strict=True):
-            self._outstanding[delivery.proof.delivery_id, delivery.proof.epoch] = Given(
+            self._outstanding[delivery.proof.delivery_id, delivery.proof.epoch] = SentDelivery(
                 number, delivery.proof, ends, len(delivery.event)
             )
         texts = cast("list[Raw]", [delivery.event for delivery in leased])

@@ -26,7 +26,7 @@ NOTICED_S: Final = 0.1
 """A shorter wait in the node does not matter, because clients stop their work with a larger margin."""
 
 
-class Paced:
+class AssignmentPacer:
     """The assignments of one session that the worker may not have read, at most `most`, and those that wait.
 
     `send` sends one to the worker. All methods raise what it raises.

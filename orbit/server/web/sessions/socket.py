@@ -123,7 +123,7 @@ async def serve_socket(
         await Conversation(websocket, session, make_service(platform, caller), platform.limits, valid).run()
 
 
-class _Waiting(NamedTuple):
+class _QueuedRequest(NamedTuple):
     """A request, and the latest time to begin, so that the client gets its answer in time."""
 
     request: Requested | Invalid
@@ -148,7 +148,7 @@ class Conversation:
         self._authenticate = authenticate
         self._log = _log.bind(subprotocol=session.vocabulary.subprotocol)
         # This queue is never full, because the session does not allow more requests in flight.
-        self._requests: asyncio.Queue[_Waiting] = asyncio.Queue(limits.control_in_flight)
+        self._requests: asyncio.Queue[_QueuedRequest] = asyncio.Queue(limits.control_in_flight)
         # Set when a newer session has replaced this one.
         self._fenced: asyncio.Future[_Ended] = asyncio.get_running_loop().create_future()
         self._writing = asyncio.Lock()
@@ -220,7 +220,7 @@ class Conversation:
                 raise _Ended(1008, "idle") from None
             assert not isinstance(request, Hello), "the session accepts only one hello"
             patience_s = PATIENCE * self._limits.control_s
-            self._requests.put_nowait(_Waiting(request, asyncio.get_running_loop().time() + patience_s))
+            self._requests.put_nowait(_QueuedRequest(request, asyncio.get_running_loop().time() + patience_s))
 
     async def _read(self) -> Hello | Requested | Invalid:
         message = await self._websocket.receive()
@@ -245,7 +245,7 @@ class Conversation:
                 last[line] = task
                 task.add_done_callback(partial(_forget, last, line))
 
-    async def _answer_after(self, before: asyncio.Task[None] | None, waiting: _Waiting) -> None:
+    async def _answer_after(self, before: asyncio.Task[None] | None, waiting: _QueuedRequest) -> None:
         if before is not None:
             await asyncio.wait({before})
         await self._answer(waiting.request, waiting.begin_by)

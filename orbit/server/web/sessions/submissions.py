@@ -20,13 +20,13 @@ if TYPE_CHECKING:
     from orbit.server.services.caller import Caller
 
 
-async def submit_own(platform: Platform, caller: Caller, request: Submit, asker: new_tasks.Asker) -> Submitted:
+async def submit_own(platform: Platform, caller: Caller, request: Submit, submitter: new_tasks.Submitter) -> Submitted:
     """Raises ApiError, and the errors of `LanePool.run`. After a cancellation, `new_tasks.recall` finds the start."""
     require(caller, Permission.TASKS_SUBMIT)
     try:
         task, document = await documents.parse(request.task.encode(), SubmitTask, platform.limits)
         checked = submit.check(task, cast("dict[str, Any]", document)["payload"], platform.limits, request.trace)
-        made = await submit.submit(platform, caller, request.operation_key, checked, asker)
+        made = await submit.submit(platform, caller, request.operation_key, checked, submitter)
     except (InvalidJSON, InvalidValue) as error:
         raise ApiError(ErrorCode.INVALID_ARGUMENT, f"body.task: {error}") from None
     except NotCommitted as error:
@@ -35,4 +35,4 @@ async def submit_own(platform: Platform, caller: Caller, request: Submit, asker:
         raise ApiError(ErrorCode.IDEMPOTENCY_CONFLICT, "the message id has already started another task") from None
     if isinstance(made, str):
         return Submitted(operation_key=request.operation_key, task_id=made)
-    return Submitted(operation_key=request.operation_key, task_id=made["task_id"], next=asker.started)
+    return Submitted(operation_key=request.operation_key, task_id=made["task_id"], next=submitter.started)

@@ -25,12 +25,11 @@ from orbit.protocol.worker.next_task import ResultWithNext
 from orbit.protocol.worker.submission import Recall, Recalled, Submit
 from orbit.runtime.logs import get_logger
 from orbit.server.handoff import Waiter
-from orbit.server.services.workers import assignments, attempts, claim, instances, new_tasks
-from orbit.server.services.workers import situation as situations
-from orbit.server.services.workers.assignments import Claimed, Next
+from orbit.server.services.workers import assignments, attempts, claim, instances, new_tasks, worker_state
+from orbit.server.services.workers.assignments import Claimed, NextClaim
 from orbit.server.wake import Watch, instance_key, queue_key
 from orbit.server.web.sessions.notices import Notices
-from orbit.server.web.sessions.paced import Paced
+from orbit.server.web.sessions.paced import AssignmentPacer
 from orbit.server.web.sessions.service import turn
 from orbit.server.web.sessions.spliced import check_spliced
 from orbit.server.web.sessions.submissions import submit_own
@@ -47,7 +46,7 @@ if TYPE_CHECKING:
     from orbit.server.platform import Platform
     from orbit.server.services.caller import Caller
     from orbit.server.services.workers.session import Session
-    from orbit.server.services.workers.situation import Situation
+    from orbit.server.services.workers.worker_state import WorkerState
     from orbit.server.web.sessions.service import Push, Reply
 
 ASSIGN: Final = "task.assign"
@@ -73,7 +72,7 @@ class Worker:
         self._confirmed = False
         self._known: set[str] = set()
         """Attempts that the worker knows in this session and has not started."""
-        self._paced = Paced(platform.limits.assignment_buffer, self._send)
+        self._pacer = AssignmentPacer(platform.limits.assignment_buffer, self._send)
         self._push: Push | None = None
         self._starting: set[str] = set()
         self._ending: set[str] = set()
@@ -86,8 +85,8 @@ class Worker:
         self._watches: tuple[Watch, ...] = ()
         self._told = Watch()
         """Notified when something happened to the instance that its session did not do, such as a cancellation."""
-        self._carried: Situation | None = None
-        """The situation of the last look, carried on by what this session did since."""
+        self._carried: WorkerState | None = None
+        """The state of the last look, carried on by what this session did since."""
         self._started: set[str] = set()
         self._ended: set[str] = set()
         """What the worker has started and ended since the last look began."""
@@ -134,7 +133,7 @@ class Worker:
                 await reply(await attempts.resume(self._platform, self._session, attempt))
             case "task.start", Attempt() as attempt:
                 self._known.add(attempt.attempt_id)
-                await self._paced.read(attempt.attempt_id)
+                await self._pacer.read(attempt.attempt_id)
                 with self._changing(attempt, self._starting):
                     result = await attempts.start(self._platform, self._session, request.message_id, attempt)
                     self._carry(result.lease)
@@ -144,8 +143,8 @@ class Worker:
             case "task.finish", Finish() as report:
                 await self._finish(request.message_id, report, reply)
             case _, Submit() as submit:
-                asker = new_tasks.Asker(self._waiter, request.message_id)
-                answer = await submit_own(self._platform, self._caller, submit, asker)
+                submitter = new_tasks.Submitter(self._waiter, request.message_id)
+                answer = await submit_own(self._platform, self._caller, submit, submitter)
                 await self._reply_with(answer.next, answer, replace(answer, next=None), reply)
             case _, Recall(message_id=message_id):
                 started = await new_tasks.recall(self._platform, self._session, message_id)
@@ -206,14 +205,14 @@ class Worker:
                 for watch in self._watches:
                     watch.arm()
                 match await self._round(push):
-                    case Next.AT_ONCE:
+                    case NextClaim.AT_ONCE:
                         pass
-                    case Next.SOON:
+                    case NextClaim.SOON:
                         await asyncio.sleep(SOON * poll_s)
-                    case Next.LATER if self._full:
+                    case NextClaim.LATER if self._full:
                         # The worker has no free capacity, so new tasks in the queue do not matter.
                         await own_news.wait(poll_s)
-                    case Next.LATER:
+                    case NextClaim.LATER:
                         await self._rest(any_news)
 
     async def _rest(self, news: Watch) -> None:
@@ -226,7 +225,7 @@ class Worker:
 
         look_at = math.inf
         while True:
-            # Other nodes can end and cancel what the worker has. The node's lookout only notices new tasks.
+            # Other nodes can end and cancel what the worker has. The node's poller only notices new tasks.
             look_at = math.inf if self._has_nothing else min(look_at, loop.time() + limits.node_poll_s)
             with self._platform.handoff.join(self._waiter, self._kinds):
                 is_taken = await self._waiter.wait(news, min(look_at, until) - loop.time(), send)
@@ -251,7 +250,7 @@ class Worker:
         for assignment in claimed.assignments:
             await self._assign(assignment)
 
-    async def _round(self, push: Push) -> Next:
+    async def _round(self, push: Push) -> NextClaim:
         """Check once, and push tasks and cancellations."""
         try:
             async with self._pushing:
@@ -260,19 +259,19 @@ class Worker:
             # An unconfirmed COMMIT may have assigned tasks. They are assigned again, or their leases end.
             _log.warning("claim failed", **log_fields(error))
             self._carried = None
-            return Next.LATER
+            return NextClaim.LATER
 
-    async def _look_and_push(self, push: Push) -> Next:
+    async def _look_and_push(self, push: Push) -> NextClaim:
         now = asyncio.get_running_loop().time()
         known = self._carried
         if known is None or known.closed or self._told.notified or now >= self._look_again_at:
             known = await self._look_up(push)
             self._look_again_at = now + self._platform.limits.node_poll_s
         if known is None or self._platform.draining.is_set():
-            return Next.LATER
+            return NextClaim.LATER
         self._full = not known.closed and not self._has_room(known)
         if self._full or known.closed:
-            return Next.LATER
+            return NextClaim.LATER
         claimed = await claim.claim(self._platform, self._session, lambda: self._carried or known)
         await self._hand_over(claimed)
         # If an attempt did not end in time for this claim, its end causes the next look.
@@ -280,34 +279,34 @@ class Worker:
         if claimed.full and self._carried is not None and self._carried.room:
             # It has ended since, or the worker's capacity or its queue has changed.
             self._carried = None
-            return Next.AT_ONCE
+            return NextClaim.AT_ONCE
         return claimed.then
 
-    async def _look_up(self, push: Push) -> Situation | None:
-        """Read the situation; push cancellations, and assignments that did not arrive.
+    async def _look_up(self, push: Push) -> WorkerState | None:
+        """Read the state; push cancellations, and assignments that did not arrive.
 
         None before the first capacity and while the node stops.
         """
         self._told.arm()
         self._started.clear()
         self._ended.clear()
-        situation = await situations.look(self._platform, self._session, after_claims=self._unconfirmed)
-        situation = self._since_look(situation)
+        state = await worker_state.look(self._platform, self._session, after_claims=self._unconfirmed)
+        state = self._since_look(state)
         self._running_since = {
-            attempt_id: at for attempt_id, at in self._running_since.items() if attempt_id in situation.held
+            attempt_id: at for attempt_id, at in self._running_since.items() if attempt_id in state.held
         }
         if not self._confirmed:
             return None
-        await self._cancel(situation, push)
-        await self._paced.only(situation.unstarted)
+        await self._cancel(state, push)
+        await self._pacer.only(state.unstarted)
         if self._platform.draining.is_set():
             return None
-        lost = situation.unstarted - self._known
-        if room := situation.room_for(len(lost)):
+        lost = state.unstarted - self._known
+        if room := state.room_for(len(lost)):
             for assignment in (await assignments.again(self._platform, self._session, lost))[:room]:
                 await self._assign(assignment)
         self._unconfirmed = False
-        self._carried = self._since_look(situation)
+        self._carried = self._since_look(state)
         return self._carried
 
     def _carry(self, lease: Lease) -> None:
@@ -320,9 +319,9 @@ class Worker:
         if self._carried is not None:
             self._carried = self._since_look(self._carried)
 
-    def _since_look(self, situation: Situation) -> Situation:
+    def _since_look(self, state: WorkerState) -> WorkerState:
         """An attempt that a report has started is also a new one."""
-        return situation.after(claimed=self._started, started=self._started, ended=self._ended)
+        return state.after(claimed=self._started, started=self._started, ended=self._ended)
 
     @contextmanager
     def _changing(self, attempt: Attempt, changing: set[str]) -> Iterator[None]:
@@ -339,7 +338,7 @@ class Worker:
         if self._full and (self._carried is None or self._has_room(self._carried)):
             self._look()
 
-    def _has_room(self, known: Situation) -> bool:
+    def _has_room(self, known: WorkerState) -> bool:
         """Return whether to claim tasks now.
 
         This expects that the starts and ends in progress succeed. If they do not, the claim finds no room.
@@ -348,11 +347,11 @@ class Worker:
         # A worker that had too many assignments to start gets the next ones after it has started half of them.
         self._crowded = soon.crowded or (self._crowded and len(soon.unstarted) > soon.unstarted_max // 2)
         # If assignments wait in the node, the worker may be dead. Each task that it gets would lose an attempt.
-        return soon.room > 0 and not (self._crowded or self._paced.waits)
+        return soon.room > 0 and not (self._crowded or self._pacer.waits)
 
     async def _assign(self, assignment: Assignment) -> None:
         self._known.add(assignment.attempt.attempt_id)
-        await self._paced.push(assignment)
+        await self._pacer.push(assignment)
 
     async def _send(self, assignment: Assignment) -> None:
         assert self._push is not None, "tasks are only assigned while `push_all` runs"
@@ -364,14 +363,14 @@ class Worker:
             # tasks go on.
             _log.error("task cannot be sent", task_id=assignment.task.task_id, reason=str(error))
 
-    async def _cancel(self, situation: Situation, push: Push) -> None:
+    async def _cancel(self, state: WorkerState, push: Push) -> None:
         """Notify the worker about attempts to cancel, each only once in this session."""
-        gone = self._known - situation.unstarted
+        gone = self._known - state.unstarted
         untold: set[str] = set()
-        if self._session.cancellation_notifications and not (situation.to_end or gone):
+        if self._session.cancellation_notifications and not (state.to_end or gone):
             self._notices.due((), (), asyncio.get_running_loop().time())
         elif self._session.cancellation_notifications:
-            asked, ended = await situations.cancellations(self._platform, self._session, gone)
+            asked, ended = await worker_state.cancellations(self._platform, self._session, gone)
             chosen = self._notices.due(asked, ended, asyncio.get_running_loop().time())
             untold = ({cancellation.attempt_id for cancellation in asked} & ended) - {
                 cancellation.attempt_id for cancellation in chosen

@@ -73,9 +73,9 @@ async def _everything_that_can_happen(orbit: FakeOrbit, written: list[str]) -> N
         await counted(consumer, lambda counts: counts.acknowledged == 2)
         orbit.emit(event("away"))
         await counted(consumer, lambda counts: counts.failed == 2)
-        book = consumer._book
-        held = [*book._held.values(), *book._sent.values(), *book._unsent.values()]
-        objects = [consumer, consumer._client, consumer._client.credentials, consumer._client._http, book, *held]
+        table = consumer._lease_table
+        held = [*table._held.values(), *table._sent.values(), *table._unsent.values()]
+        objects = [consumer, consumer._client, consumer._client.credentials, consumer._client._http, table, *held]
         objects += [frame.body for frame in orbit.seen]
         written.extend(f"{one!r} {one!s} {one}" for one in objects)
 

@@ -15,7 +15,7 @@ from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.limits import Limits
 from orbit.runtime import lease_clock
 from orbit.sdk import WorkerRunner
-from orbit.sdk.runner.health import Vitals
+from orbit.sdk.runner.health import HealthTracker
 from orbit.sdk.runner.lag import LagWatch
 from orbit.sdk.session.supervise import Timing
 from orbit.sdk.testing import FakePlatform, Ignore, Refuse
@@ -28,7 +28,7 @@ BEAT_S = Limits().heartbeat_s
 
 @pytest.fixture(autouse=True)
 def _health_on_the_lease_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orbit.sdk.runner.worker.Vitals", partial(Vitals, clock=lease_clock.now))
+    monkeypatch.setattr("orbit.sdk.runner.worker.HealthTracker", partial(HealthTracker, clock=lease_clock.now))
 
 
 class Dialling:

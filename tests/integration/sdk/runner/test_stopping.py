@@ -13,7 +13,7 @@ import pytest
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.tasks import TaskState
 from orbit.sdk import StopReason, TaskContext, WorkerRunner
-from orbit.sdk.runner.live import Live
+from orbit.sdk.runner.live import LiveAttempt
 from orbit.sdk.testing import Cut, FakePlatform, Refuse
 from tests.support.processes.waiting import until
 from tests.support.sdk.runners import AMPLE, WAIT_S, at_work, counted, ended, leftovers, quick, running, whole
@@ -252,7 +252,7 @@ async def test_a_start_that_is_held_back_is_given_up_by_a_drain() -> None:
 
 
 def test_the_first_reason_to_stop_is_the_one_that_counts() -> None:
-    live = Live(assignment().attempt, 0.0, lambda: None)
+    live = LiveAttempt(assignment().attempt, 0.0, lambda: None)
     live.stop(StopReason.DEADLINE)
     live.stop(StopReason.SHUTDOWN)
     assert live.stopped is StopReason.DEADLINE

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from orbit.mysql.connection.hosts import LOOK_S, TRUSTED_S, Checked, Hosts
+from orbit.mysql.connection.hosts import LOOK_S, TRUSTED_S, Hosts, PrimaryCheck
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -29,9 +29,9 @@ def test_a_connection_stays_while_all_is_well(hosts: Hosts) -> None:
 
 
 def test_only_a_reader_asks_for_the_primary_and_only_now_and_then(hosts: Hosts) -> None:
-    assert not hosts.needs_check(Checked(), TRUSTED_S, writes=False)
-    assert hosts.needs_check(Checked(), TRUSTED_S + 0.1, writes=False)
-    assert not hosts.needs_check(Checked(), 3600.0, writes=True)
+    assert not hosts.needs_check(PrimaryCheck(), TRUSTED_S, writes=False)
+    assert hosts.needs_check(PrimaryCheck(), TRUSTED_S + 0.1, writes=False)
+    assert not hosts.needs_check(PrimaryCheck(), 3600.0, writes=True)
 
 
 def test_all_follow_the_first_that_finds_another_primary(hosts: Hosts, caplog: pytest.LogCaptureFixture) -> None:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from orbit.runtime.process.streams import Background
+from orbit.runtime.process.streams import BackgroundWriter
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -26,7 +26,7 @@ def pipe() -> Iterator[tuple[int, int]]:
 
 def test_lines_that_nobody_reads_are_dropped_and_counted(pipe: tuple[int, int]) -> None:
     reading, writing = pipe
-    stream = Background(writing, most=10)
+    stream = BackgroundWriter(writing, most=10)
     # More than the pipe holds: the thread waits in the middle of it.
     first = b"x" * PIPE_BYTES + b"\n"
     stream.write(first)
@@ -45,7 +45,7 @@ def test_lines_that_nobody_reads_are_dropped_and_counted(pipe: tuple[int, int]) 
 def test_a_stream_that_takes_nothing_raises_nothing() -> None:
     for path, flags in (("/dev/full", os.O_WRONLY), (os.devnull, os.O_RDONLY)):
         descriptor = os.open(path, flags)
-        stream = Background(descriptor)
+        stream = BackgroundWriter(descriptor)
         assert stream.write(b"a line\n") == 7
         stream.drain(10)
         os.close(descriptor)
@@ -53,7 +53,7 @@ def test_a_stream_that_takes_nothing_raises_nothing() -> None:
 
 def test_a_forked_child_writes_itself(pipe: tuple[int, int]) -> None:
     reading, writing = pipe
-    stream = Background(writing)
+    stream = BackgroundWriter(writing)
     child = os.fork()
     if child == 0:
         stream.write(b"from the child\n")

@@ -24,8 +24,8 @@ from orbit.sdk import (
     Secret,
     Unavailable,
 )
-from orbit.sdk.events.book import Book, Lease
-from orbit.sdk.events.handling import Handling
+from orbit.sdk.events.book import Lease, LeaseTable
+from orbit.sdk.events.handling import Dispatcher
 from orbit.sdk.session.changes import Changes
 from tests.support.suspension import suspend
 
@@ -39,10 +39,10 @@ EVENT = Event.parse(
 CLIENT = OrbitClient("http://127.0.0.1:1", Credentials(token=Secret("x" * 20), queue_id="2" * 32))
 
 
-def take(book: Book, number: int, *, start_by: float = float("inf")) -> Proof:
-    """Put a delivery into the book. By default, its lease never ends."""
+def take(table: LeaseTable, number: int, *, start_by: float = float("inf")) -> Proof:
+    """Put a delivery into the lease table. By default, its lease never ends."""
     proof = Proof(delivery_id=f"{number:032x}", epoch=1, lease_secret=Secret("A" * 43))
-    book.take(Lease(proof=proof, event=EVENT, attempt=1, attempt_budget=10, deadline=start_by, start_by=start_by))
+    table.take(Lease(proof=proof, event=EVENT, attempt=1, attempt_budget=10, deadline=start_by, start_by=start_by))
     return proof
 
 
@@ -52,16 +52,16 @@ async def test_a_handler_that_is_cancelled_before_its_first_step_costs_no_attemp
     async def handler(delivery: Delivery) -> None:
         calls.append(delivery)
 
-    book, changes = Book(1, 0), Changes()
-    proof = take(book, 1)
-    handling = Handling(book, handler, changes.notify, lambda: None)
+    table, changes = LeaseTable(1, 0), Changes()
+    proof = take(table, 1)
+    dispatcher = Dispatcher(table, handler, changes.notify, lambda: None)
 
-    handling.look()
-    await handling.cancel()
+    dispatcher.look()
+    await dispatcher.cancel()
 
     assert calls == []
-    assert (book.counts.running, book.counts.failed, book.counts.released) == (0, 0, 1)
-    assert [(one.proof, one.started) for one in book.batch(64, give_back=True)] == [(proof, False)]
+    assert (table.counts.running, table.counts.failed, table.counts.released) == (0, 0, 1)
+    assert [(one.proof, one.started) for one in table.batch(64, give_back=True)] == [(proof, False)]
 
 
 class Liar(Exception):
@@ -107,13 +107,15 @@ async def test_after_any_exception_the_next_event_is_handled(
         if waiting:
             raise waiting.pop(0)
 
-    book, changes = Book(1, len(RAISED)), Changes()
+    table, changes = LeaseTable(1, len(RAISED)), Changes()
     for number in range(len(RAISED) + 1):
-        take(book, number)
-    handling = Handling(book, handler, changes.notify, lambda: paused.append(1))
-    handling.look()
-    assert await changes.until(lambda: book.counts.running == 0 and not waiting, asyncio.get_running_loop().time() + 20)
-    assert (book.counts.failed, book.counts.pending) == (len(RAISED), 1)
+        take(table, number)
+    dispatcher = Dispatcher(table, handler, changes.notify, lambda: paused.append(1))
+    dispatcher.look()
+    assert await changes.until(
+        lambda: table.counts.running == 0 and not waiting, asyncio.get_running_loop().time() + 20
+    )
+    assert (table.counts.failed, table.counts.pending) == (len(RAISED), 1)
     assert len(paused) == 2  # the kinds of Unavailable
     gc.collect()  # asyncio reports an exception that nobody has retrieved when its task is freed
     await asyncio.sleep(0)
@@ -160,11 +162,11 @@ def test_a_function_that_returns_something_to_await_is_accepted(handler: Any) ->
 
 
 async def test_a_handler_that_returns_nothing_to_await_has_failed(caplog: pytest.LogCaptureFixture) -> None:
-    book, changes = Book(1, 0), Changes()
-    take(book, 0)
-    handling = Handling(book, lambda _: 1, changes.notify, lambda: None)  # type: ignore[arg-type, return-value]  # the point
-    handling.look()
-    assert await changes.until(lambda: book.counts.failed == 1, asyncio.get_running_loop().time() + 20)
+    table, changes = LeaseTable(1, 0), Changes()
+    take(table, 0)
+    dispatcher = Dispatcher(table, lambda _: 1, changes.notify, lambda: None)  # type: ignore[arg-type, return-value]  # the point
+    dispatcher.look()
+    assert await changes.until(lambda: table.counts.failed == 1, asyncio.get_running_loop().time() + 20)
     assert "define it with `async def`" in caplog.text
 
 
@@ -178,20 +180,20 @@ async def test_a_delivery_that_waited_while_the_machine_was_suspended_is_given_b
         deadlines.append(delivery.deadline - time.monotonic())
         await go_on.wait()
 
-    book, changes = Book(1, 1), Changes()
-    handling = Handling(book, handler, changes.notify, lambda: None)
+    table, changes = LeaseTable(1, 1), Changes()
+    dispatcher = Dispatcher(table, handler, changes.notify, lambda: None)
     for number in (1, 2):
-        take(book, number, start_by=lease_clock.now() + 25)
-    handling.look()
+        take(table, number, start_by=lease_clock.now() + 25)
+    dispatcher.look()
     await asyncio.sleep(0)
-    assert (book.counts.running, book.counts.waiting) == (1, 1)
+    assert (table.counts.running, table.counts.waiting) == (1, 1)
 
     suspend(monkeypatch, 60)
 
-    assert await changes.until(lambda: book.counts.released == 1, lease_clock.now() + 20)
+    assert await changes.until(lambda: table.counts.released == 1, lease_clock.now() + 20)
     # The next one gets a deadline on the clock that `asyncio.timeout_at` uses.
-    take(book, 3, start_by=lease_clock.now() + 25)
+    take(table, 3, start_by=lease_clock.now() + 25)
     go_on.set()
     assert await changes.until(lambda: len(deadlines) == 2, lease_clock.now() + 20)
     assert deadlines == [pytest.approx(25, abs=5)] * 2
-    await handling.cancel()
+    await dispatcher.cancel()

@@ -20,8 +20,18 @@ from orbit.sdk.errors import (
     WorkerTimeout,
 )
 from orbit.sdk.runner.handlers import StopReason
-from orbit.sdk.runner.health import Vitals
-from orbit.sdk.runner.rules import GRACE_S, NEXT_STAGES, RequestType, Stage, Then, after, after_report, renew_at, room
+from orbit.sdk.runner.health import HealthTracker
+from orbit.sdk.runner.rules import (
+    GRACE_S,
+    NEXT_STAGES,
+    NextStep,
+    RequestType,
+    Stage,
+    after,
+    after_report,
+    renew_at,
+    room,
+)
 
 REFUSALS = {
     # code: resume, start, renew, finish
@@ -64,12 +74,12 @@ def test_what_follows_a_refusal(code: str) -> None:
 
 def test_what_the_platform_cannot_do_is_not_asked_for_ever() -> None:
     internal = WorkerError("INTERNAL")
-    assert {after(asked, internal, 29) for asked in RequestType} == {Then.UNSURE}
-    assert after(RequestType.RESUME, internal, 30) is Then.GIVE_UP
-    assert after(RequestType.START, internal, 30) is Then.GIVE_UP
-    assert after(RequestType.FINISH, internal, 30) is Then.REPLACE
+    assert {after(asked, internal, 29) for asked in RequestType} == {NextStep.UNSURE}
+    assert after(RequestType.RESUME, internal, 30) is NextStep.GIVE_UP
+    assert after(RequestType.START, internal, 30) is NextStep.GIVE_UP
+    assert after(RequestType.FINISH, internal, 30) is NextStep.REPLACE
     # The end of its lease ends a renewal.
-    assert after(RequestType.RENEW, internal, 30) is Then.UNSURE
+    assert after(RequestType.RENEW, internal, 30) is NextStep.UNSURE
 
 
 @pytest.mark.parametrize(
@@ -90,10 +100,10 @@ def test_what_follows_an_operation_without_an_answer(error: OrbitError, start: s
 
 
 def test_only_a_cancelled_that_nobody_asked_for_is_said_otherwise() -> None:
-    assert after_report(Outcome.CANCELLED, "STATE_CONFLICT") is Then.REPLACE
-    assert after_report(Outcome.CANCELLED, "STALE_EPOCH") is Then.GIVE_UP
+    assert after_report(Outcome.CANCELLED, "STATE_CONFLICT") is NextStep.REPLACE
+    assert after_report(Outcome.CANCELLED, "STALE_EPOCH") is NextStep.GIVE_UP
     for outcome in (Outcome.SUCCEEDED, Outcome.FAILED, Outcome.UNKNOWN):
-        assert after_report(outcome, "STATE_CONFLICT") is Then.GIVE_UP
+        assert after_report(outcome, "STATE_CONFLICT") is NextStep.GIVE_UP
 
 
 @pytest.mark.parametrize(
@@ -143,56 +153,56 @@ def clock() -> Clock:
 
 
 @pytest.fixture
-def vitals(clock: Clock) -> Vitals:
-    vitals = Vitals(Limits(handshake_s=8.0, heartbeat_s=15.0), clock)
-    vitals.begun()
-    return vitals
+def health_tracker(clock: Clock) -> HealthTracker:
+    health_tracker = HealthTracker(Limits(handshake_s=8.0, heartbeat_s=15.0), clock)
+    health_tracker.begun()
+    return health_tracker
 
 
 def test_a_runner_that_was_not_started_or_has_ended_is_not_healthy(clock: Clock) -> None:
-    vitals = Vitals(Limits(), clock)
-    assert vitals.judge().reasons == ("it has not been started",)
-    vitals.begun()
-    assert vitals.judge().healthy
-    vitals.ended("it has ended")
-    assert vitals.judge().reasons == ("it has ended",)
+    health_tracker = HealthTracker(Limits(), clock)
+    assert health_tracker.judge().reasons == ("it has not been started",)
+    health_tracker.begun()
+    assert health_tracker.judge().healthy
+    health_tracker.ended("it has ended")
+    assert health_tracker.judge().reasons == ("it has ended",)
 
 
-def test_a_welcome_must_come_in_time(vitals: Vitals, clock: Clock) -> None:
+def test_a_welcome_must_come_in_time(health_tracker: HealthTracker, clock: Clock) -> None:
     clock.now += 8.0
-    assert vitals.judge().healthy
+    assert health_tracker.judge().healthy
     clock.now += 1.0
-    assert vitals.judge().reasons == ("no welcome for 9 s",)
-    vitals.welcomed()
-    assert vitals.judge().healthy
+    assert health_tracker.judge().reasons == ("no welcome for 9 s",)
+    health_tracker.welcomed()
+    assert health_tracker.judge().healthy
 
 
-def test_heartbeats_must_be_answered(vitals: Vitals, clock: Clock) -> None:
-    vitals.welcomed()
+def test_heartbeats_must_be_answered(health_tracker: HealthTracker, clock: Clock) -> None:
+    health_tracker.welcomed()
     clock.now += 30.0
-    assert vitals.judge().healthy
+    assert health_tracker.judge().healthy
     clock.now += 1.0
-    assert vitals.judge().reasons == ("no answer to a heartbeat for 31 s",)
-    vitals.acknowledged()
-    assert vitals.judge().healthy
+    assert health_tracker.judge().reasons == ("no answer to a heartbeat for 31 s",)
+    health_tracker.acknowledged()
+    assert health_tracker.judge().healthy
 
 
-def test_a_short_loss_of_the_connection_is_no_illness(vitals: Vitals, clock: Clock) -> None:
-    vitals.welcomed()
+def test_a_short_loss_of_the_connection_is_no_illness(health_tracker: HealthTracker, clock: Clock) -> None:
+    health_tracker.welcomed()
     clock.now += 20.0
-    vitals.lost()
-    assert vitals.judge().healthy
+    health_tracker.lost()
+    assert health_tracker.judge().healthy
     clock.now += 9.0
-    assert vitals.judge().reasons == ("no welcome for 9 s",)
+    assert health_tracker.judge().reasons == ("no welcome for 9 s",)
 
 
-def test_a_deaf_session_is_not_healthy_until_another_one_listens(vitals: Vitals) -> None:
-    vitals.welcomed()
-    vitals.acknowledged()
-    vitals.deafened("assignments")
-    assert vitals.judge().reasons == ("the session's task for assignments has ended unexpectedly",)
-    vitals.lost()
-    vitals.welcomed()
-    assert not vitals.judge().healthy
-    vitals.acknowledged()
-    assert vitals.judge().healthy
+def test_a_deaf_session_is_not_healthy_until_another_one_listens(health_tracker: HealthTracker) -> None:
+    health_tracker.welcomed()
+    health_tracker.acknowledged()
+    health_tracker.deafened("assignments")
+    assert health_tracker.judge().reasons == ("the session's task for assignments has ended unexpectedly",)
+    health_tracker.lost()
+    health_tracker.welcomed()
+    assert not health_tracker.judge().healthy
+    health_tracker.acknowledged()
+    assert health_tracker.judge().healthy

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from orbit.sdk.errors import OrbitError, WorkerBackpressure, WorkerClosed
-from orbit.sdk.worker.unread import Unread
+from orbit.sdk.worker.unread import PushBuffer
 
 
 class Box:
@@ -15,7 +15,7 @@ class Box:
 
     def __init__(self) -> None:
         self.error: OrbitError | None = None
-        self.unread: Unread[int] = Unread("numbers", 2, lambda: self.error)
+        self.unread: PushBuffer[int] = PushBuffer("numbers", 2, lambda: self.error)
 
     async def reader(self) -> asyncio.Task[int]:
         """A reader that waits."""

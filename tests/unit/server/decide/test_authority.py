@@ -10,7 +10,7 @@ import pytest
 from orbit.protocol.errors import ApiError, ErrorCode
 from orbit.protocol.worker.attempt import AttemptState
 from orbit.server.decide import authority, dispatch
-from orbit.server.decide.authority import Grant, Standing
+from orbit.server.decide.authority import Grant, LeaseFacts
 
 NOW = datetime(2026, 1, 31, 8, 15, 30)  # noqa: DTZ001 - as the database gives times
 S = timedelta(seconds=1)
@@ -18,7 +18,7 @@ TICK = timedelta(microseconds=1)
 LEASED, RUNNING, ENDED = AttemptState.LEASED, AttemptState.RUNNING, AttemptState.ENDED
 
 
-def standing(**given: Any) -> Standing:
+def facts(**given: Any) -> LeaseFacts:
     """A leased attempt with ten seconds of lease and an hour of task."""
     values: dict[str, Any] = {
         "now": NOW,
@@ -30,7 +30,7 @@ def standing(**given: Any) -> Standing:
         "latest_start_at": None,
         "cancel_requested": False,
     }
-    return Standing(**(values | given))
+    return LeaseFacts(**(values | given))
 
 
 @pytest.mark.parametrize(
@@ -48,7 +48,7 @@ def standing(**given: Any) -> Standing:
 def test_authority_is_a_running_lease_of_the_newest_attempt(
     given: dict[str, Any], active: bool, may_report: bool
 ) -> None:
-    one = standing(**given)
+    one = facts(**given)
     assert (one.active, one.may_report) == (active, may_report)
 
 
@@ -68,14 +68,14 @@ def test_authority_is_a_running_lease_of_the_newest_attempt(
 )
 def test_a_start_is_refused(given: dict[str, Any], code: ErrorCode) -> None:
     with pytest.raises(ApiError) as caught:
-        authority.start(standing(**given), 30, 60_000, 0.25)
+        authority.start(facts(**given), 30, 60_000, 0.25)
     assert caught.value.code is code
 
 
 def test_an_attempt_without_time_for_its_handler_is_not_started() -> None:
     """A version of before took such tasks."""
     with pytest.raises(ApiError, match="too late"):
-        authority.start(standing(), 30, 250, 0.25)
+        authority.start(facts(), 30, 250, 0.25)
 
 
 @pytest.mark.parametrize(
@@ -93,7 +93,7 @@ def test_an_attempt_without_time_for_its_handler_is_not_started() -> None:
 def test_a_start_grants_a_lease_within_timeout_and_deadline(
     given: dict[str, Any], timeout_ms: int, lease_until: datetime
 ) -> None:
-    grant = authority.start(standing(**given), 30, timeout_ms, 0.25)
+    grant = authority.start(facts(**given), 30, timeout_ms, 0.25)
     assert grant == Grant(lease_until, NOW + timedelta(milliseconds=timeout_ms))
 
 
@@ -107,7 +107,7 @@ def test_a_start_grants_a_lease_within_timeout_and_deadline(
 )
 def test_a_renewal_is_refused(given: dict[str, Any], code: ErrorCode) -> None:
     with pytest.raises(ApiError) as caught:
-        authority.renew(standing(**given), 30)
+        authority.renew(facts(**given), 30)
     assert caught.value.code is code
 
 
@@ -124,7 +124,7 @@ def test_a_renewal_is_refused(given: dict[str, Any], code: ErrorCode) -> None:
     ],
 )
 def test_a_renewal_never_passes_a_bound(given: dict[str, Any], lease_until: datetime) -> None:
-    one = standing(**given)
+    one = facts(**given)
     assert authority.renew(one, 30) == Grant(lease_until, one.timeout_at)
 
 

@@ -1,4 +1,4 @@
-"""What a wish to cancel does to a task: every state, with certain and with uncertain effects.
+"""What a request to cancel does to a task: every state, with certain and with uncertain effects.
 
 The expected values are independent of the code under test.
 """
@@ -14,7 +14,7 @@ from orbit.protocol.events.event import RULES, Presence
 from orbit.protocol.http.tasks import EventType, TaskState
 from orbit.protocol.worker.attempt import Decision
 from orbit.server.decide import cancel as decide
-from orbit.server.decide.cancel import Wish
+from orbit.server.decide.cancel import CancelOutcome
 from orbit.server.decide.task import Change
 
 ATTEMPT = "a" * 32
@@ -40,16 +40,16 @@ def review(attempt_id: str | None = None) -> Change:
     )
 
 
-# (state, effect_uncertain): what the first wish does. A code: refused.
-TABLE: dict[tuple[str, bool], Change | Wish | ErrorCode] = {
+# (state, effect_uncertain): what the first request does. A code: refused.
+TABLE: dict[tuple[str, bool], Change | CancelOutcome | ErrorCode] = {
     ("WAITING", False): cancelled(),
     ("WAITING", True): review(),
     ("LEASED", False): cancelled(ATTEMPT),
     ("LEASED", True): review(ATTEMPT),
-    ("RUNNING", False): Wish.STORED,
-    ("RUNNING", True): Wish.STORED,
-    ("NEEDS_REVIEW", True): Wish.STORED,
-    ("CANCELLED", False): Wish.KNOWN,
+    ("RUNNING", False): CancelOutcome.STORED,
+    ("RUNNING", True): CancelOutcome.STORED,
+    ("NEEDS_REVIEW", True): CancelOutcome.STORED,
+    ("CANCELLED", False): CancelOutcome.KNOWN,
     ("SUCCEEDED", False): CONFLICT,
     ("FAILED", False): CONFLICT,
     # States that no task has: an end without uncertainty, and a review without one.
@@ -65,7 +65,7 @@ def test_the_table_names_every_situation() -> None:
 
 
 @pytest.mark.parametrize(("state", "uncertain"), TABLE)
-def test_the_first_wish_does_what_the_table_says(state: str, uncertain: bool) -> None:
+def test_the_first_request_does_what_the_table_says(state: str, uncertain: bool) -> None:
     expected = TABLE[state, uncertain]
     attempt_id = ATTEMPT if state == "LEASED" else None
     if isinstance(expected, ErrorCode):
@@ -78,9 +78,9 @@ def test_the_first_wish_does_what_the_table_says(state: str, uncertain: bool) ->
 
 
 @pytest.mark.parametrize(("state", "uncertain"), TABLE)
-def test_every_further_wish_changes_nothing_whatever_became_of_the_task(state: str, uncertain: bool) -> None:
+def test_every_further_request_changes_nothing_whatever_became_of_the_task(state: str, uncertain: bool) -> None:
     found = decide.cancel(TaskState(state), effect_uncertain=uncertain, requested=True, attempt_id=ATTEMPT)
-    assert found is Wish.KNOWN
+    assert found is CancelOutcome.KNOWN
 
 
 def test_what_it_writes_fits_the_rules_of_events() -> None:

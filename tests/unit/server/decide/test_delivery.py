@@ -13,7 +13,7 @@ from orbit.protocol.events.frames import Proof, Released
 from orbit.protocol.http.tasks import DeliveryState
 from orbit.protocol.json.values import Secret
 from orbit.server.decide import delivery
-from orbit.server.decide.delivery import Delayed, Facts, Ruling, Spent, Step
+from orbit.server.decide.delivery import Decision, Delayed, Facts, Spent, Step
 
 PENDING, LEASED, ACKED, EXPIRED, DISCARDED = (
     DeliveryState.PENDING,
@@ -57,24 +57,24 @@ def proof(epoch: int = 4, secret: Secret = SECRET, delivery_id: str = DELIVERY) 
     return Proof(delivery_id=delivery_id, epoch=epoch, lease_secret=secret)
 
 
-def ack(facts: Facts | None, *proofs: Proof) -> Ruling:
+def ack(facts: Facts | None, *proofs: Proof) -> Decision:
     rows = {} if facts is None else {DELIVERY: facts}
     return delivery.acknowledge(proofs or (proof(),), rows, subscription_id=SUBSCRIPTION)
 
 
-def release(facts: Facts | None, *started: bool) -> Ruling:
+def release(facts: Facts | None, *started: bool) -> Decision:
     rows = {} if facts is None else {DELIVERY: facts}
     return delivery.release(
         [Released(proof=proof(), started=one) for one in started], rows, subscription_id=SUBSCRIPTION
     )
 
 
-def numbers(ruling: Ruling) -> tuple[int, ...]:
+def numbers(ruling: Decision) -> tuple[int, ...]:
     """The deliveries that change, whichever way."""
     return tuple(sorted(number for chosen in ruling.changed.values() for number in chosen))
 
 
-def words(ruling: Ruling) -> list[str]:
+def words(ruling: Decision) -> list[str]:
     """Disposition and code of each verdict, in order."""
     return [f"{one.disposition} {one.code}" if one.code else str(one.disposition) for one in ruling.verdicts]
 

@@ -1,10 +1,10 @@
-"""Who keeps a place when there are more connections than places."""
+"""Who keeps a slot when there are more connections than slots."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
-from orbit.server.run.places import REFUSED_MOST, Places
+from orbit.server.run.places import REFUSED_MOST, ConnectionSlots
 
 if TYPE_CHECKING:
     import asyncio
@@ -28,26 +28,26 @@ def ended(connections: list[asyncio.Transport]) -> list[int]:
 
 
 def test_the_connection_that_has_been_idle_longest_makes_room() -> None:
-    places, those = Places(3), some(6)
-    assert all(places.take(one) for one in those[:3])
-    places.busy(those[0])
-    places.idle(those[1])  # it has just got an answer
-    assert all(places.take(one) for one in those[3:5])
+    slots, those = ConnectionSlots(3), some(6)
+    assert all(slots.take(one) for one in those[:3])
+    slots.busy(those[0])
+    slots.idle(those[1])  # it has just got an answer
+    assert all(slots.take(one) for one in those[3:5])
     assert ended(those) == [1, 2]
-    places.idle(those[0])
-    places.leave(those[3])
-    assert places.take(those[5])
+    slots.idle(those[0])
+    slots.leave(those[3])
+    assert slots.take(those[5])
     assert ended(those) == [1, 2]
 
 
 def test_if_all_are_in_use_new_ones_are_refused_and_few_of_them_stay_for_a_moment() -> None:
-    places, busy, new = Places(2), some(2), some(REFUSED_MOST + 3)
+    slots, busy, new = ConnectionSlots(2), some(2), some(REFUSED_MOST + 3)
     for one in busy:
-        places.take(one)
-        places.busy(one)
-    assert not any(places.take(one) for one in new)
-    places.idle(new[-1])  # it has read why
+        slots.take(one)
+        slots.busy(one)
+    assert not any(slots.take(one) for one in new)
+    slots.idle(new[-1])  # it has read why
     assert ended(busy) == []
     assert ended(new) == [0, 1, 2]
-    places.leave(busy[0])
-    assert places.take(some(1)[0])
+    slots.leave(busy[0])
+    assert slots.take(some(1)[0])

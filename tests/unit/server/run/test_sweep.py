@@ -12,8 +12,8 @@ from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, Kind, NotCommitted, Stage
 from orbit.mysql.pool import LanePool
 from orbit.protocol.limits import Limits
-from orbit.server.lookout import News
 from orbit.server.platform import Platform
+from orbit.server.poller import PollResult
 from orbit.server.run.sweep import PAUSE_MIN_S, Sweeper
 from orbit.server.wake import Wake
 
@@ -73,12 +73,18 @@ async def test_the_pause_depends_on_what_the_node_has_found(monkeypatch: pytest.
     async def sleep(pause_s: float) -> None:
         pauses.append(pause_s)
 
-    found = [News(), News(waiting=True), News(others=True), News(others=True, waiting=True), News()]
-    found += [News(delivery_s=1.5), News(waiting=True, delivery_s=3.0), News(delivery_s=-1.0)]
+    found = [
+        PollResult(),
+        PollResult(waiting=True),
+        PollResult(others=True),
+        PollResult(others=True, waiting=True),
+        PollResult(),
+    ]
+    found += [PollResult(delivery_s=1.5), PollResult(waiting=True, delivery_s=3.0), PollResult(delivery_s=-1.0)]
 
     class Finding(Scripted):
         async def pass_once(self) -> int:
-            self._news = found[len(pauses)]
+            self._last_poll = found[len(pauses)]
             return await super().pass_once()
 
     monkeypatch.setattr("orbit.server.run.sweep.asyncio.sleep", sleep)

@@ -23,8 +23,8 @@ from orbit.server.records import claims as claim_sql
 from orbit.server.records import searches as search_sql
 from orbit.server.records.layout import table_name
 from orbit.server.services import queues
-from orbit.server.services.workers import claim, key_search, search, situation
-from orbit.server.services.workers.assignments import Next
+from orbit.server.services.workers import claim, key_search, search, worker_state
+from orbit.server.services.workers.assignments import NextClaim
 from tests.support.database import admin
 from tests.support.database.lanes import undone
 from tests.support.platform.databases import fresh_platform
@@ -237,7 +237,7 @@ async def test_tasks_that_came_too_late_hide_no_others(shop: Workshop) -> None:
 async def test_a_task_that_is_not_due_is_no_reason_to_ask_again(shop: Workshop) -> None:
     task_id = await shop.submit()
     await waited(shop, task_id, -60)
-    assert (await (await shop.hire()).ask()).then is Next.LATER
+    assert (await (await shop.hire()).ask()).then is NextClaim.LATER
 
 
 @pytest.mark.parametrize(
@@ -258,13 +258,13 @@ async def test_what_was_found_is_looked_at_again_under_its_lock(shop: Workshop, 
         await shop.sql(f"UPDATE tasks SET {change} WHERE task_id = :id", id=task_id)
 
     pool = Meddling(platform_dsn, meddle)
-    before = await situation.look(shop.platform, hand.session)
+    before = await worker_state.look(shop.platform, hand.session)
     try:
         found = await claim.claim(replace(shop.platform, pool=pool), hand.session, lambda: before)
     finally:
         await pool.close()
 
-    assert (found.assignments, found.then) == ((), Next.SOON)
+    assert (found.assignments, found.then) == ((), NextClaim.SOON)
     assert await shop.attempts(task_id) == []
 
 
@@ -301,7 +301,7 @@ async def test_many_claims_at_once_give_each_task_to_one_worker(shop: Workshop, 
             while len(got) < len(ids):
                 tasks = await hand.ask()
                 got.extend(one.task.task_id for one in tasks.assignments)
-                if tasks.then is Next.LATER and len(got) < len(ids) and not tasks.assignments:
+                if tasks.then is NextClaim.LATER and len(got) < len(ids) and not tasks.assignments:
                     return
 
     await asyncio.gather(*(work(one) for one in hands))
@@ -384,7 +384,7 @@ async def test_keyed_tasks_that_have_to_wait_hide_no_others(shop: Workshop) -> N
     free = await shop.submit()
     other = await shop.submit(concurrency_key="zebra")
     assert await claimed(hand) == [free, other]
-    assert (await hand.ask()).then is Next.LATER
+    assert (await hand.ask()).then is NextClaim.LATER
 
 
 async def test_the_order_of_dispatch_holds_across_keys(shop: Workshop) -> None:
@@ -420,8 +420,8 @@ async def test_every_key_has_its_turn_behind_more_tasks_than_a_look_reads(shop: 
 
     # Eight keys in the first look.
     assert [(look.then, [one.task.task_id for one in look.assignments]) for look in looks] == [
-        (Next.SOON, []),
-        (Next.AT_ONCE, [last]),
+        (NextClaim.SOON, []),
+        (NextClaim.AT_ONCE, [last]),
     ]
 
 
@@ -444,12 +444,12 @@ async def test_a_worker_rests_after_several_looks_have_found_no_free_key(
             queue=shop.queue_id,
         )
 
-    assert [(await hand.ask()).then for _ in range(4)] == [Next.SOON, Next.LATER] * 2
+    assert [(await hand.ask()).then for _ in range(4)] == [NextClaim.SOON, NextClaim.LATER] * 2
 
     for key in "az":  # before and behind the key that is taken
         free = await shop.submit(concurrency_key=key)
         looks = [await hand.ask()]
-        while looks[-1].then is not Next.LATER:
+        while looks[-1].then is not NextClaim.LATER:
             assert len(looks) < 6
             looks.append(await hand.ask())
         assert [one.task.task_id for look in looks for one in look.assignments] == [free]
@@ -695,7 +695,7 @@ async def test_delayed_tasks_hide_no_ready_ones_and_cost_nothing(platform: Platf
         await shop.sql("UPDATE tasks SET updated_at = available_at - INTERVAL 1 HOUR WHERE task_id = :id", id=ready[0])
         read.append(await rows_read(shop, hand))
         assert await claimed(hand) == ready
-        assert (await hand.ask()).then is Next.LATER
+        assert (await hand.ask()).then is NextClaim.LATER
 
     assert read[0] == read[1] < 600
 

@@ -18,7 +18,7 @@ from orbit.protocol.json.values import new_id
 from orbit.protocol.worker.attempt import CommandResult, Disposition, Outcome
 from orbit.protocol.worker.frames import Capability
 from orbit.server.services import queues
-from orbit.server.services.workers.assignments import Next
+from orbit.server.services.workers.assignments import NextClaim
 from tests.support.platform.rows import sql, statement_counts
 from tests.support.platform.workshop import Hand, Workshop
 
@@ -116,7 +116,7 @@ async def test_a_worker_gets_the_next_tasks_in_the_transaction_that_ends_the_las
 
     assert [one.receipt.task_state for one in done] == [TaskState.SUCCEEDED] * 2 + [TaskState.RUNNING]
     assert [one.task.task_id for one in next_ones.assignments] == [waiting[1], waiting[2]]
-    assert next_ones.then is Next.AT_ONCE, "there is one more, although the worker has no room for it"
+    assert next_ones.then is NextClaim.AT_ONCE, "there is one more, although the worker has no room for it"
     groups = tally(shop)
     assert (groups.groups, groups.largest, groups.alone_after_group) == (1, 4, 0), asdict(groups)
     for one in next_ones.assignments:
@@ -188,7 +188,7 @@ async def test_an_end_that_is_too_late_for_a_claim_leaves_no_room(shop: Workshop
     await shop.submit()
     known = [await hand.look(), await other.look()]
     mine, theirs = await together([hand.ask_in_group(known[0]), other.ask_in_group(known[1])])
-    assert (list(mine.assignments), mine.then, mine.full) == ([], Next.LATER, True)
+    assert (list(mine.assignments), mine.then, mine.full) == ([], NextClaim.LATER, True)
     assert (len(theirs.assignments), theirs.full) == (1, False)
 
 

@@ -9,7 +9,7 @@ from orbit.protocol.worker.next_task import ResultWithNext
 from orbit.server.records import depths
 from orbit.server.services import queues
 from orbit.server.services.workers import attempts, instances
-from orbit.server.services.workers.assignments import Next
+from orbit.server.services.workers.assignments import NextClaim
 from orbit.server.services.workers.listing import list_workers
 from tests.integration.server.services.workers.test_search import (  # noqa: F401 - `shop` is a fixture
     fill,
@@ -127,7 +127,7 @@ async def test_a_claim_that_does_not_know_of_the_pause_yet_gets_only_other_tasks
     others = [await shop.submit(handler="h001"), await shop.submit(**ANNOUNCE.to_body())]
 
     claimed = await hand.ask_in_group(known)
-    assert (list(claimed.assignments), claimed.then) == ([], Next.AT_ONCE)
+    assert (list(claimed.assignments), claimed.then) == ([], NextClaim.AT_ONCE)
     assert await work_off(hand, 2) == others
     assert await hand.claim() == []
     assert await (await hire(shop, [BULK])).claim() == []

@@ -13,7 +13,7 @@ from orbit.server.records import claims as claim_sql
 from orbit.server.records import searches as search_sql
 from orbit.server.records.layout import table_name
 from orbit.server.services.workers import ruling
-from orbit.server.services.workers.assignments import Next
+from orbit.server.services.workers.assignments import NextClaim
 from orbit.server.services.workers.search import Search
 from tests.support.database.lanes import undone
 from tests.support.platform.deliveries import open_node
@@ -76,7 +76,7 @@ async def work_off(hand, count):
     known, done = await hand.look(), []
     while len(done) < count:
         claimed = await hand.ask_in_group(known)
-        if not claimed.assignments and claimed.then is Next.AT_ONCE:  # another node has used up the shortlist
+        if not claimed.assignments and claimed.then is NextClaim.AT_ONCE:  # another node has used up the shortlist
             claimed = await hand.ask_in_group(known)
         assert claimed.assignments
         for one in claimed.assignments:

@@ -19,7 +19,7 @@ from orbit.protocol.schemas import worker_schema
 from orbit.protocol.worker import frames as worker_frames
 from orbit.protocol.worker.attempt import AttemptState, Disposition, Outcome
 from orbit.protocol.worker.frames import Capability, Capacity
-from orbit.server.services.workers import attempts, situation
+from orbit.server.services.workers import attempts, worker_state
 from orbit.server.services.workers.new_tasks import kind_of
 from orbit.server.web.sessions.socket import PATIENCE
 from orbit.server.web.sessions.worker import Worker
@@ -399,7 +399,7 @@ async def test_a_request_whose_turn_does_not_come_is_refused_before_its_sender_g
     api: Api, platform_dsn: DSN, token: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As behind a database that stands still: neither the pusher's look nor another request's work may hold it up."""
-    gone, real = asyncio.Event(), (situation.look, attempts.resume)
+    gone, real = asyncio.Event(), (worker_state.look, attempts.resume)
 
     async def never(*given: object, **named: object) -> NoReturn:
         gone.set()
@@ -412,14 +412,14 @@ async def test_a_request_whose_turn_does_not_come_is_refused_before_its_sender_g
     ):
         await submit(api)
         attempt = (await worker.assignment()).attempt
-        monkeypatch.setattr(situation, "look", never)
+        monkeypatch.setattr(worker_state, "look", never)
         await asyncio.wait_for(gone.wait(), DEADLINE_S)
         asking = asyncio.create_task(worker.capacity(1))
         await time_out(PATIENCE * node.platform.limits.control_s)
         with pytest.raises(Refusal) as caught:
             await asking
         assert caught.value.code == "UNAVAILABLE"
-        monkeypatch.setattr(situation, "look", real[0])
+        monkeypatch.setattr(worker_state, "look", real[0])
         # What had its turn and is not done keeps the others waiting only so long.
         begun, behind, done, line = asyncio.Event(), asyncio.Event(), asyncio.Event(), Worker.line
 

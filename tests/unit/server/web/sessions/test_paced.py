@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from orbit.runtime import lease_clock
-from orbit.server.web.sessions.paced import Paced
+from orbit.server.web.sessions.paced import AssignmentPacer
 from tests.support.wire import worker_conversations as words
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ class Worker:
 
 async def test_the_next_ones_are_sent_when_the_worker_starts_earlier_ones() -> None:
     worker = Worker()
-    paced = Paced(2, worker.send)
+    paced = AssignmentPacer(2, worker.send)
     given = [words.assignment(number) for number in range(1, 6)]
     names = [one.attempt.attempt_id for one in given]
     for one in given:
@@ -46,7 +46,7 @@ async def test_the_next_ones_are_sent_when_the_worker_starts_earlier_ones() -> N
 
 async def test_attempts_that_are_over_make_room_and_are_not_sent() -> None:
     worker = Worker()
-    paced = Paced(1, worker.send)
+    paced = AssignmentPacer(1, worker.send)
     given = [words.assignment(number) for number in range(1, 5)]
     for one in given:
         await paced.push(one)
@@ -56,7 +56,7 @@ async def test_attempts_that_are_over_make_room_and_are_not_sent() -> None:
 
 async def test_the_lease_of_one_that_waited_is_shorter(monkeypatch: pytest.MonkeyPatch) -> None:
     worker = Worker()
-    paced = Paced(1, worker.send)
+    paced = AssignmentPacer(1, worker.send)
     first, second, third = (words.assignment(number) for number in range(1, 4))
     now = 1e6  # on the lease clock, which goes on while the machine is suspended
     monkeypatch.setattr(lease_clock, "now", lambda: now)

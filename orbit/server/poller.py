@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
 
-OTHERS_LOOKS: Final = 8
+OTHERS_POLLS: Final = 8
 """Another node counts as running until so many queries have not found it. It may only be connecting again."""
 
 _LEFT_TO_OWN_NODE_US: Final = round(2 * GROUP_S * 1e6)
@@ -40,7 +40,7 @@ _KEYS: Final[dict[str, Callable[[str], str]]] = {
 }
 
 
-class News(NamedTuple):
+class PollResult(NamedTuple):
     """What a query has found.
 
     `others` is true if other nodes are running, `due` if the sweeper has something to do, and `waiting` if a task or a
@@ -54,24 +54,24 @@ class News(NamedTuple):
     delivery_s: float = math.inf
 
 
-class _Told(NamedTuple):
+class _Notification(NamedTuple):
     """What there was to do when the sessions of a key were notified, and when that was, on the loop's clock."""
 
     marks: set[int]
     at: float
 
 
-class Lookout:
+class Poller:
     """Asks the database for one node. It has its own connection, which holds the lock that shows others this node."""
 
     def __init__(self, platform: Platform) -> None:
         self._platform = platform
         self._lane = platform.pool.separate("lookout")
         self._locks = sql.lock_names(platform.pool.database)
-        self._told: dict[str, _Told] = {}
+        self._notified: dict[str, _Notification] = {}
         self._others_for = 0
 
-    async def look(self) -> News:
+    async def poll(self) -> PollResult:
         """Run the query, and notify the sessions that have something to do. Raises NotCommitted. Safe to cancel.
 
         If there was exactly the same to do the last time, the sessions probably cannot do it now. They are then only
@@ -98,17 +98,17 @@ class Lookout:
             if kind in _KEYS:
                 found.setdefault(_KEYS[kind](name), set()).add(int(mark))
         now = asyncio.get_running_loop().time()
-        before, self._told = self._told, {}
+        before, self._notified = self._notified, {}
         for key, marks in found.items():
-            told = before.get(key)
-            if told is None or told.marks != marks or now - told.at >= self._platform.limits.node_poll_s:
+            notified = before.get(key)
+            if notified is None or notified.marks != marks or now - notified.at >= self._platform.limits.node_poll_s:
                 self._platform.wake.notify(key)
-                told = _Told(marks, now)
-            self._told[key] = told
-        self._others_for = OTHERS_LOOKS if sql.OTHERS in kinds else max(0, self._others_for - 1)
+                notified = _Notification(marks, now)
+            self._notified[key] = notified
+        self._others_for = OTHERS_POLLS if sql.OTHERS in kinds else max(0, self._others_for - 1)
         delivery_s = next((int(mark) / 1e6 for kind, _, mark in rows if kind == sql.DELIVERY), math.inf)
         due = sql.DUE in kinds or delivery_s <= 0
-        return News(others=self._others_for > 0, due=due, waiting=bool(self._told), delivery_s=delivery_s)
+        return PollResult(others=self._others_for > 0, due=due, waiting=bool(self._notified), delivery_s=delivery_s)
 
     async def close(self) -> None:
         """Close the connection. Safe to repeat and to cancel."""

@@ -10,7 +10,7 @@ import pytest
 
 from orbit.protocol.json.values import Secret
 from orbit.protocol.limits import Limits
-from orbit.server.lookout import Lookout
+from orbit.server.poller import Poller
 from orbit.server.records.news import TASKS
 from orbit.server.run.sweep import Sweeper
 from orbit.server.wake import queue_key, subscription_key
@@ -42,10 +42,10 @@ async def platform(platform_dsn: DSN) -> AsyncIterator[Platform]:
 
 
 async def test_nodes_notice_each_other_and_each_end(platform: Platform) -> None:
-    first, second, third = (Lookout(platform) for _ in range(3))
+    first, second, third = (Poller(platform) for _ in range(3))
 
-    async def others(*nodes: Lookout) -> list[bool]:
-        return [(await one.look()).others for one in nodes]
+    async def others(*nodes: Poller) -> list[bool]:
+        return [(await one.poll()).others for one in nodes]
 
     assert await others(first, first) == [False, False]
     assert await others(second, first, third, second) == [True] * 4
@@ -60,20 +60,20 @@ async def test_nodes_notice_each_other_and_each_end(platform: Platform) -> None:
 
 async def test_a_node_that_connects_again_is_not_missed(platform: Platform) -> None:
     """With several hosts, this happens every few seconds."""
-    first, second = Lookout(platform), Lookout(platform)
-    await first.look()
-    assert [(await second.look()).others, (await first.look()).others] == [True, True]
+    first, second = Poller(platform), Poller(platform)
+    await first.poll()
+    assert [(await second.poll()).others, (await first.poll()).others] == [True, True]
     await first._lane.hang_up()
     await eventually(lambda: platform.pool.read(_free_locks(first), budget_s=10))
-    assert (await second.look()).others
+    assert (await second.poll()).others
     await first.close()
     await second.close()
 
 
-def _free_locks(lookout: Lookout) -> Callable[[Transaction], Awaitable[int]]:
+def _free_locks(poller: Poller) -> Callable[[Transaction], Awaitable[int]]:
     async def work(tx: Transaction) -> int:
         locks = sql("SELECT IS_FREE_LOCK(:first_lock) + IS_FREE_LOCK(:second_lock)")
-        ((free,),) = await tx.fetch(locks, lookout._locks)
+        ((free,),) = await tx.fetch(locks, poller._locks)
         return int(free)
 
     return work
@@ -95,13 +95,13 @@ async def test_a_node_at_rest_needs_one_statement_for_each_pass(
             assert await statement_counts(mysql, platform_dsn) - before == {"select": 3}
             assert not watch.notified
     finally:
-        await sweeper._lookout.close()
+        await sweeper._poller.close()
 
 
 async def test_what_waits_is_told_at_once_and_then_now_and_then(platform: Platform, platform_dsn: DSN) -> None:
     shop = await Shop.open(platform, platform_dsn)
     subscription = await shop.subscribe()
-    lookout = Lookout(platform)
+    poller = Poller(platform)
     with (
         platform.wake.watch(subscription_key(subscription)) as consumer,
         platform.wake.watch(queue_key(shop.caller.queue_id)) as worker,
@@ -111,17 +111,17 @@ async def test_what_waits_is_told_at_once_and_then_now_and_then(platform: Platfo
             """Whether the next look notifies the consumer and the worker."""
             consumer.arm()
             worker.arm()
-            await lookout.look()
+            await poller.poll()
             return consumer.notified, worker.notified
 
         assert await told() == (False, False)
         other = open_node(platform_dsn)
-        # Another node commits, so only the lookout can notify anybody here.
+        # Another node commits, so only the poller can notify anybody here.
         await shop.through(other).submit()
         assert await told() == (True, True)
         assert await told() == (False, False)  # they have just been notified, and could not do anything
         await shop.ack(subscription, *proofs(await shop.claim(subscription)))
-        await lookout.look()
+        await poller.poll()
         await shop.through(other).submit()
         assert await told() == (True, True)
         # One delivery is taken, and the next one arrives before the node looks again.
@@ -130,7 +130,7 @@ async def test_what_waits_is_told_at_once_and_then_now_and_then(platform: Platfo
         assert await told() == (True, True)
         assert await told() == (False, False)
         await other.pool.close()
-    await lookout.close()
+    await poller.close()
 
 
 @pytest.mark.parametrize(
@@ -148,17 +148,17 @@ async def test_only_an_embedded_node_leaves_a_new_delivery_to_the_node_that_has_
         s=age_s,
         id=subscription,
     )
-    lookout = Lookout(replace(platform, parent_token=Secret.new() if is_embedded else None))
+    poller = Poller(replace(platform, parent_token=Secret.new() if is_embedded else None))
     with platform.wake.watch(subscription_key(subscription)) as consumer:
-        await lookout.look()
-    await lookout.close()
+        await poller.poll()
+    await poller.close()
     assert consumer.notified == is_told
 
 
 async def test_delayed_tasks_wake_nobody_until_their_time_comes(platform: Platform, platform_dsn: DSN) -> None:
     shop = await Workshop.open(platform, platform_dsn)
     await shop.submit(priority=0)
-    lookout = Lookout(platform)
+    poller = Poller(platform)
 
     async def told(due_in_s: int) -> bool:
         await shop.sql(
@@ -168,7 +168,7 @@ async def test_delayed_tasks_wake_nobody_until_their_time_comes(platform: Platfo
             queue=shop.queue_id,
         )
         with platform.wake.watch(queue_key(shop.queue_id)) as worker:
-            await lookout.look()
+            await poller.poll()
             return worker.notified
 
     try:
@@ -177,7 +177,7 @@ async def test_delayed_tasks_wake_nobody_until_their_time_comes(platform: Platfo
         await shop.submit(priority=9)
         assert await told(600), "a task is due behind all those that the query reads"
     finally:
-        await lookout.close()
+        await poller.close()
 
 
 async def test_sessions_at_rest_get_what_another_node_commits(platform_dsn: DSN, credentials: dict[str, Any]) -> None:

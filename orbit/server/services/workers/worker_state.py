@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from orbit.server.services.workers.session import Session
 
 
-class Situation(NamedTuple):
+class WorkerState(NamedTuple):
     """The current state of an instance and its queue. A tuple, because each command of a worker makes new ones.
 
     - `held`: its unfinished attempts. `to_end`: the number of those that somebody asked to cancel.
@@ -43,8 +43,8 @@ class Situation(NamedTuple):
 
     def after(
         self, *, claimed: Collection[str] = (), started: Collection[str] = (), ended: Collection[str] = ()
-    ) -> Situation:
-        """Return the situation after these changes, without reading the database. A change that it already contains
+    ) -> WorkerState:
+        """Return the state after these changes, without reading the database. A change that it already contains
         does no harm."""
         gone = frozenset(ended)
         held, unstarted = self.held.union(claimed) - gone, self.unstarted.union(claimed) - gone
@@ -62,7 +62,7 @@ class Situation(NamedTuple):
         return max(0, min(self.capacity - len(self.held), self.unstarted_max - len(self.unstarted)))
 
 
-async def look(platform: Platform, session: Session, *, after_claims: bool = False) -> Situation:
+async def look(platform: Platform, session: Session, *, after_claims: bool = False) -> WorkerState:
     """Read the state of the instance. Raises ApiError SESSION_FENCED. Safe to cancel.
 
     With `after_claims`, first wait for a claim whose COMMIT is not confirmed and may still be in progress. Such a claim
@@ -76,13 +76,13 @@ async def look(platform: Platform, session: Session, *, after_claims: bool = Fal
         return await tx.fetch(sql.LOOK, instance)
 
     run = platform.pool.run_again if after_claims else platform.pool.read
-    found = situation_of(platform, session, await run(work, budget_s=platform.limits.transaction_s))
+    found = state_of(platform, session, await run(work, budget_s=platform.limits.transaction_s))
     if found is None:
         raise fenced()
     return found
 
 
-def situation_of(platform: Platform, session: Session, rows: list[tuple[Any, ...]]) -> Situation | None:
+def state_of(platform: Platform, session: Session, rows: list[tuple[Any, ...]]) -> WorkerState | None:
     """Find a session in the rows of `LOOK` or a lock. None if its row was skipped, or a newer session has begun.
 
     If queue names were paused or resumed, the session gets another backlog. A claim must then search again.
@@ -93,7 +93,7 @@ def situation_of(platform: Platform, session: Session, rows: list[tuple[Any, ...
             held = json.loads(attempts or "{}")
             unstarted = frozenset(name for name, state in held.items() if state == AttemptState.LEASED)
             closed, most = bool(drain or not allowed), platform.limits.unstarted
-            return Situation(closed, capacity, bool(drain), frozenset(held), unstarted, most, bool(limited), *to_end)
+            return WorkerState(closed, capacity, bool(drain), frozenset(held), unstarted, most, bool(limited), *to_end)
     return None
 
 
