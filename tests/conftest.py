@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 pytest_plugins = (
     "tests.support.browser",  # chromium
-    "tests.support.database.lanes",  # bench
+    "tests.support.database.lanes",  # lane_db
     "tests.support.database.proxied",  # table
     "tests.support.database.start_limit",
     "tests.support.database.summary",  # note_server

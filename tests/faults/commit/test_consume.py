@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.support.receiver.fixtures.database import Bench
+from tests.support.receiver.fixtures.database import ReceiverDatabase
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-async def proxy(receiver: Bench) -> AsyncIterator[MySQLProxy]:
+async def proxy(receiver: ReceiverDatabase) -> AsyncIterator[MySQLProxy]:
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as running:
         yield running
 
@@ -44,7 +44,7 @@ async def subscription_id(api: Api) -> str:
 @pytest.fixture
 def variables(
     tmp_path: Path,
-    receiver: Bench,
+    receiver: ReceiverDatabase,
     proxy: MySQLProxy,
     node: Node,
     credentials: dict[str, Any],
@@ -60,7 +60,7 @@ def variables(
     ("fault", "word"), [(DropCommitOk(End.RST), "duplicate"), (CutBeforeCommit(End.FIN), "applied")]
 )
 async def test_an_unconfirmed_commit_is_settled_inside_the_lease_and_then_acknowledged(
-    receiver: Bench,
+    receiver: ReceiverDatabase,
     proxy: MySQLProxy,
     variables: dict[str, str],
     subscription_id: str,
@@ -86,7 +86,7 @@ async def test_an_unconfirmed_commit_is_settled_inside_the_lease_and_then_acknow
 
 @pytest.mark.long
 async def test_a_commit_still_in_doubt_at_the_end_of_a_drain_is_not_acknowledged(
-    receiver: Bench,
+    receiver: ReceiverDatabase,
     proxy: MySQLProxy,
     variables: dict[str, str],
     subscription_id: str,

@@ -13,7 +13,7 @@ from tests.support.database.held_flush import BINARY_LOG, held_flush
 from tests.support.database.servers import in_thread, new_receiver
 from tests.support.database.stalls import waiting_for_a_replica
 from tests.support.platform.nodes import running_node
-from tests.support.receiver.fixtures.database import bench
+from tests.support.receiver.fixtures.database import receiver_database
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
@@ -70,7 +70,7 @@ async def test_commits_that_stand_still_spend_no_second_attempt(
 ) -> None:
     accounts = await new_receiver(stalling.server)
     async with (
-        bench(accounts) as receiver,
+        receiver_database(accounts) as receiver,
         running_node(platform_dsn, limits=Limits(delivery_lease_s=12.0)) as node,
     ):
         subscription_id = await subscribe(api)
@@ -113,7 +113,7 @@ async def test_a_start_is_refused_while_commits_stand_still(
     tmp_path: Path, own_mysql: MySQLServer, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:
     accounts = await new_receiver(own_mysql)
-    async with bench(accounts):
+    async with receiver_database(accounts):
         subscription_id = await subscribe(api)
         await cancelled_task(api)
         variables = receiver_variables(

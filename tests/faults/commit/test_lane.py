@@ -17,7 +17,7 @@ from tests.support.database.lanes import (
     INSERT,
     PATIENCE_S,
     PATIENT,
-    LaneBench,
+    LaneDatabase,
     closing,
     inserting,
     proxied_lane,
@@ -71,9 +71,9 @@ async def _goes_on_with_a_new_connection(lane: Lane, proxy: MySQLProxy, old: int
     ids=repr,
 )
 async def test_a_commit_that_was_done_and_not_confirmed_is_unconfirmed(
-    bench: LaneBench, fault: Fault, errno: int | None
+    lane_db: LaneDatabase, fault: Fault, errno: int | None
 ) -> None:
-    async with proxied_lane(bench) as (proxy, lane):
+    async with proxied_lane(lane_db) as (proxy, lane):
         armed = proxy.arm(fault)
         async with timing_out_if_silent(PATIENT.commit_s, armed):
             with pytest.raises(CommitUnconfirmed) as caught:
@@ -82,15 +82,15 @@ async def test_a_commit_that_was_done_and_not_confirmed_is_unconfirmed(
         assert caught.value.errno == errno
         assert caught.value.__context__ is None
         assert lane.last_outcome is CommitOutcome.UNCONFIRMED
-        await eventually(bench.ids, lambda rows: rows == ["a", "b"])
+        await eventually(lane_db.ids, lambda rows: rows == ["a", "b"])
         await _goes_on_with_a_new_connection(lane, proxy, caught.value.connection_id)
 
 
 @pytest.mark.parametrize(("end", "errno"), [(End.FIN, 2013), (End.RST, 2013), (End.SILENCE, None)])
 async def test_a_commit_that_never_arrived_is_unconfirmed_as_well(
-    bench: LaneBench, end: End, errno: int | None
+    lane_db: LaneDatabase, end: End, errno: int | None
 ) -> None:
-    async with proxied_lane(bench) as (proxy, lane):
+    async with proxied_lane(lane_db) as (proxy, lane):
         armed = proxy.arm(CutBeforeCommit(end))
         async with timing_out_if_silent(PATIENT.commit_s, armed):
             with pytest.raises(CommitUnconfirmed) as caught:
@@ -100,37 +100,37 @@ async def test_a_commit_that_never_arrived_is_unconfirmed_as_well(
         assert lane.last_outcome is CommitOutcome.UNCONFIRMED
         await _goes_on_with_a_new_connection(lane, proxy, caught.value.connection_id)
         if end is not End.SILENCE:
-            await bench.gone(caught.value.connection_id)
-        assert await bench.ids() == ["next"]
+            await lane_db.gone(caught.value.connection_id)
+        assert await lane_db.ids() == ["next"]
 
 
 @pytest.mark.parametrize(("commit_s", "budget_s"), [(600.0, 3600.0), (3600.0, 600.0)])
 async def test_a_commit_without_an_answer_ends_in_time_and_may_still_be_done_later(
-    bench: LaneBench, commit_s: float, budget_s: float
+    lane_db: LaneDatabase, commit_s: float, budget_s: float
 ) -> None:
     """The row is not there when the lane gives up, and is there a moment later: to look proves nothing."""
     release = asyncio.Event()
-    async with proxied_lane(bench, replace(PATIENT, commit_s=commit_s)) as (proxy, lane):
+    async with proxied_lane(lane_db, replace(PATIENT, commit_s=commit_s)) as (proxy, lane):
         held = proxy.arm(HoldCommit(release))
         async with timing_out(600.0, after=held):
             with pytest.raises(CommitUnconfirmed) as caught:
                 await lane.run(inserting("a"), budget_s=budget_s)
         assert caught.value.errno is None
-        assert await bench.ids() == []
+        assert await lane_db.ids() == []
         release.set()
         await held.wait_finished(PATIENCE_S)
-        assert await bench.ids() == ["a"]
+        assert await lane_db.ids() == ["a"]
 
 
-async def test_only_the_same_transaction_again_decides(bench: LaneBench) -> None:
+async def test_only_the_same_transaction_again_decides(lane_db: LaneDatabase) -> None:
     """While the old COMMIT is on its way the new INSERT waits for it: still in doubt. Then it meets the row."""
     release = asyncio.Event()
-    async with proxied_lane(bench) as (proxy, lane):
+    async with proxied_lane(lane_db) as (proxy, lane):
         held = proxy.arm(HoldCommit(release))
         async with timing_out_if_silent(PATIENT.commit_s, held):
             with pytest.raises(CommitUnconfirmed):
                 await lane.run(inserting("a"), budget_s=BUDGET_S)
-        again = bench.lane(replace(PATIENT, row_lock_s=1))
+        again = lane_db.lane(replace(PATIENT, row_lock_s=1))
         with pytest.raises(NotCommitted) as caught:
             await again.run(lambda tx: tx.execute(INSERT, {"id": "a"}, report_duplicate=True), budget_s=BUDGET_S)
         assert (caught.value.errno, caught.value.kind) == (1205, Kind.RETRY)
@@ -140,9 +140,9 @@ async def test_only_the_same_transaction_again_decides(bench: LaneBench) -> None
             await again.run(lambda tx: tx.execute(INSERT, {"id": "a"}, report_duplicate=True), budget_s=BUDGET_S)
 
 
-async def test_an_answer_that_comes_too_late_is_read_by_nobody(bench: LaneBench) -> None:
+async def test_an_answer_that_comes_too_late_is_read_by_nobody(lane_db: LaneDatabase) -> None:
     release = asyncio.Event()
-    async with proxied_lane(bench) as (proxy, lane):
+    async with proxied_lane(lane_db) as (proxy, lane):
         delayed = proxy.arm(DelayCommitOk(release))
         async with timing_out_if_silent(PATIENT.commit_s, delayed):
             with pytest.raises(CommitUnconfirmed):
@@ -150,15 +150,15 @@ async def test_an_answer_that_comes_too_late_is_read_by_nobody(bench: LaneBench)
         release.set()
         await delayed.wait_finished(PATIENCE_S)
         assert await lane.read(lambda tx: tx.fetch(Statement("SELECT 'mine'")), budget_s=BUDGET_S) == [("mine",)]
-        assert await bench.ids() == ["a"]
+        assert await lane_db.ids() == ["a"]
 
 
 @pytest.mark.parametrize("fault", [HoldCommit, DropCommitOk], ids=["on its way", "done"])
 async def test_a_cancellation_inside_commit_passes_on_and_is_recorded_as_unconfirmed(
-    bench: LaneBench, fault: type[Fault]
+    lane_db: LaneDatabase, fault: type[Fault]
 ) -> None:
     release = asyncio.Event()
-    async with proxied_lane(bench) as (proxy, lane):
+    async with proxied_lane(lane_db) as (proxy, lane):
         armed = proxy.arm(HoldCommit(release) if fault is HoldCommit else DropCommitOk(End.SILENCE))
         task = asyncio.create_task(lane.run(inserting("a"), budget_s=BUDGET_S))
         await armed.wait(PATIENCE_S)
@@ -170,12 +170,12 @@ async def test_a_cancellation_inside_commit_passes_on_and_is_recorded_as_unconfi
         assert unconfirmed is not None
         assert lane.last_outcome is CommitOutcome.UNCONFIRMED
         release.set()
-        await eventually(bench.ids, lambda rows: rows == ["a"])
+        await eventually(lane_db.ids, lambda rows: rows == ["a"])
         await _goes_on_with_a_new_connection(lane, proxy, unconfirmed.connection_id)
 
 
-async def test_a_timeout_of_the_callers_own_leaves_the_unconfirmed_commit_visible(bench: LaneBench) -> None:
-    async with proxied_lane(bench) as (proxy, lane):
+async def test_a_timeout_of_the_callers_own_leaves_the_unconfirmed_commit_visible(lane_db: LaneDatabase) -> None:
+    async with proxied_lane(lane_db) as (proxy, lane):
         armed = proxy.arm(DropCommitOk(End.SILENCE))
 
         async def within_a_limit() -> None:
@@ -208,13 +208,13 @@ class _Canceller:
             self.task.cancel()
 
 
-async def test_a_cancellation_at_any_point_has_the_outcome_of_its_stage(bench: LaneBench) -> None:
+async def test_a_cancellation_at_any_point_has_the_outcome_of_its_stage(lane_db: LaneDatabase) -> None:
     outcomes: list[tuple[Point, CommitOutcome | None]] = []
     for at in range(1, 40):
         canceller = _Canceller(at)
         row = f"row-{at:02}"
-        async with MySQLProxy(*bench.dsn.hosts[0], on_entry=canceller) as proxy:
-            lane = bench.lane(dsn=bench.dsn.with_host("127.0.0.1", proxy.port))
+        async with MySQLProxy(*lane_db.dsn.hosts[0], on_entry=canceller) as proxy:
+            lane = lane_db.lane(dsn=lane_db.dsn.with_host("127.0.0.1", proxy.port))
             canceller.task = asyncio.create_task(lane.run(inserting(row, row + "-b"), budget_s=BUDGET_S))
             try:
                 await settled(canceller.task)
@@ -226,8 +226,8 @@ async def test_a_cancellation_at_any_point_has_the_outcome_of_its_stage(bench: L
             assert lane.last_outcome is (CommitOutcome.UNCONFIRMED if behind else CommitOutcome.NOT_COMMITTED)
             outcomes.append((canceller.entry.point, lane.last_outcome))
             if canceller.entry.thread_id is not None:
-                await bench.gone(canceller.entry.thread_id)
-            there = [found for found in await bench.ids() if found.startswith(row)]
+                await lane_db.gone(canceller.entry.thread_id)
+            there = [found for found in await lane_db.ids() if found.startswith(row)]
             assert there in ([], [row, row + "-b"])
             if behind is None:
                 assert there == []
@@ -248,7 +248,7 @@ async def test_a_cancellation_at_any_point_has_the_outcome_of_its_stage(bench: L
     }
 
 
-async def test_run_again_does_not_repeat_an_unconfirmed_commit(bench: LaneBench) -> None:
+async def test_run_again_does_not_repeat_an_unconfirmed_commit(lane_db: LaneDatabase) -> None:
     attempts = 0
 
     async def work(transaction: Transaction) -> None:
@@ -257,8 +257,8 @@ async def test_run_again_does_not_repeat_an_unconfirmed_commit(bench: LaneBench)
         await transaction.execute(INSERT, {"id": str(attempts)})
 
     async with (
-        MySQLProxy(*bench.dsn.hosts[0]) as proxy,
-        closing(LanePool(bench.dsn.with_host("127.0.0.1", proxy.port), 2, PATIENT, name="test")) as pool,
+        MySQLProxy(*lane_db.dsn.hosts[0]) as proxy,
+        closing(LanePool(lane_db.dsn.with_host("127.0.0.1", proxy.port), 2, PATIENT, name="test")) as pool,
     ):
         armed = proxy.arm(DropCommitOk(End.RST))
         with pytest.raises(CommitUnconfirmed):
@@ -268,8 +268,8 @@ async def test_run_again_does_not_repeat_an_unconfirmed_commit(bench: LaneBench)
         assert pool.tally == Tally(unconfirmed=1, opened=1, dropped=1)
 
 
-async def test_two_statements_are_three_round_trips(bench: LaneBench) -> None:
-    async with proxied_lane(bench) as (proxy, lane):
+async def test_two_statements_are_three_round_trips(lane_db: LaneDatabase) -> None:
+    async with proxied_lane(lane_db) as (proxy, lane):
         await lane.open()
         assert proxy.round_trips(1) == 2, "one SET for the whole session, and the check for the primary"
         await lane.run(inserting("a", "b"), budget_s=BUDGET_S)
@@ -279,8 +279,8 @@ async def test_two_statements_are_three_round_trips(bench: LaneBench) -> None:
         assert lane.tally == Tally(committed=1, opened=1)
 
 
-async def test_a_warning_costs_no_round_trip(bench: LaneBench) -> None:
-    async with proxied_lane(bench) as (proxy, lane):
+async def test_a_warning_costs_no_round_trip(lane_db: LaneDatabase) -> None:
+    async with proxied_lane(lane_db) as (proxy, lane):
         await lane.run(inserting("a"), budget_s=BUDGET_S)
         before = proxy.round_trips(1)
         noisy = Statement("INSERT IGNORE INTO t (id) VALUES ('a')")

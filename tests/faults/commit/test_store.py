@@ -15,7 +15,7 @@ from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, unconfirme
 from receiver.inbox.outcome import Applied
 from tests.support.database.lanes import BUDGET_S, PATIENT
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.fixtures.database import NAME, Bench
+from tests.support.receiver.fixtures.database import NAME, ReceiverDatabase
 from tests.support.receiver.stores.querying_store import LookingStore
 from tests.support.timeouts import timing_out, timing_out_if_silent
 from tests.support.wire.events import QUEUE, an_event, an_id
@@ -50,9 +50,9 @@ HANG_S = 60.0
 
 
 class Proxied:
-    """A store behind a fault proxy; others of the same bench go straight to MySQL."""
+    """A store behind a fault proxy; others of the same database go straight to MySQL."""
 
-    def __init__(self, receiver: Bench, proxy: MySQLProxy, version: str) -> None:
+    def __init__(self, receiver: ReceiverDatabase, proxy: MySQLProxy, version: str) -> None:
         self.proxy = proxy
         # Settings, the check for the primary, the option for several statements and its trial, and the insert with the
         # upsert. OceanBase is first asked for its version.
@@ -84,7 +84,7 @@ class Proxied:
 
 
 @asynccontextmanager
-async def proxied(receiver: Bench) -> AsyncIterator[Proxied]:
+async def proxied(receiver: ReceiverDatabase) -> AsyncIterator[Proxied]:
     (server,) = await receiver.sql("SELECT VERSION() AS version")
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
         yield Proxied(receiver, proxy, server["version"])
@@ -104,7 +104,7 @@ async def proxied(receiver: Bench) -> AsyncIterator[Proxied]:
     ids=lambda fault: f"{fault.name}-{getattr(fault, 'end', '')}-{getattr(fault, 'keep_bytes', fault)}"[:48],
 )
 async def test_a_commit_whose_ok_is_lost_is_unconfirmed_visible_and_then_a_duplicate(
-    receiver: Bench, fault: Fault
+    receiver: ReceiverDatabase, fault: Fault
 ) -> None:
     async with proxied(receiver) as behind:
         armed = behind.proxy.arm(fault)
@@ -124,7 +124,7 @@ async def test_a_commit_whose_ok_is_lost_is_unconfirmed_visible_and_then_a_dupli
     ids=["ok-lost", "error-instead", "never-sent"],
 )
 async def test_a_commit_lost_under_eight_events_has_eight_right_answers_afterwards(
-    receiver: Bench, fault: Fault, then: Applied
+    receiver: ReceiverDatabase, fault: Fault, then: Applied
 ) -> None:
     events = [an_event(number, task_id=an_id(number, kind="c")) for number in range(8)]
     async with proxied(receiver) as behind:
@@ -143,7 +143,7 @@ async def test_a_commit_lost_under_eight_events_has_eight_right_answers_afterwar
 @pytest.mark.usefixtures("every_path")
 @pytest.mark.parametrize("end", [End.FIN, End.RST])
 async def test_a_commit_that_never_reached_mysql_is_unconfirmed_as_well_and_then_applied(
-    receiver: Bench, end: End
+    receiver: ReceiverDatabase, end: End
 ) -> None:
     async with proxied(receiver) as behind:
         armed = behind.proxy.arm(CutBeforeCommit(end))
@@ -156,7 +156,9 @@ async def test_a_commit_that_never_reached_mysql_is_unconfirmed_as_well_and_then
 
 
 @pytest.mark.usefixtures("every_path")
-async def test_a_commit_cut_right_after_it_was_sent_is_applied_once_whichever_way_it_went(receiver: Bench) -> None:
+async def test_a_commit_cut_right_after_it_was_sent_is_applied_once_whichever_way_it_went(
+    receiver: ReceiverDatabase,
+) -> None:
     async with proxied(receiver) as behind:
         await behind.unconfirmed(behind.proxy.arm(CutAfterCommit()))
         assert await receiver.store().apply(an_event(1)) in {FIRST, DUPLICATE}
@@ -165,7 +167,9 @@ async def test_a_commit_cut_right_after_it_was_sent_is_applied_once_whichever_wa
 
 @pytest.mark.oceanbase
 @pytest.mark.usefixtures("every_path")
-async def test_while_a_commit_is_held_reconciling_waits_for_it_and_finds_the_duplicate(receiver: Bench) -> None:
+async def test_while_a_commit_is_held_reconciling_waits_for_it_and_finds_the_duplicate(
+    receiver: ReceiverDatabase,
+) -> None:
     async with proxied(receiver) as behind:
         release = asyncio.Event()
         armed = behind.proxy.arm(HoldCommit(release))
@@ -182,7 +186,9 @@ async def test_while_a_commit_is_held_reconciling_waits_for_it_and_finds_the_dup
 @pytest.mark.oceanbase
 @pytest.mark.long
 @pytest.mark.usefixtures("every_path")
-async def test_a_commit_held_longer_than_the_lock_wait_stays_undecided_until_it_arrives(receiver: Bench) -> None:
+async def test_a_commit_held_longer_than_the_lock_wait_stays_undecided_until_it_arrives(
+    receiver: ReceiverDatabase,
+) -> None:
     async with proxied(receiver) as behind:
         release = asyncio.Event()
         armed = behind.proxy.arm(HoldCommit(release))
@@ -199,7 +205,9 @@ async def test_a_commit_held_longer_than_the_lock_wait_stays_undecided_until_it_
         assert (await receiver.view())["applied_events"] == 1
 
 
-async def test_looking_for_the_row_answers_wrongly_where_trying_again_answers_rightly(receiver: Bench) -> None:
+async def test_looking_for_the_row_answers_wrongly_where_trying_again_answers_rightly(
+    receiver: ReceiverDatabase,
+) -> None:
     async with proxied(receiver) as behind:
         release = asyncio.Event()
         armed = behind.proxy.arm(HoldCommit(release))
@@ -215,7 +223,7 @@ async def test_looking_for_the_row_answers_wrongly_where_trying_again_answers_ri
 
 
 @pytest.mark.usefixtures("every_path")
-async def test_an_ok_that_comes_too_late_is_read_by_nobody(receiver: Bench) -> None:
+async def test_an_ok_that_comes_too_late_is_read_by_nobody(receiver: ReceiverDatabase) -> None:
     async with proxied(receiver) as behind:
         release = asyncio.Event()
         armed = behind.proxy.arm(DelayCommitOk(release))
@@ -229,7 +237,7 @@ async def test_an_ok_that_comes_too_late_is_read_by_nobody(receiver: Bench) -> N
 
 @pytest.mark.parametrize("fault", [HoldCommit, DelayCommitOk])
 async def test_a_task_cancelled_inside_commit_leaves_it_unconfirmed_and_its_connection_unused(
-    receiver: Bench, fault: type[HoldCommit] | type[DelayCommitOk]
+    receiver: ReceiverDatabase, fault: type[HoldCommit] | type[DelayCommitOk]
 ) -> None:
     async with proxied(receiver) as behind:
         release = asyncio.Event()
@@ -248,7 +256,7 @@ async def test_a_task_cancelled_inside_commit_leaves_it_unconfirmed_and_its_conn
         assert behind.unconfirmed_commits == 1
 
 
-async def test_a_cancellation_before_commit_leaves_nothing_and_nothing_in_doubt(receiver: Bench) -> None:
+async def test_a_cancellation_before_commit_leaves_nothing_and_nothing_in_doubt(receiver: ReceiverDatabase) -> None:
     store = receiver.store(times=PATIENT)
     await store.apply(an_event(1, version=1))
     async with receiver.locked_views():
@@ -265,7 +273,7 @@ async def test_a_cancellation_before_commit_leaves_nothing_and_nothing_in_doubt(
 @pytest.mark.usefixtures("every_path")
 @pytest.mark.parametrize("after_statement", [0, 1])
 async def test_a_link_that_goes_dark_before_commit_ends_in_not_committed_and_never_hangs(
-    receiver: Bench, after_statement: int
+    receiver: ReceiverDatabase, after_statement: int
 ) -> None:
     async with proxied(receiver) as behind:
         armed = behind.proxy.arm(DarkLink(after_statement))
@@ -284,7 +292,7 @@ async def test_a_link_that_goes_dark_before_commit_ends_in_not_committed_and_nev
 @pytest.mark.usefixtures("every_path")
 @pytest.mark.parametrize("fault", [DarkLink(2), CutBeforeCommit(End.SILENCE)], ids=["link", "commit"])
 async def test_a_commit_into_the_dark_is_unconfirmed_and_decided_once_the_server_forgets_the_session(
-    receiver: Bench, fault: Fault
+    receiver: ReceiverDatabase, fault: Fault
 ) -> None:
     async with proxied(receiver) as behind:
         await behind.unconfirmed(behind.proxy.arm(fault))
@@ -299,7 +307,7 @@ async def test_a_commit_into_the_dark_is_unconfirmed_and_decided_once_the_server
 
 
 @pytest.mark.usefixtures("every_path")
-async def test_reconciling_that_is_cut_itself_decides_nothing_until_it_gets_through(receiver: Bench) -> None:
+async def test_reconciling_that_is_cut_itself_decides_nothing_until_it_gets_through(receiver: ReceiverDatabase) -> None:
     async with proxied(receiver) as behind:
         await behind.unconfirmed(behind.proxy.arm(DropCommitOk()))
         for fault in (RefuseConnect(), SilentConnect(), CutInHandshake("login")):
@@ -314,7 +322,7 @@ async def test_reconciling_that_is_cut_itself_decides_nothing_until_it_gets_thro
 
 
 @pytest.mark.usefixtures("every_path")
-async def test_commits_of_other_lanes_pass_while_one_is_lost(receiver: Bench) -> None:
+async def test_commits_of_other_lanes_pass_while_one_is_lost(receiver: ReceiverDatabase) -> None:
     async with proxied(receiver) as behind:
         release = asyncio.Event()
         armed = behind.proxy.arm(HoldCommit(release))
@@ -326,7 +334,7 @@ async def test_commits_of_other_lanes_pass_while_one_is_lost(receiver: Bench) ->
         assert await held == FIRST
 
 
-async def _forget_sessions(receiver: Bench) -> None:
+async def _forget_sessions(receiver: ReceiverDatabase) -> None:
     """End the sessions that hold locks, as the server does after `wait_timeout`; see test_lane_dark_links.py."""
     holders = (
         "SELECT DISTINCT processlist_id AS id FROM performance_schema.data_locks"

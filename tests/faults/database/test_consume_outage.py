@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.database.servers import new_receiver
 from tests.support.platform.deliveries import end_leases
-from tests.support.receiver.fixtures.database import bench
+from tests.support.receiver.fixtures.database import receiver_database
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
@@ -36,7 +36,7 @@ async def test_an_outage_spends_no_attempt_however_many_leases_end(
     control = own_mysql.control
     assert control is not None
     accounts = await new_receiver(own_mysql)
-    async with bench(accounts) as receiver:
+    async with receiver_database(accounts) as receiver:
         subscription_id = await subscribe(api)
         variables = receiver_variables(
             tmp_path, url=node.base_url, credentials=credentials, dsn=accounts.run, subscription_id=subscription_id
@@ -79,7 +79,7 @@ async def test_a_receiver_that_waits_for_its_database_still_drains_at_once(
     control = own_mysql.control
     assert control is not None
     accounts = await new_receiver(own_mysql)
-    async with bench(accounts):
+    async with receiver_database(accounts):
         subscription_id = await subscribe(api)
         variables = receiver_variables(
             tmp_path, url=node.base_url, credentials=credentials, dsn=accounts.run, subscription_id=subscription_id

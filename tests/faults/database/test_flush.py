@@ -20,7 +20,7 @@ from tests.support.database.lanes import BUDGET_S, PATIENT
 from tests.support.database.servers import in_thread, new_receiver
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.fixtures.database import bench
+from tests.support.receiver.fixtures.database import receiver_database
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
@@ -55,7 +55,7 @@ def flush(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HeldFlush]:
 @pytest.mark.parametrize("files", [BINARY_LOG, REDO_LOG])
 async def test_an_event_is_neither_applied_nor_known_before_it_is_on_disk(flush: HeldFlush, files: str) -> None:
     accounts = await new_receiver(flush.server)
-    async with bench(accounts) as receiver:
+    async with receiver_database(accounts) as receiver:
         one, other = receiver.store(times=PATIENT), receiver.store(times=PATIENT)
         with flush.holding(files):
             first = asyncio.create_task(one.apply(an_event(1), budget_s=BUDGET_S))
@@ -97,7 +97,7 @@ async def test_a_delivery_is_not_acknowledged_before_its_event_is_on_disk(
     tmp_path: Path, flush: HeldFlush, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:
     accounts = await new_receiver(flush.server)
-    async with bench(accounts) as receiver:
+    async with receiver_database(accounts) as receiver:
         subscription_id = await subscribe(api)
         variables = receiver_variables(
             tmp_path, url=node.base_url, credentials=credentials, dsn=accounts.run, subscription_id=subscription_id
@@ -126,7 +126,7 @@ async def test_without_a_binary_log_a_row_is_seen_before_it_is_on_disk_so_both_s
     # Only the COMMIT may flush, and not the server by itself once a second.
     async with in_thread(held_flush(tmp_path, "--skip-log-bin", "--innodb-flush-log-at-timeout=2700")) as flush:
         accounts = await new_receiver(flush.server)
-        async with bench(accounts) as receiver:
+        async with receiver_database(accounts) as receiver:
             # Sometimes the server's own flush is held before the COMMIT, and then the transaction cannot continue.
             for version in range(1, 21):
                 event = an_event(version, version=version)
@@ -148,7 +148,7 @@ async def test_without_a_binary_log_a_row_is_seen_before_it_is_on_disk_so_both_s
 
 async def test_semi_synchronous_replication_must_wait_before_the_row_is_seen(own_mysql: MySQLServer) -> None:
     accounts = await new_receiver(own_mysql)
-    async with bench(accounts) as receiver:
+    async with receiver_database(accounts) as receiver:
         await receiver.sql("INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so'")
         await check_at_start(receiver.lane())
         await receiver.sql("SET GLOBAL rpl_semi_sync_source_wait_point = AFTER_COMMIT")

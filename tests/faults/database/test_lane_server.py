@@ -25,10 +25,10 @@ from tests.support.database.lanes import (
     PATIENCE_S,
     PATIENT,
     Gate,
-    LaneBench,
+    LaneDatabase,
     closing,
     inserting,
-    lane_bench,
+    lane_database,
     settled,
     stuck,
 )
@@ -62,8 +62,8 @@ def control(server: MySQLServer) -> Control:
 
 
 @pytest.fixture
-async def bench(server: MySQLServer) -> AsyncIterator[LaneBench]:
-    async with lane_bench(server) as made:
+async def lane_db(server: MySQLServer) -> AsyncIterator[LaneDatabase]:
+    async with lane_database(server) as made:
         yield made
 
 
@@ -90,8 +90,8 @@ async def _stop_writes(settings: Settings) -> None:
 
 
 @pytest.mark.long
-async def test_a_frozen_server_holds_no_call_beyond_its_deadline(bench: LaneBench, control: Control) -> None:
-    lane, fresh = bench.lane(), bench.lane()
+async def test_a_frozen_server_holds_no_call_beyond_its_deadline(lane_db: LaneDatabase, control: Control) -> None:
+    lane, fresh = lane_db.lane(), lane_db.lane()
     await lane.open()
     control.pause()
     try:
@@ -107,11 +107,11 @@ async def test_a_frozen_server_holds_no_call_beyond_its_deadline(bench: LaneBenc
     assert (opening.value.kind, opening.value.stage) == (Kind.RECONNECT, Stage.OPENING)
     await lane.run(inserting("c"), budget_s=BUDGET_S)
     await fresh.run(inserting("d"), budget_s=BUDGET_S)
-    assert {"c", "d"} <= set(await bench.ids())
+    assert {"c", "d"} <= set(await lane_db.ids())
 
 
-async def test_a_commit_to_a_frozen_server_is_done_when_it_wakes(bench: LaneBench, control: Control) -> None:
-    lane = bench.lane()
+async def test_a_commit_to_a_frozen_server_is_done_when_it_wakes(lane_db: LaneDatabase, control: Control) -> None:
+    lane = lane_db.lane()
 
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "a"})
@@ -123,12 +123,12 @@ async def test_a_commit_to_a_frozen_server_is_done_when_it_wakes(bench: LaneBenc
                 await lane.run(work, budget_s=BUDGET_S)
     finally:
         control.resume()
-    await eventually(bench.ids, lambda rows: rows == ["a"])
+    await eventually(lane_db.ids, lambda rows: rows == ["a"])
 
 
-async def test_what_a_lane_dropped_is_not_sent_later(bench: LaneBench, control: Control) -> None:
+async def test_what_a_lane_dropped_is_not_sent_later(lane_db: LaneDatabase, control: Control) -> None:
     """A frozen server takes only what fits into its socket; the rest must not wait for it to wake."""
-    lane = bench.lane()
+    lane = lane_db.lane()
     await lane.open()
     assert lane._connection is not None
     assert lane._connection._writer is not None
@@ -154,9 +154,9 @@ async def test_what_a_lane_dropped_is_not_sent_later(bench: LaneBench, control: 
         control.resume()
 
 
-async def test_a_lane_with_tls_closes_in_time_although_nobody_answers(bench: LaneBench, control: Control) -> None:
+async def test_a_lane_with_tls_closes_in_time_although_nobody_answers(lane_db: LaneDatabase, control: Control) -> None:
     """TLS says goodbye and waits for the other side's; asyncio alone would give it 30 seconds."""
-    lane = bench.lane(replace(PATIENT, cleanup_s=0.1), dsn=replace(bench.dsn, ssl=SSLOptions(SSLMode.REQUIRED)))
+    lane = lane_db.lane(replace(PATIENT, cleanup_s=0.1), dsn=replace(lane_db.dsn, ssl=SSLOptions(SSLMode.REQUIRED)))
     await lane.open()
     control.pause()
     try:
@@ -166,17 +166,17 @@ async def test_a_lane_with_tls_closes_in_time_although_nobody_answers(bench: Lan
         control.resume()
 
 
-async def test_a_lane_takes_its_leave_of_the_server(bench: LaneBench) -> None:
+async def test_a_lane_takes_its_leave_of_the_server(lane_db: LaneDatabase) -> None:
     aborted = "SELECT VARIABLE_VALUE FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Aborted_clients'"
     # Sessions that earlier tests have dropped are counted when the server ends them.
     accounts = "SELECT * FROM performance_schema.processlist WHERE user <> %s AND command <> 'Daemon'"
-    await eventually(lambda: bench.sql(accounts, bench.admin.user), lambda rows: not rows)
-    before = await bench.sql(aborted)
-    lane = bench.lane()
+    await eventually(lambda: lane_db.sql(accounts, lane_db.admin.user), lambda rows: not rows)
+    before = await lane_db.sql(aborted)
+    lane = lane_db.lane()
     connection_id = await lane.run(_inserting_with_its_connection_id, budget_s=BUDGET_S)
     await lane.close()
-    await bench.gone(connection_id)
-    assert await bench.sql(aborted) == before
+    await lane_db.gone(connection_id)
+    assert await lane_db.sql(aborted) == before
 
 
 async def _inserting_with_its_connection_id(transaction: Transaction) -> int:
@@ -184,8 +184,10 @@ async def _inserting_with_its_connection_id(transaction: Transaction) -> int:
     return transaction.connection_id
 
 
-async def test_a_killed_server_costs_one_call_and_loses_nothing_confirmed(bench: LaneBench, control: Control) -> None:
-    lane = bench.lane()
+async def test_a_killed_server_costs_one_call_and_loses_nothing_confirmed(
+    lane_db: LaneDatabase, control: Control
+) -> None:
+    lane = lane_db.lane()
     await lane.run(inserting("confirmed"), budget_s=BUDGET_S)
 
     async def work(transaction: Transaction) -> None:
@@ -201,13 +203,13 @@ async def test_a_killed_server_costs_one_call_and_loses_nothing_confirmed(bench:
     assert (working.value.errno, working.value.kind) == (2013, Kind.RECONNECT)
     assert (opening.value.errno, opening.value.kind, opening.value.stage) == (2003, Kind.RECONNECT, Stage.OPENING)
     await lane.run(inserting("d"), budget_s=BUDGET_S)
-    assert await bench.ids() == ["confirmed", "d"]
+    assert await lane_db.ids() == ["confirmed", "d"]
 
 
-async def test_a_commit_that_the_server_refuses_is_still_unconfirmed(bench: LaneBench) -> None:
+async def test_a_commit_that_the_server_refuses_is_still_unconfirmed(lane_db: LaneDatabase) -> None:
     """COMMIT waits for the commit lock and ends with 1205. It was rolled back, but no number may say so."""
-    lane = bench.lane(replace(PATIENT, metadata_lock_s=1))
-    async with admin.session(bench.admin) as locker:
+    lane = lane_db.lane(replace(PATIENT, metadata_lock_s=1))
+    async with admin.session(lane_db.admin) as locker:
 
         async def work(transaction: Transaction) -> None:
             await transaction.execute(INSERT, {"id": "a"})
@@ -218,13 +220,13 @@ async def test_a_commit_that_the_server_refuses_is_still_unconfirmed(bench: Lane
         await locker.sql("UNLOCK TABLES")
     assert caught.value.errno == 1205
     assert lane.last_outcome is CommitOutcome.UNCONFIRMED
-    await bench.gone(caught.value.connection_id)
-    assert await bench.ids() == []
+    await lane_db.gone(caught.value.connection_id)
+    assert await lane_db.ids() == []
 
 
-async def test_a_commit_killed_while_it_waits_is_unconfirmed(bench: LaneBench) -> None:
-    lane, ids = bench.lane(), list[int]()
-    async with admin.session(bench.admin) as locker:
+async def test_a_commit_killed_while_it_waits_is_unconfirmed(lane_db: LaneDatabase) -> None:
+    lane, ids = lane_db.lane(), list[int]()
+    async with admin.session(lane_db.admin) as locker:
 
         async def work(transaction: Transaction) -> None:
             ids.append(transaction.connection_id)
@@ -234,8 +236,8 @@ async def test_a_commit_killed_while_it_waits_is_unconfirmed(bench: LaneBench) -
         task = asyncio.create_task(lane.run(work, budget_s=BUDGET_S))
         waiting = "SELECT 1 FROM performance_schema.processlist WHERE id = %s AND state LIKE 'Waiting for commit lock'"
         await until(lambda: bool(ids))
-        await eventually(lambda: bench.sql(waiting, ids[0]))
-        await bench.kill(ids[0])
+        await eventually(lambda: lane_db.sql(waiting, ids[0]))
+        await lane_db.kill(ids[0])
         with pytest.raises(CommitUnconfirmed) as caught:
             await settled(task)
         await locker.sql("UNLOCK TABLES")
@@ -244,25 +246,25 @@ async def test_a_commit_killed_while_it_waits_is_unconfirmed(bench: LaneBench) -
 
 
 async def test_a_server_that_stops_taking_writes_is_left_for_the_next_host(
-    bench: LaneBench, mysql: MySQLServer, settings: Settings
+    lane_db: LaneDatabase, mysql: MySQLServer, settings: Settings
 ) -> None:
     """Two servers with one account each of the same name: what a client of a replicated database sees in a failover."""
-    async with lane_bench(mysql) as other:
-        await _same_account(bench.dsn, other)
-        lane = bench.lane(dsn=replace(bench.dsn, hosts=(bench.dsn.hosts[0], other.dsn.hosts[0])))
+    async with lane_database(mysql) as other:
+        await _same_account(lane_db.dsn, other)
+        lane = lane_db.lane(dsn=replace(lane_db.dsn, hosts=(lane_db.dsn.hosts[0], other.dsn.hosts[0])))
         await lane.run(inserting("before"), budget_s=BUDGET_S)
         await _stop_writes(settings)
         with pytest.raises(NotCommitted) as caught:
             await lane.run(inserting("refused"), budget_s=BUDGET_S)
         assert (caught.value.errno, caught.value.kind, caught.value.stage) == (1290, Kind.RECONNECT, Stage.WORKING)
         await lane.run(inserting("after"), budget_s=BUDGET_S)
-        assert await bench.ids() == ["before"]
-        assert await other.sql(f"SELECT id FROM `{bench.dsn.database}`.t") == [("after",)]
-        await _drop(bench.dsn, other)
+        assert await lane_db.ids() == ["before"]
+        assert await other.sql(f"SELECT id FROM `{lane_db.dsn.database}`.t") == [("after",)]
+        await _drop(lane_db.dsn, other)
 
 
 async def test_reads_follow_the_writes_to_the_next_host(
-    bench: LaneBench, mysql: MySQLServer, settings: Settings
+    lane_db: LaneDatabase, mysql: MySQLServer, settings: Settings
 ) -> None:
     """A server that stops taking writes still answers reads, but what was written since then is elsewhere."""
 
@@ -270,25 +272,25 @@ async def test_reads_follow_the_writes_to_the_next_host(
         ((count,),) = await transaction.fetch(COUNT)
         return int(count)
 
-    async with lane_bench(mysql) as other:
-        await _same_account(bench.dsn, other)
-        dsn = replace(bench.dsn, hosts=(bench.dsn.hosts[0], other.dsn.hosts[0]))
+    async with lane_database(mysql) as other:
+        await _same_account(lane_db.dsn, other)
+        dsn = replace(lane_db.dsn, hosts=(lane_db.dsn.hosts[0], other.dsn.hosts[0]))
         async with closing(LanePool(dsn, 1, PATIENT, name="test")) as pool:
             assert await pool.read(rows, budget_s=BUDGET_S) == 0
             await _stop_writes(settings)
             await pool.run_again(inserting("a"), budget_s=BUDGET_S)
             assert await pool.read(rows, budget_s=BUDGET_S) == 1
-        assert await bench.ids() == []
-        await _drop(bench.dsn, other)
+        assert await lane_db.ids() == []
+        await _drop(lane_db.dsn, other)
 
 
 async def test_a_server_that_confirms_no_commit_is_left_for_another_primary(
-    bench: LaneBench, server: MySQLServer, mysql: MySQLServer
+    lane_db: LaneDatabase, server: MySQLServer, mysql: MySQLServer
 ) -> None:
     """As a primary that is cut off from its replicas: it accepts writes, and others have taken its place."""
-    async with lane_bench(mysql) as other:
-        await _same_account(bench.dsn, other)
-        dsn = replace(bench.dsn, hosts=(bench.dsn.hosts[0], other.dsn.hosts[0]))
+    async with lane_database(mysql) as other:
+        await _same_account(lane_db.dsn, other)
+        dsn = replace(lane_db.dsn, hosts=(lane_db.dsn.hosts[0], other.dsn.hosts[0]))
         async with LanePool(dsn, 1, PATIENT, name="test") as pool, in_thread(waiting_for_a_replica(server)):
             committing = asyncio.create_task(pool.run(inserting("a"), budget_s=BUDGET_S))
             await eventually(lambda: asyncio.to_thread(standing_commits, server))
@@ -296,16 +298,16 @@ async def test_a_server_that_confirms_no_commit_is_left_for_another_primary(
             with pytest.raises(CommitUnconfirmed):
                 await settled(committing)
             await pool.run_again(inserting("b"), budget_s=BUDGET_S)
-            assert await bench.ids() == []
-        await _drop(bench.dsn, other)
+            assert await lane_db.ids() == []
+        await _drop(lane_db.dsn, other)
 
 
-async def _drop(dsn: DSN, other: LaneBench) -> None:
+async def _drop(dsn: DSN, other: LaneDatabase) -> None:
     await other.sql(f"DROP DATABASE `{dsn.database}`")
     await other.sql("DROP USER %s", dsn.user)
 
 
-async def _same_account(dsn: DSN, other: LaneBench) -> None:
+async def _same_account(dsn: DSN, other: LaneDatabase) -> None:
     async with admin.session(other.admin) as session:
         await session.sql(f"CREATE DATABASE `{dsn.database}`")
         await session.sql(f"CREATE TABLE `{dsn.database}`.t LIKE t")
@@ -315,22 +317,22 @@ async def _same_account(dsn: DSN, other: LaneBench) -> None:
 
 @pytest.mark.parametrize("variable", ["read_only", "super_read_only"])
 async def test_with_several_hosts_a_read_only_one_is_not_taken(
-    bench: LaneBench, settings: Settings, variable: str
+    lane_db: LaneDatabase, settings: Settings, variable: str
 ) -> None:
     await settings("read_only", 1)
     if variable == "super_read_only":
         await settings(variable, 1)
-    host = bench.dsn.hosts[0]
-    lane = bench.lane(dsn=replace(bench.dsn, hosts=(host, host)))
+    host = lane_db.dsn.hosts[0]
+    lane = lane_db.lane(dsn=replace(lane_db.dsn, hosts=(host, host)))
     with pytest.raises(NotCommitted, match="the server is read-only") as caught:
         await lane.run(inserting("a"), budget_s=BUDGET_S)
     assert (caught.value.errno, caught.value.kind, caught.value.stage) == (None, Kind.RECONNECT, Stage.OPENING)
 
 
 async def test_a_server_that_stops_taking_writes_before_commit_leaves_it_unconfirmed(
-    bench: LaneBench, settings: Settings
+    lane_db: LaneDatabase, settings: Settings
 ) -> None:
-    lane = bench.lane()
+    lane = lane_db.lane()
 
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "a"})
@@ -342,10 +344,12 @@ async def test_a_server_that_stops_taking_writes_before_commit_leaves_it_unconfi
 
 
 @pytest.mark.parametrize("errno", [1203, 1040])
-async def test_too_many_connections_are_a_matter_of_waiting(bench: LaneBench, settings: Settings, errno: int) -> None:
+async def test_too_many_connections_are_a_matter_of_waiting(
+    lane_db: LaneDatabase, settings: Settings, errno: int
+) -> None:
     if errno == 1203:
         await settings("max_user_connections", 1)
-    holder, lane, gate = bench.lane(), bench.lane(), Gate()
+    holder, lane, gate = lane_db.lane(), lane_db.lane(), Gate()
 
     async def hold(_: Transaction) -> None:
         await gate.stop()
@@ -362,10 +366,10 @@ async def test_too_many_connections_are_a_matter_of_waiting(bench: LaneBench, se
 
 
 async def test_a_statement_larger_than_the_server_takes_is_a_matter_of_the_servers_settings(
-    bench: LaneBench, settings: Settings
+    lane_db: LaneDatabase, settings: Settings
 ) -> None:
     await settings("max_allowed_packet", 1024 * 1024)
-    lane = bench.lane()
+    lane = lane_db.lane()
 
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "a"})
@@ -376,15 +380,15 @@ async def test_a_statement_larger_than_the_server_takes_is_a_matter_of_the_serve
     assert (caught.value.errno, caught.value.kind) == (1153, Kind.CONFIGURATION)
     assert lane.tally.dropped == 1
     await lane.run(inserting("b"), budget_s=BUDGET_S)
-    assert await bench.ids() == ["b"]
+    assert await lane_db.ids() == ["b"]
 
 
-async def test_each_setting_that_matters_is_read_from_the_server(bench: LaneBench, settings: Settings) -> None:
+async def test_each_setting_that_matters_is_read_from_the_server(lane_db: LaneDatabase, settings: Settings) -> None:
     await settings("innodb_flush_log_at_trx_commit", 2)
     await settings("sync_binlog", 0)
     await settings("max_allowed_packet", 1024 * 1024)
     await _stop_writes(settings)
-    lane = bench.lane()
+    lane = lane_db.lane()
     facts = await lane.read(read_facts, budget_s=BUDGET_S)
     assert [str(problem) for problem in judge(facts, Requirements())] == [
         "innodb_flush_log_at_trx_commit is 2, needed: 1",
@@ -394,11 +398,11 @@ async def test_each_setting_that_matters_is_read_from_the_server(bench: LaneBenc
     ]
 
 
-async def test_a_servers_own_sql_mode_changes_nothing_in_a_lane(bench: LaneBench, settings: Settings) -> None:
+async def test_a_servers_own_sql_mode_changes_nothing_in_a_lane(lane_db: LaneDatabase, settings: Settings) -> None:
     await settings("sql_mode", "ANSI_QUOTES,PIPES_AS_CONCAT")
-    lane = bench.lane()
+    lane = lane_db.lane()
     with pytest.raises(NotCommitted) as caught:
         await lane.run(inserting("x" * 65), budget_s=BUDGET_S)
     assert caught.value.errno == 1406, "strict: not cut to 64 and stored"
     await lane.run(inserting('"quoted"'), budget_s=BUDGET_S)
-    assert await bench.ids() == ['"quoted"']
+    assert await lane_db.ids() == ['"quoted"']

@@ -13,7 +13,7 @@ from receiver.inbox.outcome import Applied
 from tests.support.database import admin
 from tests.support.database.servers import new_receiver
 from tests.support.platform.deliveries import end_leases
-from tests.support.receiver.fixtures.database import Bench, bench
+from tests.support.receiver.fixtures.database import ReceiverDatabase, receiver_database
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
@@ -48,8 +48,8 @@ def server() -> Iterator[MySQLServer]:
 
 
 @pytest.fixture
-async def receiver(server: MySQLServer) -> AsyncIterator[Bench]:
-    async with bench(await new_receiver(server)) as made:
+async def receiver(server: MySQLServer) -> AsyncIterator[ReceiverDatabase]:
+    async with receiver_database(await new_receiver(server)) as made:
         yield made
 
 
@@ -62,7 +62,7 @@ async def set_limit(server: MySQLServer, size: int) -> int:
 
 @pytest.mark.long
 async def test_the_store_blames_the_setting_and_applies_the_same_event_once_it_is_restored(
-    server: MySQLServer, receiver: Bench
+    server: MySQLServer, receiver: ReceiverDatabase
 ) -> None:
     store = receiver.store()
     event = an_event(1, result={"text": "x" * PADDING})
@@ -81,7 +81,7 @@ async def test_the_store_blames_the_setting_and_applies_the_same_event_once_it_i
 async def test_consume_takes_nothing_more_names_the_setting_and_goes_on_once_it_is_restored(
     tmp_path: Path,
     server: MySQLServer,
-    receiver: Bench,
+    receiver: ReceiverDatabase,
     credentials: dict[str, Any],
     node: Node,
     api: Api,

@@ -16,7 +16,7 @@ from tests.support.database.held_flush import BINARY_LOG, REDO_LOG, HeldFlush, h
 from tests.support.database.lanes import BUDGET_S, PATIENT, stuck
 from tests.support.database.servers import new_receiver
 from tests.support.processes.waiting import until
-from tests.support.receiver.fixtures.database import Bench, bench
+from tests.support.receiver.fixtures.database import ReceiverDatabase, receiver_database
 from tests.support.timeouts import time_out
 from tests.support.wire.events import an_event, an_id, event_bytes
 from toxiproxy.common.faults import HoldCommit
@@ -49,8 +49,8 @@ def control(disk: HeldFlush) -> Control:
 
 
 @pytest.fixture
-async def receiver(disk: HeldFlush) -> AsyncIterator[Bench]:
-    async with bench(await new_receiver(disk.server)) as made:
+async def receiver(disk: HeldFlush) -> AsyncIterator[ReceiverDatabase]:
+    async with receiver_database(await new_receiver(disk.server)) as made:
         yield made
 
 
@@ -70,7 +70,7 @@ async def decided(store: Store, event: Event) -> Applied:
     ids=["binary log", "redo log"],
 )
 async def test_a_flush_that_fails_at_commit_ends_the_server_and_leaves_the_commit_unconfirmed(
-    disk: HeldFlush, control: Control, receiver: Bench, files: str, errno: int, then: Applied
+    disk: HeldFlush, control: Control, receiver: ReceiverDatabase, files: str, errno: int, then: Applied
 ) -> None:
     """The error for the binary log looks like a refusal, but the row is there after the restart."""
     store = receiver.store(times=PATIENT)
@@ -95,7 +95,7 @@ async def test_a_flush_that_fails_at_commit_ends_the_server_and_leaves_the_commi
 
 
 async def test_a_full_disk_at_the_insert_stores_nothing_and_the_event_is_stored_once_there_is_room(
-    disk: HeldFlush, receiver: Bench
+    disk: HeldFlush, receiver: ReceiverDatabase
 ) -> None:
     large = Event.parse(event_bytes(1, result=msgspec.Raw(b'"' + b"x" * 250_000 + b'"')))
     store = receiver.store(times=PATIENT)
@@ -108,7 +108,9 @@ async def test_a_full_disk_at_the_insert_stores_nothing_and_the_event_is_stored_
     assert await store.apply(large) == FIRST
 
 
-async def test_a_full_disk_at_commit_leaves_it_in_doubt_until_there_is_room(disk: HeldFlush, receiver: Bench) -> None:
+async def test_a_full_disk_at_commit_leaves_it_in_doubt_until_there_is_room(
+    disk: HeldFlush, receiver: ReceiverDatabase
+) -> None:
     store = receiver.store(times=replace(PATIENT, row_lock_s=1))
     with disk.full(BINARY_LOG):
         committing = asyncio.create_task(store.apply(an_event(1), budget_s=BUDGET_S))
@@ -125,7 +127,7 @@ async def test_a_full_disk_at_commit_leaves_it_in_doubt_until_there_is_room(disk
 
 
 async def test_a_server_that_hangs_ends_no_call_late_and_has_committed_when_it_wakes(
-    control: Control, disk: HeldFlush, receiver: Bench
+    control: Control, disk: HeldFlush, receiver: ReceiverDatabase
 ) -> None:
     store = receiver.store(times=PATIENT)
     with disk.holding(BINARY_LOG):
@@ -147,7 +149,7 @@ async def test_a_server_that_hangs_ends_no_call_late_and_has_committed_when_it_w
 
 @pytest.mark.parametrize(("way", "times"), [("kill", 3), ("stop", 1)], ids=["killed three times", "restarted"])
 async def test_a_server_that_ends_under_load_loses_nothing_and_doubles_nothing(
-    control: Control, receiver: Bench, way: str, times: int
+    control: Control, receiver: ReceiverDatabase, way: str, times: int
 ) -> None:
     confirmed: list[str] = []
     over = False

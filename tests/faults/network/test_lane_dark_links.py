@@ -20,7 +20,7 @@ from tests.support.database.lanes import (
     PATIENCE_S,
     PATIENT,
     Gate,
-    LaneBench,
+    LaneDatabase,
     holding,
     inserting,
     proxied_lane,
@@ -61,8 +61,8 @@ class _Verdict(Exception):
     """A decision of the work's own."""
 
 
-async def test_while_connecting(bench: LaneBench) -> None:
-    async with proxied_lane(bench, TIMES) as (proxy, lane):
+async def test_while_connecting(lane_db: LaneDatabase) -> None:
+    async with proxied_lane(lane_db, TIMES) as (proxy, lane):
         armed = proxy.arm(DarkLink())
         async with timing_out(TIMES.connect_s, after=armed):
             with pytest.raises(NotCommitted, match="no answer in time") as caught:
@@ -72,8 +72,8 @@ async def test_while_connecting(bench: LaneBench) -> None:
         await _works_again(lane, proxy)
 
 
-async def test_in_a_statement(bench: LaneBench) -> None:
-    async with proxied_lane(bench, TIMES) as (proxy, lane):
+async def test_in_a_statement(lane_db: LaneDatabase) -> None:
+    async with proxied_lane(lane_db, TIMES) as (proxy, lane):
         armed = proxy.arm(DarkLink(after_statement=1))
         stuck = asyncio.Event()
         async with timing_out(TIMES.statement_s, after=stuck):
@@ -85,8 +85,8 @@ async def test_in_a_statement(bench: LaneBench) -> None:
         await _works_again(lane, proxy)
 
 
-async def test_in_commit(bench: LaneBench) -> None:
-    async with proxied_lane(bench, TIMES) as (proxy, lane):
+async def test_in_commit(lane_db: LaneDatabase) -> None:
+    async with proxied_lane(lane_db, TIMES) as (proxy, lane):
         armed = proxy.arm(DarkLink(after_statement=1))
         async with timing_out(TIMES.commit_s, after=armed):
             with pytest.raises(CommitUnconfirmed) as caught:
@@ -96,8 +96,8 @@ async def test_in_commit(bench: LaneBench) -> None:
         await _works_again(lane, proxy)
 
 
-async def test_in_the_rollback_of_a_verdict(bench: LaneBench) -> None:
-    async with proxied_lane(bench, TIMES) as (proxy, lane):
+async def test_in_the_rollback_of_a_verdict(lane_db: LaneDatabase) -> None:
+    async with proxied_lane(lane_db, TIMES) as (proxy, lane):
         armed = proxy.arm(DarkLink(after_statement=1))
 
         async def work(transaction: Transaction) -> None:
@@ -112,8 +112,8 @@ async def test_in_the_rollback_of_a_verdict(bench: LaneBench) -> None:
         await _works_again(lane, proxy)
 
 
-async def test_in_the_rollback_that_ends_a_read(bench: LaneBench) -> None:
-    async with proxied_lane(bench, TIMES) as (proxy, lane):
+async def test_in_the_rollback_that_ends_a_read(lane_db: LaneDatabase) -> None:
+    async with proxied_lane(lane_db, TIMES) as (proxy, lane):
         armed = proxy.arm(DarkLink(after_statement=1))
         async with timing_out(TIMES.cleanup_s, after=armed):
             assert await lane.read(lambda tx: tx.fetch_one(COUNT), budget_s=BUDGET_S) == (0,)
@@ -122,8 +122,8 @@ async def test_in_the_rollback_that_ends_a_read(bench: LaneBench) -> None:
         await _works_again(lane, proxy)
 
 
-async def test_in_the_rollback_of_a_spent_budget(bench: LaneBench) -> None:
-    async with proxied_lane(bench, TIMES) as (proxy, lane):
+async def test_in_the_rollback_of_a_spent_budget(lane_db: LaneDatabase) -> None:
+    async with proxied_lane(lane_db, TIMES) as (proxy, lane):
         armed = proxy.arm(DarkLink(after_statement=1))
 
         async def work(transaction: Transaction) -> None:
@@ -146,8 +146,8 @@ ENDLESS = replace(TIMES, cleanup_s=3600.0)
 
 
 @pytest.mark.parametrize("cancellations", [1, 2])
-async def test_in_the_rollback_of_a_cancellation(bench: LaneBench, cancellations: int) -> None:
-    async with proxied_lane(bench, ENDLESS) as (proxy, lane):
+async def test_in_the_rollback_of_a_cancellation(lane_db: LaneDatabase, cancellations: int) -> None:
+    async with proxied_lane(lane_db, ENDLESS) as (proxy, lane):
         armed, gate = proxy.arm(DarkLink(after_statement=1)), Gate()
 
         async def work(transaction: Transaction) -> None:
@@ -173,8 +173,8 @@ async def test_in_the_rollback_of_a_cancellation(bench: LaneBench, cancellations
 
 
 @pytest.mark.parametrize("call", ["run", "read"])
-async def test_a_cancellation_during_a_rollback_is_not_swallowed(bench: LaneBench, call: str) -> None:
-    async with proxied_lane(bench, ENDLESS) as (proxy, lane):
+async def test_a_cancellation_during_a_rollback_is_not_swallowed(lane_db: LaneDatabase, call: str) -> None:
+    async with proxied_lane(lane_db, ENDLESS) as (proxy, lane):
         armed = proxy.arm(DarkLink(after_statement=1))
 
         async def work(transaction: Transaction) -> None:
@@ -204,16 +204,16 @@ async def _darken(proxy: MySQLProxy) -> None:
     other.close()
 
 
-async def test_closing_waits_for_no_answer(bench: LaneBench) -> None:
-    async with proxied_lane(bench, ENDLESS) as (proxy, lane):
+async def test_closing_waits_for_no_answer(lane_db: LaneDatabase) -> None:
+    async with proxied_lane(lane_db, ENDLESS) as (proxy, lane):
         await lane.open()
         await _darken(proxy)
         await settled(asyncio.create_task(lane.close()))
         proxy.heal()
 
 
-async def test_closing_ends_by_its_limit_if_the_link_takes_nothing_more(bench: LaneBench) -> None:
-    async with proxied_lane(bench, TIMES) as (proxy, lane):
+async def test_closing_ends_by_its_limit_if_the_link_takes_nothing_more(lane_db: LaneDatabase) -> None:
+    async with proxied_lane(lane_db, TIMES) as (proxy, lane):
         await lane.open()
         await _darken(proxy)
         # No call leaves anything unsent, so the test fills the buffers itself.
@@ -224,9 +224,9 @@ async def test_closing_ends_by_its_limit_if_the_link_takes_nothing_more(bench: L
         proxy.heal()
 
 
-async def test_with_more_to_send_than_the_link_takes(bench: LaneBench) -> None:
+async def test_with_more_to_send_than_the_link_takes(lane_db: LaneDatabase) -> None:
     """Nothing flushes the rest: what the lane dropped cannot arrive later."""
-    async with proxied_lane(bench, TIMES) as (proxy, lane):
+    async with proxied_lane(lane_db, TIMES) as (proxy, lane):
         armed, stuck = proxy.arm(DarkLink(after_statement=1)), asyncio.Event()
 
         async def work(transaction: Transaction) -> None:
@@ -241,29 +241,29 @@ async def test_with_more_to_send_than_the_link_takes(bench: LaneBench) -> None:
         await _works_again(lane, proxy)
 
 
-async def test_a_vanished_clients_locks_are_freed_in_seconds(bench: LaneBench) -> None:
+async def test_a_vanished_clients_locks_are_freed_in_seconds(lane_db: LaneDatabase) -> None:
     """The server cannot see that the client is gone; the session's own short wait_timeout ends it."""
-    await bench.sql("INSERT INTO t (id) VALUES ('hot')")
-    async with proxied_lane(bench, replace(DEFAULT_TIMES, connect_s=PATIENCE_S)) as (proxy, vanishing):
+    await lane_db.sql("INSERT INTO t (id) VALUES ('hot')")
+    async with proxied_lane(lane_db, replace(DEFAULT_TIMES, connect_s=PATIENCE_S)) as (proxy, vanishing):
         armed, gate = proxy.arm(DarkLink(after_statement=1)), Gate()
         silent = asyncio.create_task(vanishing.run(holding("hot", gate), budget_s=BUDGET_S))
         await gate.reached()
         assert armed.fired
         # The server measures both times, so a slow machine does not matter.
-        waiting = bench.lane(replace(PATIENT, row_lock_s=8))
+        waiting = lane_db.lane(replace(PATIENT, row_lock_s=8))
         await waiting.run(lambda tx: tx.execute(BUMP, {"id": "hot"}), budget_s=BUDGET_S)
         assert not proxy.journal.at(Point.CLIENT_CLOSED), "the client has said nothing"
         silent.cancel()
         await asyncio.wait([silent])
         proxy.heal()
-    assert await bench.sql("SELECT id, v FROM t") == [("hot", 1)]
+    assert await lane_db.sql("SELECT id, v FROM t") == [("hot", 1)]
 
 
 @pytest.mark.parametrize("end", [End.FIN, End.RST, End.SILENCE])
 @pytest.mark.parametrize("after", [1, 2])
-async def test_a_cut_between_statements_is_not_committed(bench: LaneBench, after: int, end: End) -> None:
+async def test_a_cut_between_statements_is_not_committed(lane_db: LaneDatabase, after: int, end: End) -> None:
     stuck = asyncio.Event()
-    async with proxied_lane(bench, TIMES) as (proxy, lane):
+    async with proxied_lane(lane_db, TIMES) as (proxy, lane):
         armed = proxy.arm(CutAfterStatement(after, end))
         async with timing_out(TIMES.statement_s, after=stuck) if end is End.SILENCE else nullcontext():
             with pytest.raises(NotCommitted) as caught:
@@ -273,7 +273,7 @@ async def test_a_cut_between_statements_is_not_committed(bench: LaneBench, after
         assert caught.value.kind is Kind.RECONNECT
         if end is not End.SILENCE:
             assert entry.thread_id is not None
-            await bench.gone(entry.thread_id)
-        assert await bench.ids() == []
+            await lane_db.gone(entry.thread_id)
+        assert await lane_db.ids() == []
         await lane.run(inserting("d", "e", "f"), budget_s=BUDGET_S)
-        assert await bench.ids() == ["d", "e", "f"]
+        assert await lane_db.ids() == ["d", "e", "f"]

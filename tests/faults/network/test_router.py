@@ -16,13 +16,13 @@ from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sdk import OrbitClient, WorkerRunner
 from orbit.server.records.migrate import migrate
 from receiver.inbox.outcome import Applied
-from tests.support.database.lanes import PATIENCE_S, LaneBench, closing, inserting, lane_bench
+from tests.support.database.lanes import PATIENCE_S, LaneDatabase, closing, inserting, lane_database
 from tests.support.database.router import MODES, router
 from tests.support.database.stalls import standing_commits, waiting_for_a_replica
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
 from tests.support.processes.waiting import eventually, until
 from tests.support.receiver.fixtures.commands import ran
-from tests.support.receiver.fixtures.database import Bench, every_path  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.database import ReceiverDatabase, every_path  # noqa: F401 - a fixture
 from tests.support.receiver.fixtures.process import ReceiverProcess, receiver_variables, subscribe, until_deliveries
 from tests.support.receiver.handlers import shop_handler
 from tests.support.timeouts import time_out
@@ -67,7 +67,7 @@ async def run_tasks(api: Api, variables: dict[str, str]) -> None:
 
 @every_mode
 async def test_the_demo_passes_and_every_task_reaches_the_users_table(
-    receiver: Bench, platform: DSN, mode: str, tmp_path: Path
+    receiver: ReceiverDatabase, platform: DSN, mode: str, tmp_path: Path
 ) -> None:
     await receiver.sql(shop_handler.TABLE)
     async with router(platform.hosts[0], mode, tmp_path) as routed:
@@ -101,7 +101,7 @@ async def test_the_demo_passes_and_every_task_reaches_the_users_table(
 @pytest.mark.usefixtures("every_path")
 @pytest.mark.parametrize("committed", [True, False], ids=["answer lost", "request lost"])
 async def test_a_commit_that_is_lost_behind_the_router_is_settled(
-    receiver: Bench, mode: str, committed: bool, tmp_path: Path
+    receiver: ReceiverDatabase, mode: str, committed: bool, tmp_path: Path
 ) -> None:
     async with (
         MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy,
@@ -116,13 +116,13 @@ async def test_a_commit_that_is_lost_behind_the_router_is_settled(
     assert (len(await receiver.inbox()), (await receiver.view())["applied_events"]) == (1, 1)
 
 
-async def test_lanes_that_share_a_session_keep_their_own_settings(bench: LaneBench, tmp_path: Path) -> None:
+async def test_lanes_that_share_a_session_keep_their_own_settings(lane_db: LaneDatabase, tmp_path: Path) -> None:
     session = Statement("SELECT CONNECTION_ID(), @@autocommit, @@transaction_read_only, @@transaction_isolation")
     async with (
-        router(bench.dsn.hosts[0], "sharing", tmp_path) as routed,
-        closing(LanePool(routed(bench.dsn), 1, name="test")) as pool,
+        router(lane_db.dsn.hosts[0], "sharing", tmp_path) as routed,
+        closing(LanePool(routed(lane_db.dsn), 1, name="test")) as pool,
     ):
-        lane = bench.lane(dsn=routed(bench.dsn))
+        lane = lane_db.lane(dsn=routed(lane_db.dsn))
         seen = [(await one.read(lambda tx: tx.fetch(session), budget_s=PATIENCE_S))[0] for one in (lane, pool) * 20]
     assert [row[1:] for row in seen] == [(0, 0, "READ-COMMITTED"), (1, 1, "READ-COMMITTED")] * 20
     assert {row[0] for row in seen[::2]} & {row[0] for row in seen[1::2]}, "nothing was shared"
@@ -132,9 +132,9 @@ async def test_hanging_commits_are_limited_although_the_router_hides_their_ids(
     own_mysql: MySQLServer, tmp_path: Path
 ) -> None:
     async with (
-        lane_bench(own_mysql) as bench,
-        router(bench.dsn.hosts[0], "plain", tmp_path) as routed,
-        closing(LanePool(routed(bench.dsn), 2, TIMES, name="test")) as pool,
+        lane_database(own_mysql) as lane_db,
+        router(lane_db.dsn.hosts[0], "plain", tmp_path) as routed,
+        closing(LanePool(routed(lane_db.dsn), 2, TIMES, name="test")) as pool,
     ):
         stall = waiting_for_a_replica(own_mysql)
         await asyncio.to_thread(stall.__enter__)
@@ -156,4 +156,4 @@ async def test_hanging_commits_are_limited_although_the_router_hides_their_ids(
         finally:
             await asyncio.to_thread(stall.__exit__, None, None, None)
         await patient
-        assert await bench.ids() == ["a", "b", "d"]
+        assert await lane_db.ids() == ["a", "b", "d"]

@@ -57,7 +57,7 @@ EVENTS = "SELECT event_type FROM events WHERE task_id = :task_id ORDER BY task_v
 
 
 @dataclass(frozen=True)
-class Bench:
+class RelayedWorker:
     """A worker's identity, a relay, and a client behind it and one beside it."""
 
     node: Node
@@ -80,7 +80,7 @@ class Bench:
 
 
 @pytest.fixture
-async def bench(node: Node, credentials: dict[str, Any], tmp_path: Path) -> AsyncIterator[Bench]:
+async def worker(node: Node, credentials: dict[str, Any], tmp_path: Path) -> AsyncIterator[RelayedWorker]:
     address = urlsplit(node.base_url)
     assert address.hostname is not None
     assert address.port is not None
@@ -90,7 +90,7 @@ async def bench(node: Node, credentials: dict[str, Any], tmp_path: Path) -> Asyn
         OrbitClient(relay.url, content, limits=LIMITS) as client,
         OrbitClient(node.base_url, content) as direct,
     ):
-        yield Bench(node, relay, client, direct, new_worker_registration(content.queue_id, 4, [TEXT]))
+        yield RelayedWorker(node, relay, client, direct, new_worker_registration(content.queue_id, 4, [TEXT]))
 
 
 def operation(name: str, attempt: Attempt, message_id: str) -> Callable[[WorkerConnection], Any]:
@@ -136,17 +136,17 @@ LAST = {"task.start": "task.started", "task.renew": "task.started", "task.finish
 @pytest.mark.parametrize("position", POSITIONS, ids=lambda position: position.name.replace(" ", "-"))
 @pytest.mark.parametrize("name", ["task.start", "task.renew", "task.finish"])
 async def test_an_operation_whose_exchange_breaks_is_settled_under_its_message_id(
-    bench: Bench, name: str, position: Position
+    worker: RelayedWorker, name: str, position: Position
 ) -> None:
-    task_id = await bench.submitted()
+    task_id = await worker.submitted()
     message_id = new_worker_message_id()
     first: WorkerResult | None = None
-    async with working(bench.client, bench.registration) as connection:
+    async with working(worker.client, worker.registration) as connection:
         attempt = (await asyncio.wait_for(connection.next_assignment(), WAIT_S)).attempt
         if name != "task.start":
             await connection.start(new_worker_message_id(), attempt)
         run = operation(name, attempt, message_id)
-        armed = bench.relay.arm(position.fault(name))
+        armed = worker.relay.arm(position.fault(name))
         if position.answered:
             first = await run(connection)
             await asyncio.wait_for(connection.done(), WAIT_S)
@@ -157,12 +157,12 @@ async def test_an_operation_whose_exchange_breaks_is_settled_under_its_message_i
                     await run(connection)
         assert isinstance(connection.error, WorkerDisconnected)
     assert armed.fired
-    look = bench.recorded if position.arrives else bench.receipt
+    look = worker.recorded if position.arrives else worker.receipt
     before = await look(attempt, message_id)
     assert position.arrives is None or (before is not None) == position.arrives
 
     # The lease of the resume gives the right to go on, before anything is announced.
-    async with working(bench.client, bench.registration, capacity=None) as connection:
+    async with working(worker.client, worker.registration, capacity=None) as connection:
         resumed = await connection.resume(new_worker_message_id(), attempt)
         if position.arrives is not None:
             assert resumed.active == (name != "task.finish" or not position.arrives)
@@ -171,25 +171,25 @@ async def test_an_operation_whose_exchange_breaks_is_settled_under_its_message_i
     assert settled.disposition is Disposition.APPLIED
     assert settled.receipt == again.receipt
     assert first is None or settled.receipt == first.receipt
-    assert settled.receipt.to_body() == (before or await bench.receipt(attempt, message_id))
+    assert settled.receipt.to_body() == (before or await worker.receipt(attempt, message_id))
     assert (settled.lease.execution_deadline() is not None) == (name != "task.finish")
-    events = [event for (event,) in await rows(bench.node, EVENTS, task_id=task_id)]
+    events = [event for (event,) in await rows(worker.node, EVENTS, task_id=task_id)]
     assert events.count(LAST[name]) == 1
     assert events[-1] == LAST[name]
 
 
-async def test_the_same_message_id_with_other_content_is_a_conflict(bench: Bench) -> None:
-    await bench.submitted()
-    async with working(bench.client, bench.registration) as connection:
+async def test_the_same_message_id_with_other_content_is_a_conflict(worker: RelayedWorker) -> None:
+    await worker.submitted()
+    async with working(worker.client, worker.registration) as connection:
         attempt = (await connection.next_assignment()).attempt
         await connection.start("1" * 32, attempt)
-        armed = bench.relay.drop("ack", answers="task.finish")
+        armed = worker.relay.drop("ack", answers="task.finish")
         report = Finish(attempt=attempt, outcome=Outcome.SUCCEEDED, result=RESULT)
         async with timing_out(LIMITS.control_s, after=armed):
             await failure(connection.finish("2" * 32, report), WorkerTimeout)
     assert armed.fired
-    await bench.recorded(attempt, "2" * 32)
-    async with working(bench.client, bench.registration, capacity=None) as connection:
+    await worker.recorded(attempt, "2" * 32)
+    async with working(worker.client, worker.registration, capacity=None) as connection:
         other = Finish(attempt=attempt, outcome=Outcome.SUCCEEDED, result='{"text":"B"}')
         error = await failure(connection.finish("2" * 32, other), WorkerError)
         assert error.code == "IDEMPOTENCY_CONFLICT"
@@ -200,14 +200,14 @@ async def test_the_same_message_id_with_other_content_is_a_conflict(bench: Bench
         assert (await connection.finish("3" * 32, report)).receipt == first.receipt
 
 
-async def test_an_assignment_that_is_dropped_is_not_started_and_not_forgotten(bench: Bench) -> None:
-    armed = bench.relay.drop("task.assign")
-    task_id = await bench.submitted()
-    async with working(bench.client, bench.registration, capacity=1) as connection:
+async def test_an_assignment_that_is_dropped_is_not_started_and_not_forgotten(worker: RelayedWorker) -> None:
+    armed = worker.relay.drop("task.assign")
+    task_id = await worker.submitted()
+    async with working(worker.client, worker.registration, capacity=1) as connection:
         await armed.wait(WAIT_S)
-        assert (await bench.direct.get_task(task_id)).state == "LEASED"
+        assert (await worker.direct.get_task(task_id)).state == "LEASED"
         # The platform counts it against the worker's capacity until its lease is over.
-        other = await bench.submitted()
+        other = await worker.submitted()
         await connection.capacity(new_worker_message_id(), sequence=2, capacity=2, drain=False)
         assert (await asyncio.wait_for(connection.next_assignment(), WAIT_S)).task.task_id == other
     assert armed.fired

@@ -9,7 +9,7 @@ import pytest
 
 from receiver.settings import MAX_TRANSACTIONS
 from tests.support.database.admin import named_rows
-from tests.support.receiver.fixtures.database import Bench
+from tests.support.receiver.fixtures.database import ReceiverDatabase
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
@@ -33,7 +33,7 @@ WAITING = 16
 
 @pytest.mark.long
 async def test_sigterm_with_every_handler_busy_and_sixteen_deliveries_waiting(
-    tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
+    tmp_path: Path, receiver: ReceiverDatabase, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api, window=HANDLERS + WAITING)
     for _ in range(HANDLERS + WAITING):
@@ -76,7 +76,7 @@ async def test_sigterm_with_every_handler_busy_and_sixteen_deliveries_waiting(
 
 
 async def test_a_second_signal_ends_the_receiver_at_once_with_1(
-    tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
+    tmp_path: Path, receiver: ReceiverDatabase, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api)
     await cancelled_task(api)

@@ -12,7 +12,7 @@ import pytest
 from tests.support.database import admin
 from tests.support.platform.deliveries import end_leases
 from tests.support.processes.waiting import until
-from tests.support.receiver.fixtures.database import NAME, Bench
+from tests.support.receiver.fixtures.database import NAME, ReceiverDatabase
 from tests.support.receiver.fixtures.process import (
     WAIT_S,
     ReceiverProcess,
@@ -38,7 +38,13 @@ EVENTS = 8
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("lease", ["shortened", pytest.param("real", marks=pytest.mark.long)])
 async def test_a_receiver_killed_between_commit_and_ack_leaves_duplicates_for_the_next_one(
-    tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN, lease: str
+    tmp_path: Path,
+    receiver: ReceiverDatabase,
+    node: Node,
+    credentials: dict[str, Any],
+    api: Api,
+    platform_dsn: DSN,
+    lease: str,
 ) -> None:
     subscription_id = await subscribe(api)
     variables = receiver_variables(
@@ -86,7 +92,7 @@ async def test_a_receiver_killed_between_commit_and_ack_leaves_duplicates_for_th
 )
 async def test_a_receiver_killed_inside_its_transaction_leaves_the_event_to_the_next_one(
     tmp_path: Path,
-    receiver: Bench,
+    receiver: ReceiverDatabase,
     node: Node,
     credentials: dict[str, Any],
     api: Api,

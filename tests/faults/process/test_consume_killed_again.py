@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Api, Node
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 EVENTS = 12
 BUDGET = 4
@@ -31,7 +31,7 @@ BUDGET = 4
 @pytest.mark.medium
 @pytest.mark.timeout(180)
 async def test_only_the_event_that_kills_the_receiver_expires(
-    tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
+    tmp_path: Path, receiver: ReceiverDatabase, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api, attempt_budget=BUDGET)
     # It is the oldest, so it is always among the first that a receiver gets.

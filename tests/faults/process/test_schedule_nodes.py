@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from receiver.handler.call import Transaction
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 WAIT_S = 90.0
 SECOND = timedelta(seconds=1)
@@ -42,7 +42,9 @@ async def on_result(transaction: Transaction, event: Event) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
-async def test_each_occurrence_is_one_task_and_one_result(tmp_path: Path, platform_dsn: DSN, receiver: Bench) -> None:
+async def test_each_occurrence_is_one_task_and_one_result(
+    tmp_path: Path, platform_dsn: DSN, receiver: ReceiverDatabase
+) -> None:
     dsn = platform_dsn
     credentials = await fresh_credentials(dsn)
     async with AsyncExitStack() as stack:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Api, Node
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 PIPE_BYTES = 4096
 """The smallest pipe. It is full after about ten lines of a log."""
@@ -65,7 +65,7 @@ async def ended(process: asyncio.subprocess.Process) -> int:
 @pytest.mark.parametrize("redirection", ["", "2>&-"], ids=["nobody reads stderr", "stderr is closed"])
 async def test_a_receiver_stores_events_and_ends_with_0(
     tmp_path: Path,
-    receiver: Bench,
+    receiver: ReceiverDatabase,
     node: Node,
     credentials: dict[str, Any],
     api: Api,

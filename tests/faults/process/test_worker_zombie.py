@@ -32,7 +32,7 @@ from tests.support.checkout import ROOT
 from tests.support.platform.clients import saved, subscribe, task
 from tests.support.platform.rows import rows
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.fixtures.database import bench
+from tests.support.receiver.fixtures.database import receiver_database
 from tests.support.receiver.fixtures.process import ReceiverProcess, message, outcome, receiver_variables
 from tests.support.sdk.working import working
 from tests.support.wire.worker_client import TEXT
@@ -146,7 +146,7 @@ async def test_a_zombies_report_is_evidence_and_the_other_workers_counts(
     subscription_id = await subscribe(place.client, event_types=RESULT_EVENTS)
     policy = RetryPolicy(max_attempts=2, initial_delay_ms=1, max_delay_ms=1)
     safe = RecoverySafety.IDEMPOTENT
-    async with bench(receiver_dsns) as receiver:
+    async with receiver_database(receiver_dsns) as receiver:
         variables = receiver_variables(
             tmp_path,
             url=place.node.base_url,

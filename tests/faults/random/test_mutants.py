@@ -22,7 +22,7 @@ from tests.support.chaos.history import History, Snapshot, connections_of
 from tests.support.database import admin
 from tests.support.platform.deliveries import end_leases
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.fixtures.database import NAME, Bench
+from tests.support.receiver.fixtures.database import NAME, ReceiverDatabase
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
@@ -51,7 +51,7 @@ MODULE: Final = "tests.support.chaos.mutants"
 class Subject:
     """A receiver process behind a proxy, and what was seen of its tables."""
 
-    bench: Bench
+    database: ReceiverDatabase
     proxy: MySQLProxy
     api: Api
     platform: DSN
@@ -62,7 +62,7 @@ class Subject:
     async def look(self) -> Snapshot:
         """Take a snapshot, for the checker too."""
         self.snapshots.append(
-            await asyncio.to_thread(look.snapshot, self.bench.dsns.admin, self.platform, self.subscription_id)
+            await asyncio.to_thread(look.snapshot, self.database.dsns.admin, self.platform, self.subscription_id)
         )
         return self.snapshots[-1]
 
@@ -107,7 +107,7 @@ async def commit_held(subject: Subject) -> None:
 
     async def gone_on() -> bool:
         return bool(
-            (await subject.look()).acknowledged - subject.snapshots[0].acknowledged or await subject.bench.waiting()
+            (await subject.look()).acknowledged - subject.snapshots[0].acknowledged or await subject.database.waiting()
         )
 
     await eventually(gone_on)
@@ -118,7 +118,7 @@ async def commit_held(subject: Subject) -> None:
 async def deadlock(subject: Subject) -> None:
     """Another session has the view's row and wants the event's. InnoDB rolls the receiver back."""
     task_id = await subject.submit()
-    async with admin.session(subject.bench.dsns.admin) as other:
+    async with admin.session(subject.database.dsns.admin) as other:
         await other.sql("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
         await other.sql("START TRANSACTION")
         # With more changes than the receiver, so that it is the one to be rolled back.
@@ -128,7 +128,7 @@ async def deadlock(subject: Subject) -> None:
                 "INSERT INTO receiver_task_views VALUES (%s, %s, %s, 1, '', '', NULL, 1, NOW(), NOW())", *row
             )
         await subject.api.cancel(task_id)
-        await subject.bench.until_waiting(1)
+        await subject.database.until_waiting(1)
         [event_id] = [
             row["event_id"]
             for row in await deliveries(subject.platform, subject.subscription_id)
@@ -142,7 +142,7 @@ async def commit_lost_in_silence(subject: Subject) -> None:
     """The COMMIT never arrives, and nobody says so. Then the server ends the session."""
     armed = subject.proxy.arm(CutBeforeCommit(End.SILENCE))
     await cancelled_task(subject.api)
-    await subject.bench.sql("KILL %s", (await armed.wait(DEADLINE_S)).thread_id)
+    await subject.database.sql("KILL %s", (await armed.wait(DEADLINE_S)).thread_id)
     subject.time_out()
 
 
@@ -158,7 +158,7 @@ async def similar_name(subject: Subject) -> None:
     url = f"/v1/subscriptions/{subject.subscription_id}"
     assert (await subject.api.http.post(f"{url}/pause")).status_code == 200
     task_id = await cancelled_task(subject.api)
-    store = subject.bench.store(consumer_name=NAME.upper(), queue_id=subject.api.queue_id)
+    store = subject.database.store(consumer_name=NAME.upper(), queue_id=subject.api.queue_id)
     [event] = [
         event for text in (await subject.sent()).values() if (event := Event.parse(text.encode())).task_id == task_id
     ]
@@ -169,10 +169,10 @@ async def similar_name(subject: Subject) -> None:
 async def refused_once(subject: Subject) -> None:
     """The user's own table refuses the event's first delivery."""
     task_id = await subject.submit()
-    await subject.bench.sql("INSERT INTO orders VALUES (%s, '', 2147483647)", task_id)
+    await subject.database.sql("INSERT INTO orders VALUES (%s, '', 2147483647)", task_id)
     await subject.api.cancel(task_id)
     await subject.process.logged(message("event invalid"))
-    await subject.bench.sql("DELETE FROM orders WHERE task_id = %s", task_id)
+    await subject.database.sql("DELETE FROM orders WHERE task_id = %s", task_id)
     await end_leases(subject.platform, subject.subscription_id)
 
 
@@ -192,7 +192,7 @@ MISTAKES: Final[dict[str, tuple[Scenario, str]]] = {
 
 @pytest.fixture
 async def start(
-    tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
+    tmp_path: Path, receiver: ReceiverDatabase, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> Callable[[str], Any]:
     """Run one of the receivers."""
     await receiver.sql(shop_handler.TABLE)
@@ -217,7 +217,7 @@ async def start(
 @pytest.mark.long
 @pytest.mark.parametrize("name", MISTAKES)
 async def test_a_common_mistake_is_found_by_its_invariant(
-    start: Callable[[str], Any], receiver: Bench, name: str
+    start: Callable[[str], Any], receiver: ReceiverDatabase, name: str
 ) -> None:
     scenario, invariant = MISTAKES[name]
     if name == "unchecked-tables":
@@ -237,7 +237,7 @@ async def test_without_a_mistake_the_same_faults_violate_nothing(start: Callable
             assert await subject.violations() == {}, scenario.__name__
 
 
-async def test_a_group_sends_nothing_that_the_checker_takes_for_a_mistake(receiver: Bench) -> None:
+async def test_a_group_sends_nothing_that_the_checker_takes_for_a_mistake(receiver: ReceiverDatabase) -> None:
     events = [an_event(number, task_id=an_id(number, kind="c")) for number in range(4)]
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
         store = receiver.queue(dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port))

@@ -21,7 +21,7 @@ from tests.support.platform.nodes import Api, NodeProcess, fresh_credentials
 from tests.support.processes.prometheus import Prometheus, prometheus
 from tests.support.processes.waiting import until
 from tests.support.receiver.fixtures.commands import ran
-from tests.support.receiver.fixtures.database import Bench, bench
+from tests.support.receiver.fixtures.database import ReceiverDatabase, receiver_database
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
@@ -56,7 +56,7 @@ class Running:
     api: Api
     platform: DSN
     receiver: ReceiverProcess
-    tables: Bench
+    tables: ReceiverDatabase
     variables: dict[str, str]
     prometheus: Prometheus
 
@@ -77,7 +77,7 @@ async def running(folder: Path, *, platform: MySQLServer, receiver: MySQLServer)
     dsn, accounts = await asyncio.to_thread(create_databases)
     credentials = await fresh_credentials(dsn)
     async with (
-        bench(accounts) as tables,
+        receiver_database(accounts) as tables,
         NodeProcess(dsn, options=("--metrics", "127.0.0.1:0")) as node,
         Api(node.base_url, credentials) as api,
     ):

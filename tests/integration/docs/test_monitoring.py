@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from tests.support.platform.nodes import Api, Node
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 PAGES: Final = ROOT / "docs/monitoring"
 RULES: Final = [
@@ -78,7 +78,7 @@ def unknown(expression: str, scraped: Scraped) -> Iterator[str]:
 
 @pytest.mark.long
 async def test_every_expression_finds_what_it_asks_for(
-    tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench, api: Api
+    tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: ReceiverDatabase, api: Api
 ) -> None:
     subscription_id = await subscribe(api)
     await cancelled_task(api)

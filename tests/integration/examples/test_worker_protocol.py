@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.forked import python
-from tests.support.receiver.fixtures.database import bench
+from tests.support.receiver.fixtures.database import receiver_database
 from tests.support.receiver.fixtures.process import ReceiverProcess, message, outcome, receiver_variables, subscribe
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ async def test_its_result_reaches_the_view_of_a_running_receiver(
     tmp_path: Path, node: Node, credentials: dict[str, Any], api: Api, receiver_dsns: ReceiverDSNs
 ) -> None:
     subscription_id = await subscribe(api, event_types=["task.succeeded"])
-    async with bench(receiver_dsns) as receiver:
+    async with receiver_database(receiver_dsns) as receiver:
         variables = receiver_variables(
             tmp_path,
             url=node.base_url,

@@ -13,11 +13,11 @@ pytestmark = pytest.mark.older_mysql
 
 
 @pytest.fixture
-def lanes_of(bench):
+def lanes_of(lane_db):
     made = []
 
     def lanes_of(count, allowance):
-        made.extend(Lane(bench.dsn, PATIENT, allowance=allowance) for _ in range(count))
+        made.extend(Lane(lane_db.dsn, PATIENT, allowance=allowance) for _ in range(count))
         return made
 
     yield lanes_of
@@ -25,7 +25,7 @@ def lanes_of(bench):
         lane.discard()
 
 
-async def test_lanes_take_turns_with_the_connections(bench, lanes_of):
+async def test_lanes_take_turns_with_the_connections(lane_db, lanes_of):
     lanes, connected = lanes_of(6, Allowance(2)), []
 
     async def write(number, lane):
@@ -36,10 +36,10 @@ async def test_lanes_take_turns_with_the_connections(bench, lanes_of):
         await lane.run(work, budget_s=BUDGET_S)
 
     await asyncio.gather(*(write(*one) for one in enumerate(lanes)))
-    assert (max(connected), len(await bench.ids())) == (2, 6)
+    assert (max(connected), len(await lane_db.ids())) == (2, 6)
 
 
-async def test_a_connection_in_use_is_never_taken_and_a_wait_that_ends_keeps_no_place(bench, lanes_of):
+async def test_a_connection_in_use_is_never_taken_and_a_wait_that_ends_keeps_no_place(lane_db, lanes_of):
     (first, second), gate = lanes_of(2, Allowance(1)), Gate()
 
     async def work(transaction):
@@ -58,14 +58,14 @@ async def test_a_connection_in_use_is_never_taken_and_a_wait_that_ends_keeps_no_
     gate.open()
     await settled(held)
     await second.run(inserting("b"), budget_s=BUDGET_S)
-    assert (await bench.ids(), first.connected) == (["a", "b"], False)
+    assert (await lane_db.ids(), first.connected) == (["a", "b"], False)
 
 
-async def test_an_unused_connection_makes_room_if_the_account_has_no_more(bench, lanes_of):
-    await bench.sql("ALTER USER %s@'%%' WITH MAX_USER_CONNECTIONS 1", bench.dsn.user)
+async def test_an_unused_connection_makes_room_if_the_account_has_no_more(lane_db, lanes_of):
+    await lane_db.sql("ALTER USER %s@'%%' WITH MAX_USER_CONNECTIONS 1", lane_db.dsn.user)
     try:
         for name, lane in zip("ab", lanes_of(2, Allowance()), strict=True):
             await lane.run(inserting(name), budget_s=BUDGET_S)
     finally:
-        await bench.sql("ALTER USER %s@'%%' WITH MAX_USER_CONNECTIONS 0", bench.dsn.user)
-    assert await bench.ids() == ["a", "b"]
+        await lane_db.sql("ALTER USER %s@'%%' WITH MAX_USER_CONNECTIONS 0", lane_db.dsn.user)
+    assert await lane_db.ids() == ["a", "b"]

@@ -16,7 +16,7 @@ from tests.support.database.lanes import (
     INSERT,
     PATIENT,
     Gate,
-    LaneBench,
+    LaneDatabase,
     holding,
     inserting,
     later,
@@ -35,8 +35,8 @@ LONG_S = 3600.0
 """A budget that is told apart from that of other lanes."""
 
 
-async def test_a_spent_budget_takes_back_what_was_done(bench: LaneBench) -> None:
-    lane, gate = bench.lane(), Gate()
+async def test_a_spent_budget_takes_back_what_was_done(lane_db: LaneDatabase) -> None:
+    lane, gate = lane_db.lane(), Gate()
 
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "a"})
@@ -53,8 +53,8 @@ async def test_a_spent_budget_takes_back_what_was_done(bench: LaneBench) -> None
 
 
 @pytest.mark.parametrize("budget_s", [0.0, -1.0])
-async def test_without_a_budget_nothing_is_started(bench: LaneBench, budget_s: float) -> None:
-    lane = bench.lane()
+async def test_without_a_budget_nothing_is_started(lane_db: LaneDatabase, budget_s: float) -> None:
+    lane = lane_db.lane()
     with pytest.raises(NotCommitted, match="the budget was spent") as caught:
         await lane.run(inserting("a"), budget_s=budget_s)
     assert (caught.value.kind, caught.value.stage) == (Kind.RETRY, Stage.OPENING)
@@ -62,9 +62,9 @@ async def test_without_a_budget_nothing_is_started(bench: LaneBench, budget_s: f
 
 
 async def test_commit_is_not_started_when_the_budget_is_spent(
-    bench: LaneBench, monkeypatch: pytest.MonkeyPatch
+    lane_db: LaneDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    lane = bench.lane()
+    lane = lane_db.lane()
 
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "a"})
@@ -77,11 +77,11 @@ async def test_commit_is_not_started_when_the_budget_is_spent(
     with pytest.raises(NotCommitted, match="the budget was spent") as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert caught.value.kind is Kind.RETRY
-    assert await bench.ids() == []
+    assert await lane_db.ids() == []
 
 
-async def test_a_timeout_of_the_works_own_is_a_verdict(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_a_timeout_of_the_works_own_is_a_verdict(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
 
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "a"})
@@ -90,13 +90,13 @@ async def test_a_timeout_of_the_works_own_is_a_verdict(bench: LaneBench) -> None
 
     with pytest.raises(TimeoutError):
         await lane.run(work, budget_s=BUDGET_S)
-    assert await bench.ids() == []
+    assert await lane_db.ids() == []
 
 
 @pytest.mark.parametrize("limit", ["statement_s", "budget"])
-async def test_a_statement_that_takes_too_long_ends_in_time(bench: LaneBench, limit: str) -> None:
-    holder, lane, gate, ids = bench.lane(), bench.lane(), Gate(), list[int]()
-    await bench.sql("INSERT INTO t (id) VALUES ('hot')")
+async def test_a_statement_that_takes_too_long_ends_in_time(lane_db: LaneDatabase, limit: str) -> None:
+    holder, lane, gate, ids = lane_db.lane(), lane_db.lane(), Gate(), list[int]()
+    await lane_db.sql("INSERT INTO t (id) VALUES ('hot')")
 
     async def work(transaction: Transaction) -> None:
         ids.append(transaction.connection_id)
@@ -107,7 +107,7 @@ async def test_a_statement_that_takes_too_long_ends_in_time(bench: LaneBench, li
     await gate.reached()
     waiting = asyncio.create_task(lane.run(work, budget_s=LONG_S))
     await until(lambda: bool(ids))
-    await bench.waits_for_lock(ids[0])
+    await lane_db.waits_for_lock(ids[0])
     await time_out(LONG_S if limit == "budget" else PATIENT.statement_s)
     with pytest.raises(NotCommitted) as caught:
         await settled(waiting)
@@ -116,11 +116,11 @@ async def test_a_statement_that_takes_too_long_ends_in_time(bench: LaneBench, li
     reason = "no answer in time" if limit == "statement_s" else "the budget was spent"
     assert (caught.value.errno, caught.value.kind, caught.value.reason) == (None, Kind.RECONNECT, reason)
     assert lane.tally == Tally(not_committed=1, opened=1, dropped=1)
-    assert "mine" not in await bench.ids()
+    assert "mine" not in await lane_db.ids()
 
 
-async def test_a_cancellation_outside_the_database_is_rolled_back_on_the_same_connection(bench: LaneBench) -> None:
-    lane, gate = bench.lane(), Gate()
+async def test_a_cancellation_outside_the_database_is_rolled_back_on_the_same_connection(lane_db: LaneDatabase) -> None:
+    lane, gate = lane_db.lane(), Gate()
 
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "a"})
@@ -136,9 +136,9 @@ async def test_a_cancellation_outside_the_database_is_rolled_back_on_the_same_co
     assert lane.tally == Tally(not_committed=1, opened=1)
 
 
-async def test_a_cancellation_inside_a_statement_drops_the_connection(bench: LaneBench) -> None:
-    holder, lane, gate = bench.lane(), bench.lane(), Gate()
-    await bench.sql("INSERT INTO t (id) VALUES ('hot')")
+async def test_a_cancellation_inside_a_statement_drops_the_connection(lane_db: LaneDatabase) -> None:
+    holder, lane, gate = lane_db.lane(), lane_db.lane(), Gate()
+    await lane_db.sql("INSERT INTO t (id) VALUES ('hot')")
     ids: list[int] = []
 
     async def work(transaction: Transaction) -> None:
@@ -150,22 +150,22 @@ async def test_a_cancellation_inside_a_statement_drops_the_connection(bench: Lan
     await gate.reached()
     waiting = asyncio.create_task(lane.run(work, budget_s=BUDGET_S))
     await until(lambda: bool(ids))
-    await bench.waits_for_lock(ids[0])
+    await lane_db.waits_for_lock(ids[0])
     waiting.cancel()
     with pytest.raises(asyncio.CancelledError):
         await settled(waiting)
     assert lane.last_outcome is CommitOutcome.NOT_COMMITTED
     gate.open()
     await settled(held)
-    await bench.gone(ids[0])
-    assert await bench.sql("SELECT id, v FROM t") == [("hot", 1)]
+    await lane_db.gone(ids[0])
+    assert await lane_db.sql("SELECT id, v FROM t") == [("hot", 1)]
     await lane.run(work, budget_s=BUDGET_S)
     assert ids[0] != ids[1]
 
 
-async def test_a_cancellation_that_the_work_swallows_in_a_statement_still_dooms_it(bench: LaneBench) -> None:
-    holder, lane, gate = bench.lane(), bench.lane(), Gate()
-    await bench.sql("INSERT INTO t (id) VALUES ('hot')")
+async def test_a_cancellation_that_the_work_swallows_in_a_statement_still_dooms_it(lane_db: LaneDatabase) -> None:
+    holder, lane, gate = lane_db.lane(), lane_db.lane(), Gate()
+    await lane_db.sql("INSERT INTO t (id) VALUES ('hot')")
     ids: list[int] = []
 
     async def work(transaction: Transaction) -> None:
@@ -177,11 +177,11 @@ async def test_a_cancellation_that_the_work_swallows_in_a_statement_still_dooms_
     await gate.reached()
     waiting = asyncio.create_task(lane.run(work, budget_s=BUDGET_S))
     await until(lambda: bool(ids))
-    await bench.waits_for_lock(ids[0])
+    await lane_db.waits_for_lock(ids[0])
     waiting.cancel()
     with pytest.raises(NotCommitted) as caught:
         await settled(waiting)
     gate.open()
     await settled(held)
     assert caught.value.kind is Kind.RECONNECT
-    assert await bench.sql("SELECT v FROM t") == [(1,)]
+    assert await lane_db.sql("SELECT v FROM t") == [(1,)]

@@ -18,7 +18,7 @@ from tests.support.database.lanes import (
     INSERT,
     PATIENT,
     Gate,
-    LaneBench,
+    LaneDatabase,
     holding,
     inserting,
     settled,
@@ -35,9 +35,9 @@ pytestmark = pytest.mark.older_mysql
 SHORT_LOCKS = replace(PATIENT, row_lock_s=1)
 
 
-async def test_a_lock_wait_timeout_undoes_the_whole_transaction(bench: LaneBench) -> None:
-    holder, lane, gate = bench.lane(), bench.lane(SHORT_LOCKS), Gate()
-    await bench.sql("INSERT INTO t (id) VALUES ('hot')")
+async def test_a_lock_wait_timeout_undoes_the_whole_transaction(lane_db: LaneDatabase) -> None:
+    holder, lane, gate = lane_db.lane(), lane_db.lane(SHORT_LOCKS), Gate()
+    await lane_db.sql("INSERT INTO t (id) VALUES ('hot')")
 
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "mine"})
@@ -50,13 +50,13 @@ async def test_a_lock_wait_timeout_undoes_the_whole_transaction(bench: LaneBench
     gate.open()
     await settled(held)
     assert (caught.value.errno, caught.value.kind) == (1205, Kind.RETRY)
-    assert await bench.sql("SELECT id, v FROM t") == [("hot", 1)]
+    assert await lane_db.sql("SELECT id, v FROM t") == [("hot", 1)]
     assert lane.tally.dropped == 0
 
 
-async def test_a_deadlock_costs_one_transaction_and_never_half_of_it(bench: LaneBench) -> None:
-    lanes = [bench.lane(), bench.lane()]
-    await bench.sql("INSERT INTO t (id) VALUES ('x'), ('y')")
+async def test_a_deadlock_costs_one_transaction_and_never_half_of_it(lane_db: LaneDatabase) -> None:
+    lanes = [lane_db.lane(), lane_db.lane()]
+    await lane_db.sql("INSERT INTO t (id) VALUES ('x'), ('y')")
     both = asyncio.Barrier(2)
     victims: list[tuple[str, int | None]] = []
 
@@ -85,12 +85,12 @@ async def test_a_deadlock_costs_one_transaction_and_never_half_of_it(bench: Lane
     survivor = "y" if victim == "x" else "x"
     failures = [ending for ending in endings if ending is not None]
     assert [(type(one), one.errno, one.kind) for one in failures] == [(NotCommitted, 1213, Kind.RETRY)]
-    assert await bench.sql("SELECT id, v FROM t ORDER BY id") == [(f"by-{survivor}", 0), ("x", 1), ("y", 1)]
+    assert await lane_db.sql("SELECT id, v FROM t ORDER BY id") == [(f"by-{survivor}", 0), ("x", 1), ("y", 1)]
 
 
-async def test_kill_query_undoes_the_transaction_and_keeps_the_connection(bench: LaneBench) -> None:
-    holder, lane, gate = bench.lane(), bench.lane(), Gate()
-    await bench.sql("INSERT INTO t (id) VALUES ('hot')")
+async def test_kill_query_undoes_the_transaction_and_keeps_the_connection(lane_db: LaneDatabase) -> None:
+    holder, lane, gate = lane_db.lane(), lane_db.lane(), Gate()
+    await lane_db.sql("INSERT INTO t (id) VALUES ('hot')")
     ids: list[int] = []
 
     async def work(transaction: Transaction) -> None:
@@ -102,8 +102,8 @@ async def test_kill_query_undoes_the_transaction_and_keeps_the_connection(bench:
     await gate.reached()
     waiting = asyncio.create_task(lane.run(work, budget_s=BUDGET_S))
     await until(lambda: bool(ids))
-    await bench.waits_for_lock(ids[0])
-    await bench.kill(ids[0], what="QUERY")
+    await lane_db.waits_for_lock(ids[0])
+    await lane_db.kill(ids[0], what="QUERY")
     with pytest.raises(NotCommitted) as caught:
         await settled(waiting)
     gate.open()
@@ -111,39 +111,41 @@ async def test_kill_query_undoes_the_transaction_and_keeps_the_connection(bench:
     assert (caught.value.errno, caught.value.kind) == (1317, Kind.RETRY)
     await lane.run(work, budget_s=BUDGET_S)
     assert ids[0] == ids[1]
-    assert await bench.sql("SELECT id, v FROM t ORDER BY id") == [("hot", 2), ("mine", 0)]
+    assert await lane_db.sql("SELECT id, v FROM t ORDER BY id") == [("hot", 2), ("mine", 0)]
 
 
-async def test_a_connection_killed_between_statements_is_replaced_for_the_next_transaction(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_a_connection_killed_between_statements_is_replaced_for_the_next_transaction(
+    lane_db: LaneDatabase,
+) -> None:
+    lane = lane_db.lane()
     ids: list[int] = []
 
     async def work(transaction: Transaction) -> None:
         ids.append(transaction.connection_id)
         await transaction.execute(INSERT, {"id": "a"})
         if len(ids) == 1:
-            await bench.kill(ids[0])
-            await bench.gone(ids[0])
+            await lane_db.kill(ids[0])
+            await lane_db.gone(ids[0])
         await transaction.execute(INSERT, {"id": "b"})
 
     with pytest.raises(NotCommitted) as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert (caught.value.errno, caught.value.kind, caught.value.stage) == (2013, Kind.RECONNECT, Stage.WORKING)
-    assert await bench.ids() == []
+    assert await lane_db.ids() == []
     await lane.run(work, budget_s=BUDGET_S)
     assert ids[0] != ids[1]
-    assert await bench.ids() == ["a", "b"]
+    assert await lane_db.ids() == ["a", "b"]
     assert lane.tally == Tally(committed=1, not_committed=1, opened=2, dropped=1)
 
 
 @pytest.mark.parametrize("ended_by", ["KILL", "wait_timeout"])
-async def test_commit_is_not_sent_on_a_link_that_is_known_to_be_gone(bench: LaneBench, ended_by: str) -> None:
-    lane = bench.lane()
+async def test_commit_is_not_sent_on_a_link_that_is_known_to_be_gone(lane_db: LaneDatabase, ended_by: str) -> None:
+    lane = lane_db.lane()
 
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "a"})
         if ended_by == "KILL":
-            await bench.kill(transaction.connection_id)
+            await lane_db.kill(transaction.connection_id)
         else:
             await transaction.execute(Statement("SET SESSION wait_timeout = 1"))
         await until(lambda: lane._connection is not None and lane._connection.lost)
@@ -152,11 +154,11 @@ async def test_commit_is_not_sent_on_a_link_that_is_known_to_be_gone(bench: Lane
         await lane.run(work, budget_s=BUDGET_S)
     assert (caught.value.errno, caught.value.kind) == (None, Kind.RECONNECT)
     assert lane.last_outcome is CommitOutcome.NOT_COMMITTED
-    assert await bench.ids() == []
+    assert await lane_db.ids() == []
 
 
-async def test_a_connection_that_died_while_idle_costs_nothing(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_a_connection_that_died_while_idle_costs_nothing(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
     ids: list[int] = []
 
     async def work(transaction: Transaction) -> None:
@@ -164,28 +166,28 @@ async def test_a_connection_that_died_while_idle_costs_nothing(bench: LaneBench)
         await transaction.execute(INSERT, {"id": str(len(ids))})
 
     await lane.run(work, budget_s=BUDGET_S)
-    await bench.kill(ids[0])
+    await lane_db.kill(ids[0])
     await until(lambda: lane._connection is not None and lane._connection.lost)
     await lane.run(work, budget_s=BUDGET_S)
     assert ids[0] != ids[1]
-    assert await bench.ids() == ["1", "2"]
+    assert await lane_db.ids() == ["1", "2"]
 
 
-async def test_a_connection_idle_for_too_long_is_replaced_before_the_transaction(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_a_connection_idle_for_too_long_is_replaced_before_the_transaction(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
     ids = [await lane.read(_connection_id, budget_s=BUDGET_S)]
     lane._used_at -= PATIENT.idle_s + 1
     ids.append(await lane.read(_connection_id, budget_s=BUDGET_S))
     assert ids[0] != ids[1]
-    await bench.gone(ids[0])
+    await lane_db.gone(ids[0])
     assert lane.tally == Tally(opened=2)
 
 
 async def test_the_time_for_which_the_machine_was_suspended_counts_as_idle(
-    bench: LaneBench, monkeypatch: pytest.MonkeyPatch
+    lane_db: LaneDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """MySQL has ended the session meanwhile, and its last packet may not have arrived."""
-    lane = bench.lane()
+    lane = lane_db.lane()
     await lane.read(_connection_id, budget_s=BUDGET_S)
     awake = time.clock_gettime
     monkeypatch.setattr(time, "clock_gettime", lambda clock: awake(clock) + 60 * (clock == time.CLOCK_BOOTTIME))
@@ -198,19 +200,19 @@ async def _connection_id(transaction: Transaction) -> int:
 
 
 @pytest.mark.parametrize("ending", ["timeout", "kill", "cancel"])
-async def test_ddl_without_its_ok_is_unconfirmed(bench: LaneBench, ending: str) -> None:
-    holder, gate = bench.lane(), Gate()
-    lane = bench.lane(replace(PATIENT, metadata_lock_s=1) if ending == "timeout" else PATIENT)
-    await bench.sql("INSERT INTO t (id) VALUES ('hot')")
+async def test_ddl_without_its_ok_is_unconfirmed(lane_db: LaneDatabase, ending: str) -> None:
+    holder, gate = lane_db.lane(), Gate()
+    lane = lane_db.lane(replace(PATIENT, metadata_lock_s=1) if ending == "timeout" else PATIENT)
+    await lane_db.sql("INSERT INTO t (id) VALUES ('hot')")
     held = asyncio.create_task(holder.run(holding("hot", gate), budget_s=BUDGET_S))
     await gate.reached()
     connection_id = await lane.read(_connection_id, budget_s=BUDGET_S)
     task = asyncio.create_task(lane.define(Statement("ALTER TABLE t ADD COLUMN x INT"), budget_s=BUDGET_S))
     waits = "SELECT 1 FROM performance_schema.processlist WHERE id = %s AND state = 'Waiting for table metadata lock'"
     if ending != "timeout":
-        await eventually(lambda: bench.sql(waits, connection_id))
+        await eventually(lambda: lane_db.sql(waits, connection_id))
     if ending == "kill":
-        await bench.kill(connection_id)
+        await lane_db.kill(connection_id)
     if ending == "cancel":
         task.cancel()
     with pytest.raises((CommitUnconfirmed, asyncio.CancelledError)) as caught:
@@ -225,11 +227,11 @@ async def test_ddl_without_its_ok_is_unconfirmed(bench: LaneBench, ending: str) 
     assert lane.tally.dropped == 1
 
 
-async def test_a_privilege_that_is_granted_counts_for_the_next_transaction(bench: LaneBench) -> None:
-    lane, privilege = bench.lane(), f"INSERT ON `{bench.dsn.database}`.*"
-    await bench.sql(f"REVOKE {privilege} FROM %s", bench.dsn.user)
+async def test_a_privilege_that_is_granted_counts_for_the_next_transaction(lane_db: LaneDatabase) -> None:
+    lane, privilege = lane_db.lane(), f"INSERT ON `{lane_db.dsn.database}`.*"
+    await lane_db.sql(f"REVOKE {privilege} FROM %s", lane_db.dsn.user)
     with pytest.raises(NotCommitted) as caught:
         await lane.run(inserting("a"), budget_s=BUDGET_S)
     assert caught.value.errno == 1142
-    await bench.sql(f"GRANT {privilege} TO %s", bench.dsn.user)
+    await lane_db.sql(f"GRANT {privilege} TO %s", lane_db.dsn.user)
     await lane.run(inserting("a"), budget_s=BUDGET_S)

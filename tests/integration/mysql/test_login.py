@@ -54,29 +54,29 @@ async def insert(dsn, key, budget_s=BUDGET_S):
         await lane.run(inserting(key), budget_s=budget_s)
 
 
-async def test_a_source_that_fails_is_named_and_its_last_answer_stands_in(bench, source):
-    dsn = without_password(bench.dsn, source)
+async def test_a_source_that_fails_is_named_and_its_last_answer_stands_in(lane_db, source):
+    dsn = without_password(lane_db.dsn, source)
     with pytest.raises(NotCommitted, match="the service: is away"):
         await insert(dsn, "refused")
-    source.text = bench.dsn.render()
+    source.text = lane_db.dsn.render()
     await insert(dsn, "answered")
     source.text = None
     await insert(dsn, "earlier")
-    assert (await bench.ids(), source.calls) == (["answered", "earlier"], 3)
+    assert (await lane_db.ids(), source.calls) == (["answered", "earlier"], 3)
 
 
-async def test_a_source_that_hangs_holds_up_neither_the_loop_nor_a_later_call(bench, source, monkeypatch):
-    dsn = without_password(bench.dsn, source)
+async def test_a_source_that_hangs_holds_up_neither_the_loop_nor_a_later_call(lane_db, source, monkeypatch):
+    dsn = without_password(lane_db.dsn, source)
     hanging, source.open = source.open, threading.Event()
     monkeypatch.setattr(login, "ANSWER_S", 0.05)
     with pytest.raises(NotCommitted, match="the service: has not given"):
         await insert(dsn, "refused")
     await asyncio.to_thread(source.entered.wait, 30)
     monkeypatch.setattr(login, "ANSWER_S", 60)
-    hanging, source.open, source.text = source.open, hanging, bench.dsn.render()
+    hanging, source.open, source.text = source.open, hanging, lane_db.dsn.render()
     await insert(dsn, "answered")
     hanging.set()
-    assert (await bench.ids(), source.calls) == (["answered"], 2)
+    assert (await lane_db.ids(), source.calls) == (["answered"], 2)
 
 
 async def test_connections_at_the_same_time_share_one_call(source):

@@ -18,7 +18,7 @@ from tests.support.database.lanes import (
     PATIENCE_S,
     PATIENT,
     Gate,
-    LaneBench,
+    LaneDatabase,
     closing,
     holding,
     inserting,
@@ -37,8 +37,8 @@ pytestmark = pytest.mark.older_mysql
 
 
 @pytest.fixture
-async def pool(bench: LaneBench) -> AsyncIterator[LanePool]:
-    made = LanePool(bench.dsn, 2, PATIENT, name="test")
+async def pool(lane_db: LaneDatabase) -> AsyncIterator[LanePool]:
+    made = LanePool(lane_db.dsn, 2, PATIENT, name="test")
     yield made
     await made.close()
 
@@ -53,7 +53,7 @@ def in_use(gate: Gate) -> Callable[[Transaction], Awaitable[None]]:
     return work
 
 
-async def test_no_more_calls_run_at_once_than_there_are_lanes(pool: LanePool, bench: LaneBench) -> None:
+async def test_no_more_calls_run_at_once_than_there_are_lanes(pool: LanePool, lane_db: LaneDatabase) -> None:
     running = most = started = 0
     together = asyncio.Event()
 
@@ -72,7 +72,7 @@ async def test_no_more_calls_run_at_once_than_there_are_lanes(pool: LanePool, be
 
     await asyncio.gather(*(pool.run(work, budget_s=BUDGET_S) for _ in range(12)))
     assert most == 2
-    assert len(await bench.ids()) == 12
+    assert len(await lane_db.ids()) == 12
     assert pool.tally == Tally(committed=12, opened=2)
 
 
@@ -118,7 +118,7 @@ async def test_waiting_for_a_lane_counts_against_the_budget(pool: LanePool) -> N
 
 
 async def test_the_time_waited_for_a_lane_is_gone_from_the_budget(
-    bench: LaneBench, monkeypatch: pytest.MonkeyPatch
+    lane_db: LaneDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     budgets: list[float] = []
     run, second = Lane.run, inserting("a")
@@ -130,7 +130,7 @@ async def test_the_time_waited_for_a_lane_is_gone_from_the_budget(
 
     monkeypatch.setattr(Lane, "run", noting)
     clock, gate = asyncio.get_running_loop().time, Gate()
-    async with closing(LanePool(bench.dsn, 1, PATIENT, name="test")) as pool:
+    async with closing(LanePool(lane_db.dsn, 1, PATIENT, name="test")) as pool:
         held = asyncio.create_task(pool.run(in_use(gate), budget_s=BUDGET_S))
         await gate.reached()
         waiting = asyncio.create_task(pool.run(second, budget_s=BUDGET_S))
@@ -144,7 +144,7 @@ async def test_the_time_waited_for_a_lane_is_gone_from_the_budget(
     assert budgets[0] <= BUDGET_S - waited_s
 
 
-async def test_a_cancelled_wait_leaves_its_turn_to_the_next(pool: LanePool, bench: LaneBench) -> None:
+async def test_a_cancelled_wait_leaves_its_turn_to_the_next(pool: LanePool, lane_db: LaneDatabase) -> None:
     gates = [Gate(), Gate()]
     held = [asyncio.create_task(pool.run(in_use(gate), budget_s=BUDGET_S)) for gate in gates]
     for gate in gates:
@@ -160,12 +160,12 @@ async def test_a_cancelled_wait_leaves_its_turn_to_the_next(pool: LanePool, benc
         gate.open()
         await settled(task)
     await settled(patient)
-    assert await bench.ids() == ["a"]
+    assert await lane_db.ids() == ["a"]
 
 
-async def test_run_again_repeats_what_lost_its_connection_or_a_race(pool: LanePool, bench: LaneBench) -> None:
-    await bench.sql("INSERT INTO t (id) VALUES ('hot')")
-    other, gate, attempts = bench.lane(), Gate(), 0
+async def test_run_again_repeats_what_lost_its_connection_or_a_race(pool: LanePool, lane_db: LaneDatabase) -> None:
+    await lane_db.sql("INSERT INTO t (id) VALUES ('hot')")
+    other, gate, attempts = lane_db.lane(), Gate(), 0
     held = asyncio.create_task(other.run(holding("hot", gate), budget_s=BUDGET_S))
     await gate.reached()
 
@@ -174,8 +174,8 @@ async def test_run_again_repeats_what_lost_its_connection_or_a_race(pool: LanePo
         attempts += 1
         await transaction.execute(INSERT, {"id": "a"})
         if attempts == 1:
-            await bench.kill(transaction.connection_id)
-            await bench.gone(transaction.connection_id)
+            await lane_db.kill(transaction.connection_id)
+            await lane_db.gone(transaction.connection_id)
         if attempts == 3:
             gate.open()
             await settled(held)
@@ -183,7 +183,7 @@ async def test_run_again_repeats_what_lost_its_connection_or_a_race(pool: LanePo
         return attempts
 
     assert await pool.run_again(work, budget_s=PATIENCE_S) == 3
-    assert await bench.ids() == ["a", "hot"]
+    assert await lane_db.ids() == ["a", "hot"]
     assert (pool.tally.not_committed, pool.tally.committed) == (2, 1)
 
 
@@ -202,7 +202,7 @@ async def test_run_again_does_not_repeat_what_will_fail_again(pool: LanePool) ->
 
 
 async def test_run_again_gives_up_inside_its_budget(
-    pool: LanePool, bench: LaneBench, monkeypatch: pytest.MonkeyPatch
+    pool: LanePool, lane_db: LaneDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     attempts = 0
 
@@ -210,8 +210,8 @@ async def test_run_again_gives_up_inside_its_budget(
         nonlocal attempts
         attempts += 1
         await transaction.execute(INSERT, {"id": "a"})
-        await bench.kill(transaction.connection_id)
-        await bench.gone(transaction.connection_id)
+        await lane_db.kill(transaction.connection_id)
+        await lane_db.gone(transaction.connection_id)
         if attempts == 2:
             later(monkeypatch, BUDGET_S)
         await transaction.execute(INSERT, {"id": "b"})
@@ -220,10 +220,10 @@ async def test_run_again_gives_up_inside_its_budget(
         await pool.run_again(work, budget_s=BUDGET_S)
     assert caught.value.kind in {Kind.RECONNECT, Kind.RETRY}
     assert attempts == 2
-    assert await bench.ids() == []
+    assert await lane_db.ids() == []
 
 
-async def test_a_closed_pool_closes_lanes_as_they_come_back(bench: LaneBench) -> None:
+async def test_a_closed_pool_closes_lanes_as_they_come_back(lane_db: LaneDatabase) -> None:
     gate = Gate()
     ids: list[int] = []
 
@@ -232,7 +232,7 @@ async def test_a_closed_pool_closes_lanes_as_they_come_back(bench: LaneBench) ->
         await gate.stop()
         return await transaction.fetch_one(COUNT)
 
-    async with closing(LanePool(bench.dsn, 2, PATIENT, name="test")) as pool:
+    async with closing(LanePool(lane_db.dsn, 2, PATIENT, name="test")) as pool:
         task = asyncio.create_task(pool.read(work, budget_s=BUDGET_S))
         await gate.reached()
         await pool.close()
@@ -240,21 +240,21 @@ async def test_a_closed_pool_closes_lanes_as_they_come_back(bench: LaneBench) ->
             await pool.run(inserting("a"), budget_s=BUDGET_S)
         gate.open()
         assert await settled(task) == (0,)
-        await bench.gone(ids[0])
+        await lane_db.gone(ids[0])
 
 
-async def test_a_pool_has_at_least_one_lane(bench: LaneBench) -> None:
+async def test_a_pool_has_at_least_one_lane(lane_db: LaneDatabase) -> None:
     with pytest.raises(ValueError, match="at least one lane"):
-        LanePool(bench.dsn, 0, name="test")
+        LanePool(lane_db.dsn, 0, name="test")
 
 
-async def test_a_read_takes_one_round_trip_and_can_write_nothing(pool: LanePool, bench: LaneBench) -> None:
+async def test_a_read_takes_one_round_trip_and_can_write_nothing(pool: LanePool, lane_db: LaneDatabase) -> None:
     async def look(transaction: Transaction) -> object:
         return await transaction.fetch(COUNT)
 
     async with (
-        MySQLProxy(*bench.dsn.hosts[0]) as proxy,
-        LanePool(bench.dsn.with_host("127.0.0.1", proxy.port), 1, PATIENT, name="test") as counted,
+        MySQLProxy(*lane_db.dsn.hosts[0]) as proxy,
+        LanePool(lane_db.dsn.with_host("127.0.0.1", proxy.port), 1, PATIENT, name="test") as counted,
     ):
         await counted.read(look, budget_s=BUDGET_S)
         before = proxy.round_trips(1)
@@ -264,5 +264,5 @@ async def test_a_read_takes_one_round_trip_and_can_write_nothing(pool: LanePool,
     with pytest.raises(NotCommitted) as caught:
         await pool.read(inserting("a"), budget_s=BUDGET_S)
     assert caught.value.errno == 1792
-    assert await bench.ids() == []
+    assert await lane_db.ids() == []
     assert await pool.read(look, budget_s=BUDGET_S) == [(0,)]

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable
 
     from orbit.mysql.transaction import Transaction
-    from tests.support.database.lanes import LaneBench
+    from tests.support.database.lanes import LaneDatabase
 
 pytestmark = pytest.mark.older_mysql
 
@@ -44,9 +44,9 @@ def row(name: str, **more: object) -> dict[str, object]:
 
 
 @pytest.fixture
-async def things(bench: LaneBench) -> Lane:
+async def things(lane_db: LaneDatabase) -> Lane:
     """A lane of a database that has the table."""
-    lane = bench.lane()
+    lane = lane_db.lane()
     await lane.define(CreateTable(THINGS), budget_s=10)
     return lane
 

@@ -20,7 +20,7 @@ from orbit.mysql.lane import CommitOutcome, Lane
 from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
 from orbit.runtime.settings import Environment
-from tests.support.database.lanes import BUDGET_S, PATIENCE_S, PATIENT, LaneBench, inserting
+from tests.support.database.lanes import BUDGET_S, PATIENCE_S, PATIENT, LaneDatabase, inserting
 from tests.support.processes.waiting import until
 from tests.support.timeouts import timing_out
 from toxiproxy import CutInHandshake, MySQLProxy, Point, SilentConnect
@@ -57,8 +57,8 @@ def _free_port() -> int:
         return int(server.getsockname()[1])
 
 
-async def test_a_session_has_the_settings_that_everything_rests_on(bench: LaneBench) -> None:
-    lane = bench.lane(replace(PATIENT, wait_timeout_s=31, row_lock_s=4, metadata_lock_s=5))
+async def test_a_session_has_the_settings_that_everything_rests_on(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane(replace(PATIENT, wait_timeout_s=31, row_lock_s=4, metadata_lock_s=5))
     row = await _fetch_one(
         lane,
         "SELECT @@SESSION.autocommit, @@SESSION.transaction_isolation, @@SESSION.completion_type, @@SESSION.time_zone,"
@@ -82,9 +82,9 @@ async def test_a_session_has_the_settings_that_everything_rests_on(bench: LaneBe
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
-async def test_the_kernel_watches_the_link_on_either_event_loop(bench: LaneBench, loop: str) -> None:
+async def test_the_kernel_watches_the_link_on_either_event_loop(lane_db: LaneDatabase, loop: str) -> None:
     async def measure() -> list[int]:
-        lane = Lane(bench.dsn, PATIENT)
+        lane = Lane(lane_db.dsn, PATIENT)
         try:
             await lane.open()
             assert lane._connection is not None
@@ -129,17 +129,17 @@ VALUES = [
 ]
 
 
-async def test_a_value_comes_back_as_it_went(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_a_value_comes_back_as_it_went(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
     for value in VALUES:
         expression = "CAST(%s AS DATETIME(6))" if isinstance(value, datetime) else "%s"
         (back,) = await _fetch_one(lane, f"SELECT {expression}", value=value)
         assert (type(back), back) == (type(value), value)
 
 
-async def test_a_time_with_a_zone_is_stored_in_utc(bench: LaneBench) -> None:
+async def test_a_time_with_a_zone_is_stored_in_utc(lane_db: LaneDatabase) -> None:
     moment = datetime.fromisoformat("2026-01-02T01:30:00+03:00")
-    (back,) = await _fetch_one(bench.lane(), "SELECT CAST(%s AS DATETIME(6))", value=moment)
+    (back,) = await _fetch_one(lane_db.lane(), "SELECT CAST(%s AS DATETIME(6))", value=moment)
     assert back.replace(tzinfo=UTC) == moment
 
 
@@ -151,56 +151,56 @@ async def test_a_time_with_a_zone_is_stored_in_utc(bench: LaneBench) -> None:
     ],
 )
 async def test_a_wrong_account_is_a_matter_of_configuration(
-    bench: LaneBench, change: Callable[[DSN], DSN], errno: int
+    lane_db: LaneDatabase, change: Callable[[DSN], DSN], errno: int
 ) -> None:
-    failure = await _refused(bench.lane(dsn=change(bench.dsn)))
+    failure = await _refused(lane_db.lane(dsn=change(lane_db.dsn)))
     assert (failure.errno, failure.kind) == (errno, Kind.CONFIGURATION)
 
 
-async def test_an_unknown_database_is_a_matter_of_configuration(bench: LaneBench) -> None:
-    failure = await _refused(bench.lane(dsn=bench.admin.with_database("absent")))
+async def test_an_unknown_database_is_a_matter_of_configuration(lane_db: LaneDatabase) -> None:
+    failure = await _refused(lane_db.lane(dsn=lane_db.admin.with_database("absent")))
     assert (failure.errno, failure.kind) == (1049, Kind.CONFIGURATION)
 
 
-async def test_a_port_where_nobody_listens_is_tried_again_later(bench: LaneBench) -> None:
-    failure = await _refused(bench.lane(dsn=bench.dsn.with_host("127.0.0.1", _free_port())))
+async def test_a_port_where_nobody_listens_is_tried_again_later(lane_db: LaneDatabase) -> None:
+    failure = await _refused(lane_db.lane(dsn=lane_db.dsn.with_host("127.0.0.1", _free_port())))
     assert (failure.errno, failure.kind) == (2003, Kind.RECONNECT)
     assert "connection refused" in failure.reason
 
 
-async def test_an_unknown_host_is_named_as_such(bench: LaneBench) -> None:
-    failure = await _refused(bench.lane(dsn=bench.dsn.with_host("absent.invalid", 3306)))
+async def test_an_unknown_host_is_named_as_such(lane_db: LaneDatabase) -> None:
+    failure = await _refused(lane_db.lane(dsn=lane_db.dsn.with_host("absent.invalid", 3306)))
     assert (failure.errno, failure.kind) == (2003, Kind.RECONNECT)
     assert "the host name is unknown" in failure.reason
 
 
-async def test_a_server_that_accepts_and_says_nothing_is_left_in_time(bench: LaneBench) -> None:
-    async with _proxied(bench) as (proxy, dsn):
+async def test_a_server_that_accepts_and_says_nothing_is_left_in_time(lane_db: LaneDatabase) -> None:
+    async with _proxied(lane_db) as (proxy, dsn):
         silent = proxy.arm(SilentConnect())
-        lane = bench.lane(dsn=dsn)
+        lane = lane_db.lane(dsn=dsn)
         async with timing_out(PATIENT.connect_s, after=silent):
             failure = await _refused(lane)
         assert (failure.errno, failure.kind) == (None, Kind.RECONNECT)
         assert failure.reason.endswith("no answer in time")
         await lane.run(inserting("a"), budget_s=BUDGET_S)
-    assert await bench.ids() == ["a"]
+    assert await lane_db.ids() == ["a"]
 
 
 @pytest.mark.parametrize("at", ["greeting", "login"])
-async def test_a_login_that_breaks_off_is_not_committed(bench: LaneBench, at: Any) -> None:
-    async with _proxied(bench) as (proxy, dsn):
+async def test_a_login_that_breaks_off_is_not_committed(lane_db: LaneDatabase, at: Any) -> None:
+    async with _proxied(lane_db) as (proxy, dsn):
         cut = proxy.arm(CutInHandshake(at=at))
-        lane = bench.lane(dsn=dsn)
+        lane = lane_db.lane(dsn=dsn)
         failure = await _refused(lane)
         assert cut.fired
         assert (failure.errno, failure.kind) == (2013, Kind.RECONNECT)
         await lane.run(inserting("a"), budget_s=BUDGET_S)
 
 
-async def test_a_cancellation_while_connecting_leaves_nothing_behind(bench: LaneBench) -> None:
-    async with _proxied(bench) as (proxy, dsn):
+async def test_a_cancellation_while_connecting_leaves_nothing_behind(lane_db: LaneDatabase) -> None:
+    async with _proxied(lane_db) as (proxy, dsn):
         silent = proxy.arm(SilentConnect())
-        lane = bench.lane(dsn=dsn)
+        lane = lane_db.lane(dsn=dsn)
         task = asyncio.create_task(lane.run(inserting("a"), budget_s=BUDGET_S))
         await silent.wait(PATIENCE_S)
         task.cancel()
@@ -208,13 +208,13 @@ async def test_a_cancellation_while_connecting_leaves_nothing_behind(bench: Lane
             await task
         assert lane.last_outcome is CommitOutcome.NOT_COMMITTED
         await lane.run(inserting("a"), budget_s=BUDGET_S)
-    assert await bench.ids() == ["a"]
+    assert await lane_db.ids() == ["a"]
 
 
 @asynccontextmanager
-async def _proxied(bench: LaneBench) -> AsyncIterator[tuple[MySQLProxy, DSN]]:
-    async with MySQLProxy(*bench.dsn.hosts[0]) as proxy:
-        yield proxy, bench.dsn.with_host("127.0.0.1", proxy.port)
+async def _proxied(lane_db: LaneDatabase) -> AsyncIterator[tuple[MySQLProxy, DSN]]:
+    async with MySQLProxy(*lane_db.dsn.hosts[0]) as proxy:
+        yield proxy, lane_db.dsn.with_host("127.0.0.1", proxy.port)
 
 
 @asynccontextmanager
@@ -245,27 +245,27 @@ async def _greeter(version: str) -> AsyncIterator[tuple[int, list[bytes]]]:
         yield server.sockets[0].getsockname()[1], answers
 
 
-async def test_mariadb_is_refused_before_any_credential_is_sent(bench: LaneBench) -> None:
+async def test_mariadb_is_refused_before_any_credential_is_sent(lane_db: LaneDatabase) -> None:
     async with _greeter("5.5.5-10.11.6-MariaDB-0+deb12u1") as (port, answers):
-        failure = await _refused(bench.lane(dsn=bench.dsn.with_host("127.0.0.1", port)))
+        failure = await _refused(lane_db.lane(dsn=lane_db.dsn.with_host("127.0.0.1", port)))
         assert (failure.kind, failure.reason) == (Kind.CONFIGURATION, "the server is MariaDB, not MySQL")
         await until(lambda: bool(answers))
     assert answers == [b""]
 
 
 @pytest.mark.parametrize("mode", [SSLMode.REQUIRED, SSLMode.VERIFY_CA, SSLMode.VERIFY_IDENTITY])
-async def test_nothing_is_sent_in_plain_text_when_tls_was_asked_for(bench: LaneBench, mode: SSLMode) -> None:
-    async with _proxied(bench) as (proxy, dsn):
-        failure = await _refused(bench.lane(dsn=replace(dsn, ssl=SSLOptions(mode))))
+async def test_nothing_is_sent_in_plain_text_when_tls_was_asked_for(lane_db: LaneDatabase, mode: SSLMode) -> None:
+    async with _proxied(lane_db) as (proxy, dsn):
+        failure = await _refused(lane_db.lane(dsn=replace(dsn, ssl=SSLOptions(mode))))
         assert (failure.kind, failure.reason) == (Kind.CONFIGURATION, "the server offers no TLS")
         await proxy.journal.wait_for(lambda entry: entry.point is Point.CLIENT_CLOSED, PATIENCE_S)
         assert not proxy.journal.at(Point.LOGIN, Point.REFUSED)
 
 
 @pytest.fixture
-async def authority(bench: LaneBench, tmp_path: Path) -> Path:
+async def authority(lane_db: LaneDatabase, tmp_path: Path) -> Path:
     """The certificate authority of the server, as its TLS handshake shows it."""
-    lane = bench.lane(dsn=replace(bench.dsn, ssl=SSLOptions(SSLMode.REQUIRED)))
+    lane = lane_db.lane(dsn=replace(lane_db.dsn, ssl=SSLOptions(SSLMode.REQUIRED)))
     await lane.open()
     assert lane._connection is not None
     assert lane._connection._writer is not None
@@ -277,9 +277,9 @@ async def authority(bench: LaneBench, tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("mode", [SSLMode.REQUIRED, SSLMode.VERIFY_CA])
-async def test_a_session_is_encrypted_when_asked_for(bench: LaneBench, authority: Path, mode: SSLMode) -> None:
+async def test_a_session_is_encrypted_when_asked_for(lane_db: LaneDatabase, authority: Path, mode: SSLMode) -> None:
     ca = None if mode is SSLMode.REQUIRED else str(authority)
-    lane = bench.lane(dsn=replace(bench.dsn, ssl=SSLOptions(mode, ca)))
+    lane = lane_db.lane(dsn=replace(lane_db.dsn, ssl=SSLOptions(mode, ca)))
     row = await _fetch_one(
         lane, "SELECT VARIABLE_VALUE FROM performance_schema.session_status WHERE VARIABLE_NAME = 'Ssl_version'"
     )
@@ -288,52 +288,54 @@ async def test_a_session_is_encrypted_when_asked_for(bench: LaneBench, authority
     await lane.close()
 
 
-async def test_a_certificate_without_the_hosts_name_fails_verify_identity(bench: LaneBench, authority: Path) -> None:
+async def test_a_certificate_without_the_hosts_name_fails_verify_identity(
+    lane_db: LaneDatabase, authority: Path
+) -> None:
     options = SSLOptions(SSLMode.VERIFY_IDENTITY, str(authority))
-    failure = await _refused(bench.lane(dsn=replace(bench.dsn, ssl=options)))
+    failure = await _refused(lane_db.lane(dsn=replace(lane_db.dsn, ssl=options)))
     # From Python 3.13 on, the certificates that MySQL generates fail another check before.
     reason = "is for another host name" if sys.version_info < (3, 13) else "Missing Authority Key Identifier"
     assert failure.kind is Kind.CONFIGURATION
     assert reason in failure.reason
 
 
-async def test_a_certificate_of_another_authority_fails_verify_ca(bench: LaneBench) -> None:
-    failure = await _refused(bench.lane(dsn=replace(bench.dsn, ssl=SSLOptions(SSLMode.VERIFY_CA))))
+async def test_a_certificate_of_another_authority_fails_verify_ca(lane_db: LaneDatabase) -> None:
+    failure = await _refused(lane_db.lane(dsn=replace(lane_db.dsn, ssl=SSLOptions(SSLMode.VERIFY_CA))))
     assert failure.kind is Kind.CONFIGURATION
     assert "the server's certificate is from an unknown authority" in failure.reason
 
 
 @pytest.mark.parametrize("content", [None, "no certificate"])
-async def test_an_unusable_ca_file_is_named(bench: LaneBench, tmp_path: Path, content: str | None) -> None:
+async def test_an_unusable_ca_file_is_named(lane_db: LaneDatabase, tmp_path: Path, content: str | None) -> None:
     path = tmp_path / "ca.pem"
     if content is not None:
         path.write_text(content)
-    failure = await _refused(bench.lane(dsn=replace(bench.dsn, ssl=SSLOptions(SSLMode.VERIFY_CA, str(path)))))
+    failure = await _refused(lane_db.lane(dsn=replace(lane_db.dsn, ssl=SSLOptions(SSLMode.VERIFY_CA, str(path)))))
     assert failure.kind is Kind.CONFIGURATION
     assert failure.reason.startswith(f"ssl_ca: {path}: ")
 
 
-async def test_a_first_login_without_tls_works(bench: LaneBench) -> None:
+async def test_a_first_login_without_tls_works(lane_db: LaneDatabase) -> None:
     """The password's first use makes caching_sha2_password ask for it whole: RSA, by the driver's extra `rsa`."""
-    await bench.sql("FLUSH PRIVILEGES")
-    await bench.lane().run(inserting("a"), budget_s=BUDGET_S)
+    await lane_db.sql("FLUSH PRIVILEGES")
+    await lane_db.lane().run(inserting("a"), budget_s=BUDGET_S)
 
 
-async def test_a_host_that_does_not_answer_is_passed_over(bench: LaneBench) -> None:
-    async with _proxied(bench) as (proxy, silent):
+async def test_a_host_that_does_not_answer_is_passed_over(lane_db: LaneDatabase) -> None:
+    async with _proxied(lane_db) as (proxy, silent):
         armed = proxy.arm(SilentConnect())
-        hosts = (("127.0.0.1", _free_port()), silent.hosts[0], bench.dsn.hosts[0])
-        lane = bench.lane(replace(PATIENT, connect_s=3600.0), dsn=replace(bench.dsn, hosts=hosts))
+        hosts = (("127.0.0.1", _free_port()), silent.hosts[0], lane_db.dsn.hosts[0])
+        lane = lane_db.lane(replace(PATIENT, connect_s=3600.0), dsn=replace(lane_db.dsn, hosts=hosts))
         # The silent host may take its share of the budget and no more.
         async with timing_out(600 / 2, after=armed):
             await lane.run(inserting("a"), budget_s=600)
-    assert await bench.ids() == ["a"]
+    assert await lane_db.ids() == ["a"]
 
 
-async def test_the_host_that_served_last_is_asked_first(bench: LaneBench) -> None:
-    async with _proxied(bench) as (proxy, first):
+async def test_the_host_that_served_last_is_asked_first(lane_db: LaneDatabase) -> None:
+    async with _proxied(lane_db) as (proxy, first):
         cut = proxy.arm(CutInHandshake(at="greeting"))
-        lane = bench.lane(dsn=replace(bench.dsn, hosts=(first.hosts[0], bench.dsn.hosts[0])))
+        lane = lane_db.lane(dsn=replace(lane_db.dsn, hosts=(first.hosts[0], lane_db.dsn.hosts[0])))
         await lane.run(inserting("a"), budget_s=BUDGET_S)
         lane._used_at -= PATIENT.idle_s + 1
         await lane.run(inserting("b"), budget_s=BUDGET_S)
@@ -342,30 +344,30 @@ async def test_the_host_that_served_last_is_asked_first(bench: LaneBench) -> Non
         assert len(proxy.journal.at(Point.ACCEPTED)) == 1
 
 
-async def test_of_several_failures_one_that_may_pass_is_reported(bench: LaneBench) -> None:
+async def test_of_several_failures_one_that_may_pass_is_reported(lane_db: LaneDatabase) -> None:
     async with _greeter("11.8.2-MariaDB") as (mariadb, _):
         hosts = (("127.0.0.1", mariadb), ("127.0.0.1", _free_port()))
-        failure = await _refused(bench.lane(dsn=replace(bench.dsn, hosts=hosts)))
+        failure = await _refused(lane_db.lane(dsn=replace(lane_db.dsn, hosts=hosts)))
     assert (failure.errno, failure.kind) == (2003, Kind.RECONNECT)
 
 
 async def test_a_password_that_is_replaced_in_the_file_of_the_dsn_is_used_without_a_restart(
-    bench: LaneBench, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    lane_db: LaneDatabase, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO")
     path = tmp_path / "dsn"
     path.touch(0o600)
-    path.write_text(bench.dsn.render())
+    path.write_text(lane_db.dsn.render())
     environment = Environment({"DSN_FILE": str(path)})
     dsn = DSN.parse(environment.secret("DSN"), source="DSN", again=environment.again("DSN"))
     pool = LanePool(dsn, 2, PATIENT, name="test")
     await pool.run(inserting("a"), budget_s=BUDGET_S)
-    await bench.sql("ALTER USER %s IDENTIFIED BY 'replaced' RETAIN CURRENT PASSWORD", dsn.user)
-    path.write_text(bench.dsn.with_account(dsn.user, "replaced").render())
-    await bench.sql("ALTER USER %s DISCARD OLD PASSWORD", dsn.user)
-    ((connection_id,),) = await bench.sql("SELECT id FROM performance_schema.processlist WHERE user = %s", dsn.user)
-    await bench.kill(connection_id)
-    await bench.gone(connection_id)
+    await lane_db.sql("ALTER USER %s IDENTIFIED BY 'replaced' RETAIN CURRENT PASSWORD", dsn.user)
+    path.write_text(lane_db.dsn.with_account(dsn.user, "replaced").render())
+    await lane_db.sql("ALTER USER %s DISCARD OLD PASSWORD", dsn.user)
+    ((connection_id,),) = await lane_db.sql("SELECT id FROM performance_schema.processlist WHERE user = %s", dsn.user)
+    await lane_db.kill(connection_id)
+    await lane_db.gone(connection_id)
     await pool.run_again(inserting("b"), budget_s=BUDGET_S)
     # A file that is half written changes nothing.
     path.write_text("mysql://")

@@ -18,7 +18,7 @@ from tests.support.database.lanes import (
     PATIENCE_S,
     PATIENT,
     Gate,
-    LaneBench,
+    LaneDatabase,
     inserting,
     proxied_lane,
     settled,
@@ -43,9 +43,9 @@ FAILURES: Final[dict[str, tuple[Any, type[DatabaseError], int]]] = {
 
 
 @asynccontextmanager
-async def another_session(bench: LaneBench) -> AsyncIterator[None]:
+async def another_session(lane_db: LaneDatabase) -> AsyncIterator[None]:
     """Another session has changed the row `locked`, and holds the lock that WAIT waits for."""
-    holder, gate = bench.lane(), Gate()
+    holder, gate = lane_db.lane(), Gate()
     await holder.run(inserting("known", "locked"), budget_s=PATIENCE_S)
 
     async def hold(transaction: Transaction) -> None:
@@ -64,42 +64,44 @@ async def another_session(bench: LaneBench) -> AsyncIterator[None]:
 
 
 @pytest.mark.parametrize("name", FAILURES)
-async def test_after_a_failure_nobody_waits_for_the_locks_of_later_statements(bench: LaneBench, name: str) -> None:
+async def test_after_a_failure_nobody_waits_for_the_locks_of_later_statements(lane_db: LaneDatabase, name: str) -> None:
     failing, error, errno = FAILURES[name]
     # The answer of the waiting statement cannot come within `cleanup_s`.
-    lane = bench.lane(replace(PATIENT, statement_s=LONG_S, row_lock_s=1, cleanup_s=0.1))
+    lane = lane_db.lane(replace(PATIENT, statement_s=LONG_S, row_lock_s=1, cleanup_s=0.1))
 
     async def work(transaction: Transaction) -> None:
         await transaction.together(failing, (WAIT, {}), report_duplicate=True)
 
-    async with another_session(bench):
+    async with another_session(lane_db):
         with pytest.raises(error) as caught:
             await settled(asyncio.create_task(lane.run(work, budget_s=LONG_S)))
         assert isinstance(caught.value, DatabaseError)
         assert caught.value.errno == errno
         await lane.run(inserting("new"), budget_s=PATIENCE_S)
-    assert await bench.ids() == ["known", "locked", "new"]
+    assert await lane_db.ids() == ["known", "locked", "new"]
 
 
-async def test_a_cancellation_between_two_answers_is_not_lost(bench: LaneBench) -> None:
-    lane = bench.lane(replace(PATIENT, statement_s=LONG_S, cleanup_s=LONG_S))
+async def test_a_cancellation_between_two_answers_is_not_lost(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane(replace(PATIENT, statement_s=LONG_S, cleanup_s=LONG_S))
 
     async def work(transaction: Transaction) -> None:
         await transaction.together((INSERT, {"id": "new"}), (WAIT, {}), report_duplicate=True)
 
-    async with another_session(bench):
+    async with another_session(lane_db):
         task = asyncio.create_task(lane.run(work, budget_s=LONG_S))
         waiting = "SELECT 1 FROM performance_schema.processlist WHERE state = 'User lock'"
-        await eventually(lambda: bench.sql(waiting))
+        await eventually(lambda: lane_db.sql(waiting))
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await settled(task)
 
 
 @pytest.mark.parametrize(("size", "round_trips"), [(10, 1), (600_000, 2)])
-async def test_statements_are_one_request_unless_they_are_long(bench: LaneBench, size: int, round_trips: int) -> None:
+async def test_statements_are_one_request_unless_they_are_long(
+    lane_db: LaneDatabase, size: int, round_trips: int
+) -> None:
     length = (Statement("SELECT LENGTH(%s) FROM t", ("text",)), {"text": "';" * (size // 2)})
-    async with proxied_lane(bench) as (proxy, lane):
+    async with proxied_lane(lane_db) as (proxy, lane):
         await lane.run(inserting("a"), budget_s=PATIENCE_S)
         answers = await lane.run(lambda tx: tx.together(length, length), budget_s=PATIENCE_S)
         assert [answer.rows for answer in answers] == [[(size,)]] * 2
@@ -107,32 +109,32 @@ async def test_statements_are_one_request_unless_they_are_long(bench: LaneBench,
         assert (trace.statements, trace.round_trips, trace.ended) == (2, round_trips + 1, "COMMIT")
 
 
-async def test_a_cut_between_two_answers_commits_nothing(bench: LaneBench) -> None:
-    async with proxied_lane(bench) as (proxy, lane):
+async def test_a_cut_between_two_answers_commits_nothing(lane_db: LaneDatabase) -> None:
+    async with proxied_lane(lane_db) as (proxy, lane):
         proxy.arm(CutAfterStatement(1))
         with pytest.raises(NotCommitted):
             await lane.run(lambda tx: tx.together((INSERT, {"id": "a"}), (BUMP, {"id": "a"})), budget_s=PATIENCE_S)
         proxy.require_fired()
-    assert await bench.ids() == []
+    assert await lane_db.ids() == []
 
 
-async def test_the_server_refuses_a_second_statement_of_a_user_also_after_joined_ones(bench: LaneBench) -> None:
+async def test_the_server_refuses_a_second_statement_of_a_user_also_after_joined_ones(lane_db: LaneDatabase) -> None:
     async def work(transaction: Transaction) -> None:
         for row in "ab":
             await transaction.together((INSERT, {"id": row}), (BUMP, {"id": row}))
             with pytest.raises(pymysql.ProgrammingError, match="1064"):
                 await transaction.run_as_application(b"DO 0; COMMIT")
 
-    await bench.lane().read(work, budget_s=PATIENCE_S)
-    assert await bench.ids() == []
+    await lane_db.lane().read(work, budget_s=PATIENCE_S)
+    assert await lane_db.ids() == []
 
 
 @pytest.mark.parametrize("text", ["it's", "\\", "\\'; COMMIT; -- "])
-async def test_our_literals_stay_text_after_a_statement_of_a_user(bench: LaneBench, text: str) -> None:
+async def test_our_literals_stay_text_after_a_statement_of_a_user(lane_db: LaneDatabase, text: str) -> None:
     async def work(transaction: Transaction) -> list:
         await transaction.together((INSERT, {"id": "a"}), then_application=True)
         theirs = await transaction.run_as_application(rb"SELECT '\n'")
         return [*theirs.rows, *await transaction.fetch(Statement("SELECT %s, 'a' = 'A'", ("text",)), {"text": text})]
 
-    assert await bench.lane().read(work, budget_s=PATIENCE_S) == [("\n",), (text, 0)]
-    assert await bench.ids() == []
+    assert await lane_db.lane().read(work, budget_s=PATIENCE_S) == [("\n",), (text, 0)]
+    assert await lane_db.ids() == []

@@ -15,7 +15,7 @@ from tests.support.database.lanes import (
     BUMP,
     COUNT,
     INSERT,
-    LaneBench,
+    LaneDatabase,
     inserting,
     proxied_lane,
 )
@@ -34,23 +34,23 @@ class _Verdict(Exception):
     """A decision of the work's own."""
 
 
-async def test_run_commits_and_gives_what_the_work_returned(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_run_commits_and_gives_what_the_work_returned(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
 
     async def work(transaction: Transaction) -> str:
         done = await transaction.execute(INSERT, {"id": "a"})
         assert done.rowcount == 1
-        assert await bench.ids() == []
+        assert await lane_db.ids() == []
         return "value"
 
     assert await lane.run(work, budget_s=BUDGET_S) == "value"
-    assert await bench.ids() == ["a"]
+    assert await lane_db.ids() == ["a"]
     assert lane.last_outcome is CommitOutcome.COMMITTED
     assert lane.tally == Tally(committed=1, opened=1)
 
 
-async def test_a_verdict_passes_unchanged_after_the_rollback(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_a_verdict_passes_unchanged_after_the_rollback(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
     verdict = _Verdict()
 
     async def work(transaction: Transaction) -> None:
@@ -65,8 +65,8 @@ async def test_a_verdict_passes_unchanged_after_the_rollback(bench: LaneBench) -
     assert lane.tally == Tally(not_committed=1, opened=1)
 
 
-async def test_a_failed_statement_rolls_everything_back_even_if_the_work_swallows_it(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_a_failed_statement_rolls_everything_back_even_if_the_work_swallows_it(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
 
     async def work(transaction: Transaction) -> str:
         await transaction.execute(INSERT, {"id": "a"})
@@ -78,12 +78,12 @@ async def test_a_failed_statement_rolls_everything_back_even_if_the_work_swallow
     with pytest.raises(NotCommitted) as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert (caught.value.errno, caught.value.kind, caught.value.stage) == (1146, Kind.DEFECT, Stage.WORKING)
-    assert await bench.ids() == []
+    assert await lane_db.ids() == []
     assert lane.tally == Tally(not_committed=1, opened=1)
 
 
-async def test_after_a_failed_statement_nothing_more_is_sent(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_after_a_failed_statement_nothing_more_is_sent(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
 
     async def work(transaction: Transaction) -> None:
         with pytest.raises(StatementFailed):
@@ -95,11 +95,11 @@ async def test_after_a_failed_statement_nothing_more_is_sent(bench: LaneBench) -
 
     with pytest.raises(NotCommitted):
         await lane.run(work, budget_s=BUDGET_S)
-    assert await bench.ids() == []
+    assert await lane_db.ids() == []
 
 
-async def test_a_duplicate_key_is_one_only_where_it_is_expected(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_a_duplicate_key_is_one_only_where_it_is_expected(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
     await lane.run(inserting("a"), budget_s=BUDGET_S)
 
     with pytest.raises(DuplicateKey):
@@ -110,8 +110,8 @@ async def test_a_duplicate_key_is_one_only_where_it_is_expected(bench: LaneBench
     assert (caught.value.errno, caught.value.kind) == (1062, Kind.DATA)
 
 
-async def test_an_expected_duplicate_key_dooms_the_transaction_too(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_an_expected_duplicate_key_dooms_the_transaction_too(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
     await lane.run(inserting("a"), budget_s=BUDGET_S)
 
     async def work(transaction: Transaction) -> None:
@@ -122,25 +122,25 @@ async def test_an_expected_duplicate_key_dooms_the_transaction_too(bench: LaneBe
     with pytest.raises(NotCommitted) as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert caught.value.errno == 1062
-    assert await bench.ids() == ["a"]
+    assert await lane_db.ids() == ["a"]
 
 
-async def test_expecting_a_duplicate_hides_no_other_failure(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_expecting_a_duplicate_hides_no_other_failure(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
     with pytest.raises(NotCommitted) as caught:
         await lane.run(lambda tx: tx.execute(INSERT, {"id": "x" * 65}, report_duplicate=True), budget_s=BUDGET_S)
     assert (caught.value.errno, caught.value.kind) == (1406, Kind.DATA)
 
 
-async def test_a_transaction_that_only_reads_may_commit(bench: LaneBench) -> None:
+async def test_a_transaction_that_only_reads_may_commit(lane_db: LaneDatabase) -> None:
     """aiomysql ignores the flags that end a result set; without them this would look like no transaction."""
-    lane = bench.lane()
+    lane = lane_db.lane()
     assert await lane.run(lambda tx: tx.fetch_one(COUNT), budget_s=BUDGET_S) == (0,)
     assert lane.last_outcome is CommitOutcome.COMMITTED
 
 
-async def test_read_takes_everything_back(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_read_takes_everything_back(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
 
     async def work(transaction: Transaction) -> int:
         await transaction.execute(INSERT, {"id": "a"})
@@ -150,25 +150,25 @@ async def test_read_takes_everything_back(bench: LaneBench) -> None:
 
     await lane.run(inserting("before"), budget_s=BUDGET_S)
     assert await lane.read(work, budget_s=BUDGET_S) == 2
-    assert await bench.ids() == ["before"]
+    assert await lane_db.ids() == ["before"]
     assert lane.last_outcome is None
     assert lane.tally == Tally(committed=1, opened=1)
 
 
-async def test_each_statement_sees_what_is_committed_when_it_starts(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_each_statement_sees_what_is_committed_when_it_starts(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
 
     async def work(transaction: Transaction) -> list[tuple[int, ...] | None]:
         before = await transaction.fetch_one(COUNT)
-        await bench.sql("INSERT INTO t (id) VALUES ('a')")
+        await lane_db.sql("INSERT INTO t (id) VALUES ('a')")
         return [before, await transaction.fetch_one(COUNT)]
 
     assert await lane.read(work, budget_s=BUDGET_S) == [(0,), (1,)]
 
 
-async def test_a_query_for_one_row_refuses_several(bench: LaneBench) -> None:
-    lane = bench.lane()
-    await bench.sql("INSERT INTO t (id) VALUES ('a'), ('b')")
+async def test_a_query_for_one_row_refuses_several(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
+    await lane_db.sql("INSERT INTO t (id) VALUES ('a'), ('b')")
     every = Statement("SELECT id FROM t ORDER BY id")
     assert await lane.read(lambda tx: tx.fetch(every), budget_s=BUDGET_S) == [("a",), ("b",)]
     with pytest.raises(LookupError):
@@ -177,19 +177,19 @@ async def test_a_query_for_one_row_refuses_several(bench: LaneBench) -> None:
     assert await lane.read(lambda tx: tx.fetch_one(none), budget_s=BUDGET_S) is None
 
 
-async def test_an_update_counts_the_rows_that_matched(bench: LaneBench) -> None:
-    lane = bench.lane()
-    await bench.sql("INSERT INTO t (id, v) VALUES ('a', 5), ('b', 5)")
+async def test_an_update_counts_the_rows_that_matched(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
+    await lane_db.sql("INSERT INTO t (id, v) VALUES ('a', 5), ('b', 5)")
     done = await lane.run(lambda tx: tx.execute(Statement("UPDATE t SET v = 5")), budget_s=BUDGET_S)
     assert done.rowcount == 2
 
 
 @pytest.mark.parametrize("time", TRIGGERS)
-async def test_no_trigger_changes_the_count_of_inserted_and_matched_rows(bench: LaneBench, time: str) -> None:
-    lane = bench.lane()
-    await bench.sql("INSERT INTO t (id, v) VALUES ('a', 5), ('b', 5), ('c', 6)")
-    await bench.sql("CREATE TABLE audit (id BIGINT AUTO_INCREMENT PRIMARY KEY, note TEXT)")
-    await bench.sql(
+async def test_no_trigger_changes_the_count_of_inserted_and_matched_rows(lane_db: LaneDatabase, time: str) -> None:
+    lane = lane_db.lane()
+    await lane_db.sql("INSERT INTO t (id, v) VALUES ('a', 5), ('b', 5), ('c', 6)")
+    await lane_db.sql("CREATE TABLE audit (id BIGINT AUTO_INCREMENT PRIMARY KEY, note TEXT)")
+    await lane_db.sql(
         f"CREATE TRIGGER noting {time} ON t FOR EACH ROW"
         " BEGIN INSERT INTO audit (note) VALUES ('x'), ('y'), ('z'); UPDATE audit SET note = LAST_INSERT_ID(9); END"
     )
@@ -208,8 +208,8 @@ async def test_no_trigger_changes_the_count_of_inserted_and_matched_rows(bench: 
     assert await lane.run(work, budget_s=BUDGET_S) == [2, 1, 0, 2, 3, 4]
 
 
-async def test_a_value_that_cannot_be_sent_dooms_the_transaction(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_a_value_that_cannot_be_sent_dooms_the_transaction(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
 
     async def work(transaction: Transaction) -> None:
         await transaction.execute(INSERT, {"id": "a"})
@@ -219,12 +219,12 @@ async def test_a_value_that_cannot_be_sent_dooms_the_transaction(bench: LaneBenc
     with pytest.raises(NotCommitted) as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert (caught.value.errno, caught.value.kind) == (None, Kind.DATA)
-    assert await bench.ids() == []
+    assert await lane_db.ids() == []
     assert lane.tally.dropped == 0
 
 
-async def test_an_error_holds_nothing_of_the_servers_text(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_an_error_holds_nothing_of_the_servers_text(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
     await lane.run(inserting("canary"), budget_s=BUDGET_S)
     for expected in (True, False):
         with pytest.raises((NotCommitted, DuplicateKey)) as caught:
@@ -239,11 +239,11 @@ def _inserting_the_canary(*, report_duplicate: bool) -> Callable[[Transaction], 
     return lambda transaction: transaction.execute(INSERT, {"id": "canary"}, report_duplicate=report_duplicate)
 
 
-async def test_define_runs_one_ddl_statement(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_define_runs_one_ddl_statement(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
     await lane.define(Statement("CREATE TABLE u (id INT PRIMARY KEY)"), budget_s=BUDGET_S)
     assert lane.last_outcome is CommitOutcome.COMMITTED
-    assert await bench.sql("SELECT COUNT(*) FROM u") == [(0,)]
+    assert await lane_db.sql("SELECT COUNT(*) FROM u") == [(0,)]
 
 
 @pytest.mark.parametrize(
@@ -254,27 +254,29 @@ async def test_define_runs_one_ddl_statement(bench: LaneBench) -> None:
         ("CREATE VIEW w AS SELECT 1", 1142, Kind.CONFIGURATION),
     ],
 )
-async def test_ddl_that_the_server_refused_is_not_committed(bench: LaneBench, ddl: str, errno: int, kind: Kind) -> None:
-    lane = bench.lane()
+async def test_ddl_that_the_server_refused_is_not_committed(
+    lane_db: LaneDatabase, ddl: str, errno: int, kind: Kind
+) -> None:
+    lane = lane_db.lane()
     with pytest.raises(NotCommitted) as caught:
         await lane.define(Statement(ddl), budget_s=BUDGET_S)
     assert (caught.value.errno, caught.value.kind) == (errno, kind)
     assert lane.last_outcome is CommitOutcome.NOT_COMMITTED
 
 
-async def test_statements_together_are_run_in_order_in_one_round_trip(bench: LaneBench) -> None:
-    async with proxied_lane(bench) as (_, lane):
+async def test_statements_together_are_run_in_order_in_one_round_trip(lane_db: LaneDatabase) -> None:
+    async with proxied_lane(lane_db) as (_, lane):
 
         async def work(tx: Transaction) -> list[Answer]:
             return await tx.together((INSERT, {"id": "a"}), (COUNT, {}), (BUMP, {"id": "a"}), (COUNT, {}))
 
         inserted, counted, bumped, _ = await lane.run(work, budget_s=BUDGET_S)
         assert (inserted.rowcount, counted.rows, bumped.rowcount) == (1, [(1,)], 1)
-        assert await bench.ids() == ["a"]
+        assert await lane_db.ids() == ["a"]
 
 
-async def test_the_last_query_of_a_read_also_rolls_back(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_the_last_query_of_a_read_also_rolls_back(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
 
     async def work(tx: Transaction) -> list[tuple[Any, ...]]:
         await tx.execute(INSERT, {"id": "a"})
@@ -284,22 +286,22 @@ async def test_the_last_query_of_a_read_also_rolls_back(bench: LaneBench) -> Non
         return rows
 
     assert await lane.read(work, budget_s=BUDGET_S) == [(1,)]
-    assert await bench.ids() == []
+    assert await lane_db.ids() == []
     with pytest.raises(NotCommitted) as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert caught.value.kind is Kind.DEFECT
     await lane.run(inserting("c"), budget_s=BUDGET_S)
-    assert await bench.ids() == ["c"]
+    assert await lane_db.ids() == ["c"]
 
 
-async def test_a_last_query_that_fails_leaves_the_connection_as_good_as_before(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_a_last_query_that_fails_leaves_the_connection_as_good_as_before(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
 
     with pytest.raises(NotCommitted) as caught:
         await lane.read(lambda tx: tx.fetch_last(Statement("SELECT 1 FROM nowhere")), budget_s=BUDGET_S)
     assert caught.value.errno == 1146
     await lane.run(inserting("a"), budget_s=BUDGET_S)
-    assert (await bench.ids(), lane.tally.opened) == (["a"], 1)
+    assert (await lane_db.ids(), lane.tally.opened) == (["a"], 1)
 
 
 @pytest.mark.parametrize(
@@ -311,9 +313,9 @@ async def test_a_last_query_that_fails_leaves_the_connection_as_good_as_before(b
     ],
 )
 async def test_of_statements_together_the_first_failure_counts_and_nothing_is_committed(
-    bench: LaneBench, asked: list[Any], errno: int
+    lane_db: LaneDatabase, asked: list[Any], errno: int
 ) -> None:
-    lane = bench.lane()
+    lane = lane_db.lane()
 
     async def work(tx: Transaction) -> None:
         await tx.together(*asked)
@@ -321,15 +323,15 @@ async def test_of_statements_together_the_first_failure_counts_and_nothing_is_co
     with pytest.raises(NotCommitted) as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert caught.value.errno == errno
-    assert await bench.ids() == []
+    assert await lane_db.ids() == []
     # Every answer was read: the connection is as good as before.
     opened = lane.tally.opened
     await lane.run(inserting("c"), budget_s=BUDGET_S)
-    assert (await bench.ids(), lane.tally.opened) == (["c"], opened)
+    assert (await lane_db.ids(), lane.tally.opened) == (["c"], opened)
 
 
-async def test_of_statements_together_only_the_first_may_meet_a_known_key(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_of_statements_together_only_the_first_may_meet_a_known_key(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
     await lane.run(inserting("a"), budget_s=BUDGET_S)
     known, new = (INSERT, {"id": "a"}), (INSERT, {"id": "b"})
     for asked, error in (([known, new], DuplicateKey), ([new, known], NotCommitted)):
@@ -339,11 +341,11 @@ async def test_of_statements_together_only_the_first_may_meet_a_known_key(bench:
 
         with pytest.raises(error):
             await lane.run(work, budget_s=BUDGET_S)
-        assert await bench.ids() == ["a"]
+        assert await lane_db.ids() == ["a"]
 
 
-async def test_a_connection_that_dies_under_statements_together_is_not_used_again(bench: LaneBench) -> None:
-    lane = bench.lane()
+async def test_a_connection_that_dies_under_statements_together_is_not_used_again(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
 
     async def work(tx: Transaction) -> None:
         await tx.together((INSERT, {"id": "a"}), (Statement(f"KILL CONNECTION {tx.connection_id}"), {}), (COUNT, {}))
@@ -351,6 +353,6 @@ async def test_a_connection_that_dies_under_statements_together_is_not_used_agai
     with pytest.raises(NotCommitted) as caught:
         await lane.run(work, budget_s=BUDGET_S)
     assert caught.value.kind in {Kind.RECONNECT, Kind.RETRY}
-    assert await bench.ids() == []
+    assert await lane_db.ids() == []
     await lane.run(inserting("b"), budget_s=BUDGET_S)
-    assert await bench.ids() == ["b"]
+    assert await lane_db.ids() == ["b"]

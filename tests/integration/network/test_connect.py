@@ -15,7 +15,7 @@ from tests.support.database.lanes import COUNT
 from tests.support.wire.dark import dark_first
 
 if TYPE_CHECKING:
-    from tests.support.database.lanes import LaneBench
+    from tests.support.database.lanes import LaneDatabase
 
 TOKEN = Secret("x" * 32)
 
@@ -37,11 +37,11 @@ async def test_http_and_websocket_try_the_second_address(monkeypatch: pytest.Mon
                 await client.open_channel("/v1/events", "pulse.events.v1")
 
 
-async def test_mysql_tries_the_second_address(bench: LaneBench, monkeypatch: pytest.MonkeyPatch) -> None:
-    ((_, port),) = bench.dsn.hosts
-    named = bench.dsn.with_host("localhost", port)
+async def test_mysql_tries_the_second_address(lane_db: LaneDatabase, monkeypatch: pytest.MonkeyPatch) -> None:
+    ((_, port),) = lane_db.dsn.hosts
+    named = lane_db.dsn.with_host("localhost", port)
     with dark_first(monkeypatch, port, dark_port=0):
-        assert await bench.lane(dsn=named).read(lambda transaction: transaction.fetch(COUNT), budget_s=5) == [(0,)]
+        assert await lane_db.lane(dsn=named).read(lambda transaction: transaction.fetch(COUNT), budget_s=5) == [(0,)]
         connection = await asyncio.to_thread(connect_blocking, named, autocommit=True, row_lock_s=1, metadata_lock_s=1)
         assert connection.open
         await asyncio.to_thread(connection.close)

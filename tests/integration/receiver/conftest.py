@@ -18,12 +18,12 @@ if TYPE_CHECKING:
 
     from orbit.sandbox import MySQLServer
     from tests.support.platform.nodes import Api, Node
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 
 @pytest.fixture
 async def variables(
-    tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench, api: Api
+    tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: ReceiverDatabase, api: Api
 ) -> dict[str, str]:
     """What a receiver of a new subscription needs."""
     return receiver_variables(

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.database.admin import disconnect
 from tests.support.platform.deliveries import end_leases
-from tests.support.receiver.fixtures.database import Bench
+from tests.support.receiver.fixtures.database import ReceiverDatabase
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
@@ -33,7 +33,7 @@ def subscription_id(variables: dict[str, str]) -> str:
 
 @pytest.mark.long
 async def test_a_receiver_comes_back_from_an_outage_and_starts_again_with_a_column_that_was_added(
-    receiver: Bench, variables: dict[str, str], subscription_id: str, api: Api, platform_dsn: DSN
+    receiver: ReceiverDatabase, variables: dict[str, str], subscription_id: str, api: Api, platform_dsn: DSN
 ) -> None:
     run = receiver.dsns.run
     async with ReceiverProcess("consume", variables=variables) as process:
@@ -74,7 +74,7 @@ async def test_a_receiver_comes_back_from_an_outage_and_starts_again_with_a_colu
     ],
 )
 async def test_a_unique_key_that_is_added_is_an_outage_with_that_reason_until_it_is_gone(
-    receiver: Bench,
+    receiver: ReceiverDatabase,
     variables: dict[str, str],
     subscription_id: str,
     api: Api,

@@ -15,7 +15,7 @@ from receiver import Receiver
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import fresh_credentials, running_node
 from tests.support.receiver.fixtures.commands import Commands
-from tests.support.receiver.fixtures.database import Bench
+from tests.support.receiver.fixtures.database import ReceiverDatabase
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def variables(tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench) -> dict[str, str]:
+def variables(tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: ReceiverDatabase) -> dict[str, str]:
     return receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
 
 
@@ -45,7 +45,7 @@ def all_acked(count: int) -> Any:
 
 
 async def test_every_event_is_stored_acknowledged_and_has_one_line(
-    receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN
+    receiver: ReceiverDatabase, variables: dict[str, str], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api)
     tasks = [await cancelled_task(api) for _ in range(8)]
@@ -69,7 +69,7 @@ async def test_every_event_is_stored_acknowledged_and_has_one_line(
 
 
 async def test_two_receivers_of_one_name_share_a_subscription_and_apply_each_event_once(
-    receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN
+    receiver: ReceiverDatabase, variables: dict[str, str], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api)
     given = {**variables, "ORBIT_SUBSCRIPTION_ID": subscription_id}
@@ -86,7 +86,13 @@ async def test_two_receivers_of_one_name_share_a_subscription_and_apply_each_eve
 
 
 async def test_a_subscription_of_another_queue_is_refused_and_its_deliveries_keep_their_attempts(
-    ran: Commands, tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
+    ran: Commands,
+    tmp_path: Path,
+    receiver: ReceiverDatabase,
+    node: Node,
+    credentials: dict[str, Any],
+    api: Api,
+    platform_dsn: DSN,
 ) -> None:
     subscription_id = await subscribe(api)
     await cancelled_task(api)
@@ -107,7 +113,7 @@ async def test_a_subscription_of_another_queue_is_refused_and_its_deliveries_kee
 
 @pytest.mark.parametrize(("name", "warned"), [("task-result-view", [("warning", "orders")]), ("orders", [])])
 async def test_a_name_without_events_beside_others_is_a_warning(
-    receiver: Bench, variables: dict[str, str], api: Api, name: str, warned: list[tuple[str, str]]
+    receiver: ReceiverDatabase, variables: dict[str, str], api: Api, name: str, warned: list[tuple[str, str]]
 ) -> None:
     await receiver.sql(
         "INSERT INTO receiver_inbox VALUES ('orders', %s, 'e', '', '', 1, UTC_TIMESTAMP()), ('x', 'q', 'e', '', '', 1,"
@@ -124,7 +130,7 @@ async def test_a_name_without_events_beside_others_is_a_warning(
 
 
 async def test_a_subscription_with_other_than_result_events_is_refused_untouched(
-    ran: Commands, receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN
+    ran: Commands, receiver: ReceiverDatabase, variables: dict[str, str], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api, event_types=["task.submitted", "task.cancelled"])
     await cancelled_task(api)
@@ -137,7 +143,7 @@ async def test_a_subscription_with_other_than_result_events_is_refused_untouched
 
 
 async def test_a_database_of_another_shape_is_refused_by_name_with_nothing_taken(
-    ran: Commands, receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN
+    ran: Commands, receiver: ReceiverDatabase, variables: dict[str, str], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api)
     await cancelled_task(api)
@@ -149,7 +155,7 @@ async def test_a_database_of_another_shape_is_refused_by_name_with_nothing_taken
 
 
 async def test_an_account_without_a_privilege_is_refused_with_nothing_taken(
-    ran: Commands, receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN
+    ran: Commands, receiver: ReceiverDatabase, variables: dict[str, str], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api)
     await cancelled_task(api)
@@ -162,7 +168,7 @@ async def test_an_account_without_a_privilege_is_refused_with_nothing_taken(
 
 
 async def test_conflicts_are_not_acknowledged_and_said_loudly_while_their_neighbours_are_stored(
-    receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN
+    receiver: ReceiverDatabase, variables: dict[str, str], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api)
     tasks = [await cancelled_task(api) for _ in range(4)]
@@ -197,7 +203,7 @@ async def test_conflicts_are_not_acknowledged_and_said_loudly_while_their_neighb
 
 
 async def test_a_revoked_credential_ends_it_with_the_setting_to_check(
-    ran: Commands, tmp_path: Path, receiver: Bench, credentials: dict[str, Any], api: Api, platform_dsn: DSN
+    ran: Commands, tmp_path: Path, receiver: ReceiverDatabase, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api)
     async with running_node(platform_dsn, limits=Limits(credential_check_s=0.1)) as node:
@@ -223,7 +229,7 @@ async def test_a_revoked_credential_ends_it_with_the_setting_to_check(
 
 
 async def test_invalid_events_fail_alone_loudly_and_their_neighbours_are_stored(
-    receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN
+    receiver: ReceiverDatabase, variables: dict[str, str], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api)
     tasks = [await cancelled_task(api) for _ in range(4)]

@@ -16,7 +16,7 @@ from receiver.inbox.outcome import Applied
 from receiver.settings import load_settings
 from tests.support.database.admin import named_rows
 from tests.support.receiver.fixtures.commands import Commands
-from tests.support.receiver.fixtures.database import NAME, Bench
+from tests.support.receiver.fixtures.database import NAME, ReceiverDatabase
 from tests.support.receiver.fixtures.process import ReceiverProcess, deliveries, message, receiver_variables
 from tests.support.timeouts import timing_out
 from toxiproxy.common.faults import DropCommitOk, DropFrame, HoldCommit
@@ -39,7 +39,7 @@ INIT_LINE = "receiver_schema_initialized=true foreign_keys=0\n"
 
 
 @pytest.fixture
-def variables(tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench) -> dict[str, str]:
+def variables(tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: ReceiverDatabase) -> dict[str, str]:
     return receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
 
 
@@ -56,7 +56,7 @@ async def test_init_prints_its_line_once_and_fails_the_second_time(ran: Commands
 
 @pytest.mark.oceanbase
 async def test_every_printed_field_is_what_both_databases_hold(
-    receiver: Bench, variables: dict[str, str], platform_dsn: DSN, credentials: dict[str, Any]
+    receiver: ReceiverDatabase, variables: dict[str, str], platform_dsn: DSN, credentials: dict[str, Any]
 ) -> None:
     async with ReceiverProcess("demo", variables=variables) as process:
         code, out = await process.ended()
@@ -84,7 +84,7 @@ async def test_every_printed_field_is_what_both_databases_hold(
 
 
 async def test_a_second_demo_makes_new_identities_beside_the_first(
-    ran: Commands, receiver: Bench, variables: dict[str, str]
+    ran: Commands, receiver: ReceiverDatabase, variables: dict[str, str]
 ) -> None:
     tasks = []
     for _ in range(2):
@@ -99,7 +99,7 @@ async def test_a_second_demo_makes_new_identities_beside_the_first(
 
 
 async def test_a_lost_ok_of_commit_makes_the_demo_print_nothing_false(
-    ran: Commands, receiver: Bench, variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
+    ran: Commands, receiver: ReceiverDatabase, variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
 ) -> None:
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
         armed = proxy.arm(DropCommitOk())
@@ -120,7 +120,7 @@ async def test_a_lost_ok_of_commit_makes_the_demo_print_nothing_false(
 
 @pytest.mark.long
 async def test_another_tasks_event_ends_the_demo_with_1_and_nothing_acknowledged(
-    receiver: Bench, variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
+    receiver: ReceiverDatabase, variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
 ) -> None:
     async with ReceiverProcess(
         "stranger", variables=variables, module="tests.support.receiver.programs.stop_points"
@@ -139,7 +139,7 @@ async def test_another_tasks_event_ends_the_demo_with_1_and_nothing_acknowledged
 
 @pytest.mark.long
 async def test_an_interrupted_demo_exits_with_130_and_prints_nothing(
-    receiver: Bench, variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
+    receiver: ReceiverDatabase, variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
 ) -> None:
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
         armed = proxy.arm(HoldCommit(600.0))
@@ -153,7 +153,7 @@ async def test_an_interrupted_demo_exits_with_130_and_prints_nothing(
 
 
 async def test_a_demo_without_tables_fails_before_it_makes_anything(
-    ran: Commands, receiver: Bench, variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
+    ran: Commands, receiver: ReceiverDatabase, variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
 ) -> None:
     await receiver.sql("DROP TABLE receiver_task_views")
     answer = await ran.one("demo", variables=variables)
@@ -207,7 +207,7 @@ async def test_a_second_call_that_is_no_duplicate_fails_the_demo_unacknowledged(
     "change", ["applied_events = 2", "state = 'SUCCEEDED'", "last_event_id = REPEAT('0', 32)", "task_id = 'x'"]
 )
 async def test_a_view_that_is_not_the_events_fails_the_demo(
-    receiver: Bench, variables: dict[str, str], change: str, monkeypatch: pytest.MonkeyPatch
+    receiver: ReceiverDatabase, variables: dict[str, str], change: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Meddled(Demo):
         async def _read_view(self, event_id: str) -> tuple[str, int]:
@@ -221,7 +221,7 @@ async def test_a_view_that_is_not_the_events_fails_the_demo(
 
 @pytest.mark.long
 async def test_an_ack_whose_answer_never_comes_is_not_printed_as_confirmed(
-    ran: Commands, variables: dict[str, str], node: Node, receiver: Bench
+    ran: Commands, variables: dict[str, str], node: Node, receiver: ReceiverDatabase
 ) -> None:
     host, port = node.base_url.removeprefix("http://").split(":")
     async with FrameRelay(host, int(port)) as relay:
@@ -250,7 +250,7 @@ async def test_an_ack_whose_answer_never_comes_is_not_printed_as_confirmed(
 )
 async def test_a_wrong_setting_exits_with_2_before_anything_is_opened(
     ran: Commands,
-    receiver: Bench,
+    receiver: ReceiverDatabase,
     variables: dict[str, str],
     credentials: dict[str, Any],
     platform_dsn: DSN,
@@ -266,7 +266,7 @@ async def test_a_wrong_setting_exits_with_2_before_anything_is_opened(
 
 
 async def test_no_output_holds_a_credential(
-    ran: Commands, variables: dict[str, str], credentials: dict[str, Any], receiver: Bench
+    ran: Commands, variables: dict[str, str], credentials: dict[str, Any], receiver: ReceiverDatabase
 ) -> None:
     answer = await ran.one("demo", "--log-level", "DEBUG", variables=variables)
     code, out = answer[:2]

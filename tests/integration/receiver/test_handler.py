@@ -17,7 +17,7 @@ from receiver import Receiver
 from receiver.handler.call import OnResult, load_handler
 from receiver.inbox.outcome import Applied, HandlerFailed
 from receiver.inbox.queue import Entry
-from tests.support.receiver.fixtures.database import Bench, Queue
+from tests.support.receiver.fixtures.database import Queue, ReceiverDatabase
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
@@ -45,24 +45,24 @@ FIRST = Applied(applied=True, duplicate=False)
 
 
 @pytest.fixture
-async def orders(receiver: Bench) -> Bench:
+async def orders(receiver: ReceiverDatabase) -> ReceiverDatabase:
     """The receiver's database with a business table."""
     await receiver.sql(shop_handler.TABLE)
     return receiver
 
 
-def store_with(bench: Bench, handler: OnResult) -> Queue:
+def store_with(database: ReceiverDatabase, handler: OnResult) -> Queue:
     """A queue whose store calls this handler."""
-    return bench.queue(handler, dsn=bench.dsns.admin)
+    return database.queue(handler, dsn=database.dsns.admin)
 
 
-async def counted(bench: Bench) -> dict[str, int]:
+async def counted(database: ReceiverDatabase) -> dict[str, int]:
     """The business table: results by task."""
-    return {row["task_id"]: row["results"] for row in await bench.sql("SELECT task_id, results FROM orders")}
+    return {row["task_id"]: row["results"] for row in await database.sql("SELECT task_id, results FROM orders")}
 
 
 @pytest.mark.oceanbase
-async def test_each_event_that_advances_its_view_is_handled_once_alone_and_in_groups(orders: Bench) -> None:
+async def test_each_event_that_advances_its_view_is_handled_once_alone_and_in_groups(orders: ReceiverDatabase) -> None:
     events = [an_event(number, task_id=an_id(number, kind="c")) for number in range(1, 40)]
     async with store_with(orders, shop_handler.on_result) as store:
         first = await asyncio.gather(*map(store.apply, events))
@@ -74,7 +74,7 @@ async def test_each_event_that_advances_its_view_is_handled_once_alone_and_in_gr
     assert await counted(orders) == {event.task_id: 1 for event in events}
 
 
-async def test_an_older_event_is_not_handled(orders: Bench) -> None:
+async def test_an_older_event_is_not_handled(orders: ReceiverDatabase) -> None:
     task_id = an_id(1, kind="c")
     async with store_with(orders, shop_handler.on_result) as store:
         await store.apply(an_event(1, task_id=task_id, version=5, event_type="task.needs_review"))
@@ -86,7 +86,7 @@ async def test_an_older_event_is_not_handled(orders: Bench) -> None:
 
 
 @pytest.mark.oceanbase
-async def test_a_failure_rolls_back_its_event_and_no_other(orders: Bench) -> None:
+async def test_a_failure_rolls_back_its_event_and_no_other(orders: ReceiverDatabase) -> None:
     events = [an_event(number, task_id=an_id(number, kind="c")) for number in range(1, 20)]
     bad = events[7]
 
@@ -110,7 +110,7 @@ async def test_a_failure_rolls_back_its_event_and_no_other(orders: Bench) -> Non
 
 
 @pytest.mark.oceanbase
-async def test_a_lock_that_others_hold_is_not_the_handlers_failure(orders: Bench) -> None:
+async def test_a_lock_that_others_hold_is_not_the_handlers_failure(orders: ReceiverDatabase) -> None:
     async def unlucky(transaction: Transaction, _: Event) -> None:
         await transaction.fetch("SELECT task_id FROM orders WHERE task_id = 'held' FOR UPDATE NOWAIT")
 
@@ -156,7 +156,7 @@ def test_a_name_that_is_no_handler_is_a_wrong_setting(name: str, reason: str) ->
 
 
 @pytest.fixture
-async def strict_gtid(orders: Bench) -> AsyncIterator[None]:
+async def strict_gtid(orders: ReceiverDatabase) -> AsyncIterator[None]:
     """The server refuses transactions with tables that it cannot roll back, as by default from MySQL 9 on."""
     ((before,),) = (row.values() for row in await orders.sql("SELECT @@GLOBAL.enforce_gtid_consistency"))
     await orders.sql("SET GLOBAL enforce_gtid_consistency = ON")
@@ -166,7 +166,9 @@ async def strict_gtid(orders: Bench) -> AsyncIterator[None]:
 
 
 @pytest.mark.usefixtures("strict_gtid")
-async def test_a_table_that_cannot_be_rolled_back_is_the_handlers_failure_and_no_outage(orders: Bench) -> None:
+async def test_a_table_that_cannot_be_rolled_back_is_the_handlers_failure_and_no_outage(
+    orders: ReceiverDatabase,
+) -> None:
     await orders.sql("ALTER TABLE orders ENGINE = MyISAM")
     async with store_with(orders, shop_handler.on_result) as store:
         with pytest.raises(HandlerFailed) as failure:
@@ -176,7 +178,7 @@ async def test_a_table_that_cannot_be_rolled_back_is_the_handlers_failure_and_no
 
 
 async def test_tables_that_cannot_be_rolled_back_are_named_at_the_start(
-    orders: Bench, tmp_path: Path, node: Node, credentials: dict[str, Any], api: Api
+    orders: ReceiverDatabase, tmp_path: Path, node: Node, credentials: dict[str, Any], api: Api
 ) -> None:
     """A server with other settings accepts such a transaction. If it is repeated, its event counts twice there."""
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=orders.dsns.admin)
@@ -192,7 +194,7 @@ async def test_tables_that_cannot_be_rolled_back_are_named_at_the_start(
 
 @pytest.mark.oceanbase
 async def test_the_consumer_calls_it(
-    orders: Bench, tmp_path: Path, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
+    orders: ReceiverDatabase, tmp_path: Path, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=orders.dsns.admin)
     subscription_id = await subscribe(api)

@@ -50,10 +50,10 @@ CAUSES = {
 class Shop:
     """An application with the misbehaving handler, and its subscription."""
 
-    def __init__(self, bench, api, platform, variables, ran):
+    def __init__(self, database, api, platform, variables, ran):
         self.ran = ran
-        self.sql, self.api, self.platform, self.variables = bench.sql, api, platform, variables
-        self.dsn, self.subscription_id = bench.dsns.admin, variables["ORBIT_SUBSCRIPTION_ID"]
+        self.sql, self.api, self.platform, self.variables = database.sql, api, platform, variables
+        self.dsn, self.subscription_id = database.dsns.admin, variables["ORBIT_SUBSCRIPTION_ID"]
 
     async def until(self, condition, within_s=90):
         return await until_deliveries(self.platform, self.subscription_id, condition, within_s=within_s)

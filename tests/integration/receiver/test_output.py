@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from tests.support.checkout import ROOT
-from tests.support.receiver.fixtures.database import bench
+from tests.support.receiver.fixtures.database import receiver_database
 from tests.support.receiver.fixtures.process import receiver_variables
 
 if TYPE_CHECKING:
@@ -52,7 +52,7 @@ async def test_init_says_that_it_could_not_print(receiver_dsns: ReceiverDSNs, re
 async def test_the_demo_says_that_it_could_not_print(
     tmp_path: Path, receiver_dsns: ReceiverDSNs, node: Node, credentials: dict[str, Any]
 ) -> None:
-    async with bench(receiver_dsns) as receiver:
+    async with receiver_database(receiver_dsns) as receiver:
         variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver_dsns.run)
         code, lines = await run(">&-", "cmd/receiver", "demo", "--log-level", "ERROR", variables=variables)
         assert (code, lines) == (1, [CLOSED])

@@ -10,7 +10,7 @@ from receiver import Receiver
 from tests.support.database import admin
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.receiver.fixtures.commands import Commands
-from tests.support.receiver.fixtures.database import Bench
+from tests.support.receiver.fixtures.database import ReceiverDatabase
 from tests.support.receiver.fixtures.process import (
     cancelled_task,
     receiver_variables,
@@ -40,7 +40,7 @@ async def narrow(platform: DSN, credentials: dict[str, Any], permissions: frozen
 
 
 async def test_two_permissions_are_enough_to_find_the_subscription_and_to_consume(
-    tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
+    tmp_path: Path, receiver: ReceiverDatabase, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:
     made = await api.subscribe(f"receiver.task-result-view.{api.queue_id}")
     subscription_id = made.json()["subscription_id"]
@@ -55,7 +55,7 @@ async def test_two_permissions_are_enough_to_find_the_subscription_and_to_consum
 async def test_consume_without_one_of_its_permissions_ends_with_1_and_takes_nothing(
     ran: Commands,
     tmp_path: Path,
-    receiver: Bench,
+    receiver: ReceiverDatabase,
     node: Node,
     credentials: dict[str, Any],
     api: Api,
@@ -76,7 +76,12 @@ async def test_consume_without_one_of_its_permissions_ends_with_1_and_takes_noth
 
 
 async def test_five_permissions_are_enough_for_the_demo(
-    ran: Commands, tmp_path: Path, receiver: Bench, node: Node, credentials: dict[str, Any], platform_dsn: DSN
+    ran: Commands,
+    tmp_path: Path,
+    receiver: ReceiverDatabase,
+    node: Node,
+    credentials: dict[str, Any],
+    platform_dsn: DSN,
 ) -> None:
     narrowed = await narrow(platform_dsn, credentials, DEMO)
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=narrowed, dsn=receiver.dsns.run)
@@ -89,7 +94,7 @@ async def test_five_permissions_are_enough_for_the_demo(
 async def test_the_demo_without_one_of_its_permissions_ends_with_1_and_prints_nothing(
     ran: Commands,
     tmp_path: Path,
-    receiver: Bench,
+    receiver: ReceiverDatabase,
     node: Node,
     credentials: dict[str, Any],
     platform_dsn: DSN,

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.handler.call import Transaction
     from tests.support.platform.nodes import Api, Node
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 pytestmark = pytest.mark.lowest
 
@@ -47,7 +47,7 @@ async def test_one_trace_goes_from_submit_through_the_handler_to_the_receivers_c
     node: Node,
     api: Api,
     credentials: dict[str, Any],
-    receiver: Bench,
+    receiver: ReceiverDatabase,
     platform_dsn: DSN,
 ) -> None:
     subscription_id = await subscribe(api, event_types=["task.succeeded"])

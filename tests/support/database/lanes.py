@@ -93,7 +93,7 @@ class Gate:
         self._opened.set()
 
 
-class LaneBench:
+class LaneDatabase:
     """One database. Lanes made here are closed with it."""
 
     def __init__(self, dsn: DSN, admin: DSN, stack: AsyncExitStack) -> None:
@@ -194,27 +194,29 @@ async def settled(task: asyncio.Task[T]) -> T:
 
 
 @asynccontextmanager
-async def lane_bench(server: MySQLServer) -> AsyncIterator[LaneBench]:
+async def lane_database(server: MySQLServer) -> AsyncIterator[LaneDatabase]:
     """Make a database with the table, and drop it at the end."""
     database = await asyncio.to_thread(server.create_database, "lane")
     async with AsyncExitStack() as stack:
         stack.push_async_callback(asyncio.to_thread, server.drop_database, database)
-        bench = LaneBench(await asyncio.to_thread(server.create_account, database, PRIVILEGES), database.admin, stack)
-        await bench.sql(TABLE)
-        yield bench
+        lane_db = LaneDatabase(
+            await asyncio.to_thread(server.create_account, database, PRIVILEGES), database.admin, stack
+        )
+        await lane_db.sql(TABLE)
+        yield lane_db
 
 
 @asynccontextmanager
-async def proxied_lane(bench: LaneBench, times: LaneTimes = PATIENT) -> AsyncIterator[tuple[MySQLProxy, Lane]]:
-    """A fault proxy before the bench's server and a lane through it."""
-    async with MySQLProxy(*bench.dsn.hosts[0]) as proxy:
-        lane = bench.lane(times, dsn=bench.dsn.with_host("127.0.0.1", proxy.port))
+async def proxied_lane(lane_db: LaneDatabase, times: LaneTimes = PATIENT) -> AsyncIterator[tuple[MySQLProxy, Lane]]:
+    """A fault proxy before the database's server and a lane through it."""
+    async with MySQLProxy(*lane_db.dsn.hosts[0]) as proxy:
+        lane = lane_db.lane(times, dsn=lane_db.dsn.with_host("127.0.0.1", proxy.port))
         yield proxy, lane
         await lane.close()
 
 
 @pytest.fixture
-async def bench(mysql: MySQLServer) -> AsyncIterator[LaneBench]:
+async def lane_db(mysql: MySQLServer) -> AsyncIterator[LaneDatabase]:
     """A database with the small table, for one test."""
-    async with lane_bench(mysql) as made:
+    async with lane_database(mysql) as made:
         yield made

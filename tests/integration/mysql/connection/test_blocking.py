@@ -17,18 +17,18 @@ def for_ddl(dsn):
 
 
 @pytest.mark.parametrize("fault", [SilentConnect(), CutInHandshake("login", End.SILENCE)], ids=["greeting", "login"])
-async def test_a_silent_handshake_ends(bench, monkeypatch, fault):
+async def test_a_silent_handshake_ends(lane_db, monkeypatch, fault):
     monkeypatch.setattr(blocking, "CONNECT_S", 0.3)
-    async with MySQLProxy(*bench.dsn.hosts[0]) as proxy, asyncio.timeout(30):
+    async with MySQLProxy(*lane_db.dsn.hosts[0]) as proxy, asyncio.timeout(30):
         armed = proxy.arm(fault)
         while not armed.fired:  # on a slow machine, an earlier step can miss the limit
             with pytest.raises(pymysql.OperationalError):
-                await asyncio.to_thread(for_ddl, bench.dsn.with_host("127.0.0.1", proxy.port))
+                await asyncio.to_thread(for_ddl, lane_db.dsn.with_host("127.0.0.1", proxy.port))
 
 
-async def test_after_the_login_only_the_kernel_watches_the_link(bench):
+async def test_after_the_login_only_the_kernel_watches_the_link(lane_db):
     def limits():
-        with for_ddl(bench.dsn) as connection:
+        with for_ddl(lane_db.dsn) as connection:
             connection.cursor().execute("DO 0")
             link = connection._sock
             return (

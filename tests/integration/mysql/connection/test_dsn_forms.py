@@ -19,8 +19,8 @@ PASSWORD = "pässwort/密码@#"
 
 
 @pytest.mark.parametrize("network", ["tcp", "unix"])
-async def test_gos_form_with_any_password(mysql, bench, network):
-    account = bench.dsn
+async def test_gos_form_with_any_password(mysql, lane_db, network):
+    account = lane_db.dsn
 
     def forget_the_login() -> str:
         with server.admin_cursor(mysql.admin) as cursor:
@@ -35,12 +35,12 @@ async def test_gos_form_with_any_password(mysql, bench, network):
     dsn = DSN.parse(f"{account.user}:{PASSWORD}@{network}({address})/{account.database}?parseTime=true")
     assert (await asyncio.to_thread(server.read_version, dsn)).text == mysql.version
     await asyncio.to_thread(forget_the_login)
-    assert await bench.lane(dsn=dsn).read(read_version, budget_s=10) == mysql.version
+    assert await lane_db.lane(dsn=dsn).read(read_version, budget_s=10) == mysql.version
 
 
-async def test_a_missing_socket_is_named(bench, tmp_path):
+async def test_a_missing_socket_is_named(lane_db, tmp_path):
     dsn = DSN.parse(f"mysql://u:p@/d?unix_socket={tmp_path}/none")
     with pytest.raises(CannotConnect, match="/none: "):
         await asyncio.to_thread(server.read_version, dsn)
     with pytest.raises(NotCommitted, match="/none: "):
-        await bench.lane(dsn=dsn).read(read_version, budget_s=10)
+        await lane_db.lane(dsn=dsn).read(read_version, budget_s=10)

@@ -42,8 +42,8 @@ async def leave_a_ping_unanswered(proxy, lane):
     proxy.heal()
 
 
-async def test_the_server_waits_longer_than_a_transaction_may_take_and_frees_its_locks_within_ten_seconds(bench):
-    lane = bench.lane(replace(DEFAULT_TIMES, connect_s=PATIENCE_S))
+async def test_the_server_waits_longer_than_a_transaction_may_take_and_frees_its_locks_within_ten_seconds(lane_db):
+    lane = lane_db.lane(replace(DEFAULT_TIMES, connect_s=PATIENCE_S))
     for seconds in await lane.read(lambda tx: tx.fetch_one(WAITS), budget_s=BUDGET_S):
         assert seconds > max(STORE_TIMEOUT_S, Limits().transaction_s)
         # A silent client's last statement can first wait for a lock.
@@ -51,18 +51,18 @@ async def test_the_server_waits_longer_than_a_transaction_may_take_and_frees_its
 
 
 @pytest.mark.parametrize(("statement_s", "only_reads"), [(DEFAULT_TIMES.statement_s, True), (60, False)])
-async def test_a_lane_that_only_reads_or_has_long_statements_gets_more_time(bench, statement_s, only_reads):
+async def test_a_lane_that_only_reads_or_has_long_statements_gets_more_time(lane_db, statement_s, only_reads):
     times = replace(DEFAULT_TIMES, connect_s=PATIENCE_S, statement_s=statement_s)
-    async with Lane(bench.dsn, times, only_reads=only_reads) as lane:
+    async with Lane(lane_db.dsn, times, only_reads=only_reads) as lane:
         assert await lane.read(lambda tx: tx.fetch_one(WAITS), budget_s=BUDGET_S) == (30, 30, 30)
 
 
-async def test_only_an_unused_lane_pings_and_it_keeps_its_connection(bench):
+async def test_only_an_unused_lane_pings_and_it_keeps_its_connection(lane_db):
     async def work(tx):
         await time_limit_runs(PING_AFTER_S, count=0)
         await inserting("b")(tx)
 
-    async with proxied_lane(bench, TIMES) as (proxy, lane):
+    async with proxied_lane(lane_db, TIMES) as (proxy, lane):
         await lane.run(inserting("a"), budget_s=BUDGET_S)
         await time_out(PING_AFTER_S)
         await time_out(PING_AFTER_S)
@@ -72,8 +72,8 @@ async def test_only_an_unused_lane_pings_and_it_keeps_its_connection(bench):
     await time_limit_runs(PING_AFTER_S, count=0)
 
 
-async def test_a_connection_that_stays_unused_is_closed_in_order(bench, monkeypatch):
-    async with proxied_lane(bench, TIMES) as (proxy, lane):
+async def test_a_connection_that_stays_unused_is_closed_in_order(lane_db, monkeypatch):
+    async with proxied_lane(lane_db, TIMES) as (proxy, lane):
         await lane.open()
         pass_time(monkeypatch, TIMES.idle_s + 1)
         await time_out(PING_AFTER_S)
@@ -82,16 +82,16 @@ async def test_a_connection_that_stays_unused_is_closed_in_order(bench, monkeypa
         assert pings(proxy) == 0
 
 
-async def test_a_connection_whose_ping_is_overdue_is_replaced_before_the_transaction(bench, monkeypatch):
-    lane = bench.lane(TIMES)
+async def test_a_connection_whose_ping_is_overdue_is_replaced_before_the_transaction(lane_db, monkeypatch):
+    lane = lane_db.lane(TIMES)
     await lane.open()
     pass_time(monkeypatch, TIMES.wait_timeout_s - 1)
     await lane.run(inserting("a"), budget_s=BUDGET_S)
     assert lane.tally == Tally(committed=1, opened=2)
 
 
-async def test_a_call_behind_an_unanswered_ping_gets_a_new_connection(bench):
-    async with proxied_lane(bench, TIMES) as (proxy, lane):
+async def test_a_call_behind_an_unanswered_ping_gets_a_new_connection(lane_db):
+    async with proxied_lane(lane_db, TIMES) as (proxy, lane):
         await leave_a_ping_unanswered(proxy, lane)
         call = asyncio.create_task(lane.run(inserting("b"), budget_s=BUDGET_S))
         await time_limit_runs(BUDGET_S)
@@ -100,21 +100,21 @@ async def test_a_call_behind_an_unanswered_ping_gets_a_new_connection(bench):
         assert lane.tally == Tally(committed=2, opened=2, dropped=1)
 
 
-async def test_closing_waits_for_no_ping(bench):
-    async with proxied_lane(bench, TIMES) as (proxy, lane):
+async def test_closing_waits_for_no_ping(lane_db):
+    async with proxied_lane(lane_db, TIMES) as (proxy, lane):
         await leave_a_ping_unanswered(proxy, lane)
         await settled(asyncio.create_task(lane.close()))
         await until(lambda: all(task.get_name() != "keepalive" for task in asyncio.all_tasks()))
 
 
 @pytest.mark.long
-async def test_with_the_real_times_neither_a_slow_transaction_nor_an_unused_connection_is_ended(bench):
+async def test_with_the_real_times_neither_a_slow_transaction_nor_an_unused_connection_is_ended(lane_db):
     async def slow(tx):
         await inserting("a")(tx)
         await asyncio.sleep(4.5)
         await inserting("b")(tx)
 
-    lane = bench.lane(DEFAULT_TIMES)
+    lane = lane_db.lane(DEFAULT_TIMES)
     await lane.run(slow, budget_s=BUDGET_S)
     await asyncio.sleep(13)
     await lane.run(inserting("c"), budget_s=BUDGET_S)

@@ -17,7 +17,7 @@ from tests.support.receiver.fixtures.process import cancelled_task
 
 if TYPE_CHECKING:
     from tests.support.platform.nodes import Api
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 
 async def found(variables: dict[str, str]) -> list[tuple[str, str, str]]:
@@ -26,7 +26,7 @@ async def found(variables: dict[str, str]) -> list[tuple[str, str, str]]:
 
 
 async def test_a_receiver_that_can_start_has_no_problems(
-    ran: Commands, receiver: Bench, variables: dict[str, str]
+    ran: Commands, receiver: ReceiverDatabase, variables: dict[str, str]
 ) -> None:
     assert ("warning", "COMMIT", ANY) in await found(variables)
     scope = load_settings(variables).scope
@@ -42,7 +42,9 @@ async def test_a_receiver_that_can_start_has_no_problems(
     assert "settings" in why
 
 
-async def test_several_problems_are_found_at_once(receiver: Bench, variables: dict[str, str], api: Api) -> None:
+async def test_several_problems_are_found_at_once(
+    receiver: ReceiverDatabase, variables: dict[str, str], api: Api
+) -> None:
     run = receiver.dsns.run
     await cancelled_task(api)
     await receiver.sql("ALTER TABLE receiver_inbox ADD UNIQUE KEY too_much (event_sha256)")
@@ -68,7 +70,7 @@ async def test_several_problems_are_found_at_once(receiver: Bench, variables: di
     ]
 
 
-async def test_the_advised_grant_can_be_pasted(receiver: Bench, variables: dict[str, str]) -> None:
+async def test_the_advised_grant_can_be_pasted(receiver: ReceiverDatabase, variables: dict[str, str]) -> None:
     run = receiver.dsns.run
     await receiver.sql(f"REVOKE UPDATE ON `{run.database}`.* FROM %s@'%%'", run.user)
     (check,) = [one async for one in diagnose(variables) if one.check == "storing an event"]
@@ -76,7 +78,9 @@ async def test_the_advised_grant_can_be_pasted(receiver: Bench, variables: dict[
     assert {state for state, name, _ in await found(variables) if name == "storing an event"} == {"ok"}
 
 
-async def test_an_account_without_free_connections_learns_of_its_limit(receiver: Bench, variables: dict[str, str]):
+async def test_an_account_without_free_connections_learns_of_its_limit(
+    receiver: ReceiverDatabase, variables: dict[str, str]
+):
     run = receiver.dsns.run
     await receiver.sql("ALTER USER %s@'%%' WITH MAX_USER_CONNECTIONS 1", run.user)
     async with session(run):
@@ -93,7 +97,7 @@ async def test_a_refused_credential_needs_a_new_one(variables: dict[str, str]) -
 
 
 async def test_a_paused_subscription_and_an_account_that_may_drop_are_warnings(
-    receiver: Bench, variables: dict[str, str], api: Api
+    receiver: ReceiverDatabase, variables: dict[str, str], api: Api
 ) -> None:
     run = receiver.dsns.run
     role = f"{run.user}role"

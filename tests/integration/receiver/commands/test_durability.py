@@ -12,7 +12,7 @@ from orbit.sandbox import MySQLServer
 from tests.support.database.servers import receiver_accounts
 from tests.support.platform.nodes import Api, Node
 from tests.support.receiver.fixtures.commands import Commands
-from tests.support.receiver.fixtures.database import bench
+from tests.support.receiver.fixtures.database import receiver_database
 from tests.support.receiver.fixtures.process import receiver_variables, subscribe
 
 
@@ -30,7 +30,7 @@ async def test_commands_that_write_are_refused_and_those_that_read_are_not(
         "bind",
     )
     dsns = await asyncio.to_thread(lambda: receiver_accounts(own_mysql, own_mysql.create_database("receiver")))
-    async with bench(dsns) as receiver:
+    async with receiver_database(dsns) as receiver:
         await receiver.sql("SET GLOBAL innodb_flush_log_at_trx_commit = 2")
         variables = receiver_variables(
             tmp_path,

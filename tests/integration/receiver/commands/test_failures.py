@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Api
     from tests.support.receiver.fixtures.commands import Answer, Commands
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 
 @dataclass
@@ -34,7 +34,7 @@ class Shop:
     """An application whose handler fails for some keys, with its credential and one that can only consume."""
 
     api: Api
-    tables: Bench
+    tables: ReceiverDatabase
     platform: DSN
     ran: Commands
     variables: dict[str, str]
@@ -102,7 +102,7 @@ class Shop:
 @pytest.fixture
 async def shop(
     api: Api,
-    receiver: Bench,
+    receiver: ReceiverDatabase,
     platform_dsn: DSN,
     ran: Commands,
     variables: dict[str, str],

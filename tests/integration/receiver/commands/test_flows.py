@@ -18,8 +18,8 @@ from tests.support.receiver.fixtures.process import receiver_variables, subscrib
 class Desk:
     """A database whose tasks `run_tasks` runs, and the commands for it."""
 
-    def __init__(self, bench, ran, variables):
-        self.sql, self._dsn, self._ran, self._variables = bench.sql, bench.dsns.run, ran, variables
+    def __init__(self, database, ran, variables):
+        self.sql, self._dsn, self._ran, self._variables = database.sql, database.dsns.run, ran, variables
 
     async def write(self, *statements):
         def execute():

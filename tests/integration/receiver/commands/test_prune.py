@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Api, Node
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 
 async def consumed(word: str, count: int, variables: dict[str, str]) -> None:
@@ -35,7 +35,13 @@ async def consumed(word: str, count: int, variables: dict[str, str]) -> None:
 
 
 async def test_what_orbit_can_still_deliver_stays_and_what_it_delivers_all_the_same_is_a_duplicate(
-    ran: Commands, tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench, api: Api, platform_dsn: DSN
+    ran: Commands,
+    tmp_path: Path,
+    node: Node,
+    credentials: dict[str, Any],
+    receiver: ReceiverDatabase,
+    api: Api,
+    platform_dsn: DSN,
 ) -> None:
     subscription_id = await subscribe(api)
     for _ in range(3):
@@ -105,7 +111,7 @@ async def test_a_wrong_database_is_named_by_its_own_variable(
 
 
 async def test_a_database_without_events_of_this_receiver_is_noted(
-    ran: Commands, variables: dict[str, str], receiver: Bench
+    ran: Commands, variables: dict[str, str], receiver: ReceiverDatabase
 ) -> None:
     """It can be the database of another receiver, where nothing would ever be removed."""
     variables["ORBIT_RECEIVER_PRUNE_DSN"] = receiver.dsns.admin.render()

@@ -28,11 +28,17 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Api, Node
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 
 async def test_refused_events_are_found_repaired_stored_and_acknowledged(
-    ran: Commands, tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench, api: Api, platform_dsn: DSN
+    ran: Commands,
+    tmp_path: Path,
+    node: Node,
+    credentials: dict[str, Any],
+    receiver: ReceiverDatabase,
+    api: Api,
+    platform_dsn: DSN,
 ) -> None:
     subscription_id = await subscribe(api)
     tasks = [await cancelled_task(api) for _ in range(4)]
@@ -131,7 +137,13 @@ async def test_refused_events_are_found_repaired_stored_and_acknowledged(
 
 @pytest.mark.long
 async def test_without_the_table_a_refusal_is_as_before_and_the_start_says_what_to_run(
-    ran: Commands, tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench, api: Api, platform_dsn: DSN
+    ran: Commands,
+    tmp_path: Path,
+    node: Node,
+    credentials: dict[str, Any],
+    receiver: ReceiverDatabase,
+    api: Api,
+    platform_dsn: DSN,
 ) -> None:
     subscription_id = await subscribe(api)
     await cancelled_task(api)
@@ -159,7 +171,7 @@ async def test_without_the_table_a_refusal_is_as_before_and_the_start_says_what_
 
 
 async def test_redeliver_says_how_to_store_what_a_replay_has_refused(
-    ran: Commands, variables: dict[str, str], receiver: Bench, api: Api, platform_dsn: DSN
+    ran: Commands, variables: dict[str, str], receiver: ReceiverDatabase, api: Api, platform_dsn: DSN
 ) -> None:
     await cancelled_task(api)
     async with Receiver(variables=variables):

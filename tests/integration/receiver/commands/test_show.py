@@ -12,11 +12,11 @@ from tests.support.receiver.fixtures.process import variables_without_orbit
 from tests.support.wire.events import TASK, an_event, an_id
 
 if TYPE_CHECKING:
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 
 @pytest.fixture
-async def variables(receiver: Bench) -> dict[str, str]:
+async def variables(receiver: ReceiverDatabase) -> dict[str, str]:
     await receiver.store().apply(an_event(1, version=5, result={"secret": "canary"}))
     return variables_without_orbit(receiver.dsns.run)
 
@@ -34,7 +34,7 @@ async def test_a_task_and_an_event_are_shown_without_their_result(ran: Commands,
 
 
 async def test_the_result_is_shown_on_request_and_a_changed_event_is_noticed(
-    ran: Commands, receiver: Bench, variables: dict[str, str]
+    ran: Commands, receiver: ReceiverDatabase, variables: dict[str, str]
 ) -> None:
     _, out, *_ = await ran.one("show", "task", TASK, "--json", "--show-result", variables=variables)
     assert json.loads(out)["result"] == {"secret": "canary"}
@@ -45,7 +45,7 @@ async def test_the_result_is_shown_on_request_and_a_changed_event_is_noticed(
 
 
 async def test_a_row_under_another_id_is_not_intact_and_both_ids_are_named(
-    ran: Commands, receiver: Bench, variables: dict[str, str]
+    ran: Commands, receiver: ReceiverDatabase, variables: dict[str, str]
 ) -> None:
     await receiver.sql("UPDATE receiver_inbox SET event_id = %s", an_id(7))
     shown, verified = await ran(f"show event {an_id(7)} --json", "verify --json", variables=variables)

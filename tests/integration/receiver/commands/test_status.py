@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Node
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 
 async def status(ran: Commands, variables: dict[str, str], *options: str) -> tuple[int, dict[str, Any]]:
@@ -50,7 +50,13 @@ async def test_something_else_at_the_address_is_a_problem() -> None:
 
 @pytest.mark.oceanbase
 async def test_it_asks_the_instance_the_database_and_the_platform(
-    ran: Commands, tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench, api: Api, platform_dsn: DSN
+    ran: Commands,
+    tmp_path: Path,
+    node: Node,
+    credentials: dict[str, Any],
+    receiver: ReceiverDatabase,
+    api: Api,
+    platform_dsn: DSN,
 ) -> None:
     subscription_id = await subscribe(api)
     variables = receiver_variables(
@@ -116,7 +122,9 @@ async def test_a_capped_count_is_marked_and_a_full_window_larger_than_a_page_is_
     assert any("No other events are sent" in problem for problem in found["problems"])
 
 
-async def test_one_outage_is_one_problem(ran: Commands, variables: dict[str, str], receiver: Bench, api: Api) -> None:
+async def test_one_outage_is_one_problem(
+    ran: Commands, variables: dict[str, str], receiver: ReceiverDatabase, api: Api
+) -> None:
     async with ReceiverProcess("consume", "--http", "127.0.0.1:0", variables=variables) as process:
         (line,) = await process.logged(message("monitoring"))
         await process.logged(message("consuming"))
@@ -150,7 +158,7 @@ async def test_open_reviews_are_counted_and_are_no_problem(
 
 
 async def test_reviews_are_absent_without_the_permission_to_read_tasks(
-    ran: Commands, tmp_path: Path, node: Node, receiver: Bench, platform_dsn: DSN
+    ran: Commands, tmp_path: Path, node: Node, receiver: ReceiverDatabase, platform_dsn: DSN
 ) -> None:
     weak = await fresh_credentials(platform_dsn, permissions=GRANTED_BY["--event-access"])
     async with Api(node.base_url, weak) as api:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     import pytest
 
     from receiver.records.queries import StoredEvent
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 
 def numbers(events: list[StoredEvent]) -> list[int]:
@@ -30,7 +30,7 @@ def numbers(events: list[StoredEvent]) -> list[int]:
 
 
 async def test_each_new_event_comes_once_and_too_many_are_admitted(
-    receiver: Bench, monkeypatch: pytest.MonkeyPatch
+    receiver: ReceiverDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tail, "PAGE_SIZE", 4)
     store = receiver.store()
@@ -50,7 +50,7 @@ async def test_each_new_event_comes_once_and_too_many_are_admitted(
     assert await source.poll(2) == ([], False)
 
 
-async def test_the_index_that_it_suggests_is_used(receiver: Bench) -> None:
+async def test_the_index_that_it_suggests_is_used(receiver: ReceiverDatabase) -> None:
     await receiver.sql("DROP INDEX by_time ON receiver_inbox")
     await receiver.sql(CREATE_TIME_INDEX)
     await receiver.store().apply(an_event(1))
@@ -65,7 +65,7 @@ async def test_the_index_that_it_suggests_is_used(receiver: Bench) -> None:
     assert "Covering index lookup on receiver_inbox using by_time" in row["EXPLAIN"]
 
 
-async def test_it_ends_with_a_signal(receiver: Bench) -> None:
+async def test_it_ends_with_a_signal(receiver: ReceiverDatabase) -> None:
     await receiver.store().apply(an_event(1))
     variables = variables_without_orbit(receiver.dsns.run)
     async with ReceiverProcess("tail", variables=variables) as process, asyncio.timeout(30):
@@ -78,7 +78,7 @@ async def test_it_ends_with_a_signal(receiver: Bench) -> None:
 
 
 @pytest.mark.medium
-async def test_a_wrong_password_ends_it(ran: Commands, receiver: Bench) -> None:
+async def test_a_wrong_password_ends_it(ran: Commands, receiver: ReceiverDatabase) -> None:
     variables = variables_without_orbit(receiver.dsns.run)
     variables["ORBIT_RECEIVER_DSN"] = variables["ORBIT_RECEIVER_DSN"].replace("@", "wrong@")
     (answer,) = await ran("tail", variables=variables)
@@ -87,7 +87,7 @@ async def test_a_wrong_password_ends_it(ran: Commands, receiver: Bench) -> None:
 
 
 @pytest.mark.long
-async def test_the_readers_name_a_text_that_is_cut_off(ran: Commands, receiver: Bench) -> None:
+async def test_the_readers_name_a_text_that_is_cut_off(ran: Commands, receiver: ReceiverDatabase) -> None:
     await receiver.store().apply(an_event(1, result="some text"))
     await receiver.sql("UPDATE receiver_inbox SET event = LEFT(event, 30)")
     await receiver.sql("UPDATE receiver_task_views SET result = LEFT(result, 3)")

@@ -14,7 +14,7 @@ from receiver.quarantine.refusal import RefusedEvent
 from receiver.quarantine.rows import Quarantine
 from tests.support.database.servers import ReceiverDSNs
 from tests.support.receiver.fixtures.commands import Commands
-from tests.support.receiver.fixtures.database import NAME, Bench, bench
+from tests.support.receiver.fixtures.database import NAME, ReceiverDatabase, receiver_database
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     cancelled_task,
@@ -39,7 +39,7 @@ async def consumed(count: int, api: Api, platform: DSN, variables: dict[str, str
 
 @pytest.mark.oceanbase
 async def test_damage_is_named_rebuilt_and_gone_while_a_receiver_consumes(
-    ran: Commands, receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN
+    ran: Commands, receiver: ReceiverDatabase, variables: dict[str, str], api: Api, platform_dsn: DSN
 ) -> None:
     subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]
     # An automatic replay could bring the deleted event back before it is missed.
@@ -91,7 +91,12 @@ async def test_damage_is_named_rebuilt_and_gone_while_a_receiver_consumes(
 
 @pytest.mark.long
 async def test_a_restored_backup_is_verified_and_catches_up_and_what_it_lacks_is_named(
-    ran: Commands, receiver: Bench, variables: dict[str, str], api: Api, platform_dsn: DSN, other_dsns: ReceiverDSNs
+    ran: Commands,
+    receiver: ReceiverDatabase,
+    variables: dict[str, str],
+    api: Api,
+    platform_dsn: DSN,
+    other_dsns: ReceiverDSNs,
 ) -> None:
     subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]
     async with Receiver(variables=variables):
@@ -101,7 +106,7 @@ async def test_a_restored_backup_is_verified_and_catches_up_and_what_it_lacks_is
         (late,) = await consumed(1, api, platform_dsn, variables)
     waiting = {await cancelled_task(api) for _ in range(2)}
 
-    async with bench(other_dsns) as restored:
+    async with receiver_database(other_dsns) as restored:
         for table, rows in backup.items():
             for row in rows:
                 await restored.sql(f"INSERT INTO {table} VALUES ({', '.join(['%s'] * len(row))})", *row.values())
@@ -121,7 +126,7 @@ async def test_a_restored_backup_is_verified_and_catches_up_and_what_it_lacks_is
 
 
 async def test_a_right_view_is_not_overwritten_from_a_wrong_event_while_the_right_one_waits(
-    ran: Commands, receiver: Bench
+    ran: Commands, receiver: ReceiverDatabase
 ) -> None:
     """Somebody changes two stored events and their digests. Orbit sends one of them again, and it is refused."""
     tasks = [an_id(number, kind="c") for number in (1, 2)]

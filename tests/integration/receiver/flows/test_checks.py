@@ -98,7 +98,7 @@ async def test_a_task_is_new_when_it_is_released_so_it_is_neither_late_nor_too_o
     await flows.end("a")
     new = "SELECT operation_key FROM receiver_outbox WHERE created_at > UTC_TIMESTAMP() - INTERVAL 1 HOUR"
     assert await flows.sql(new) == [{"operation_key": "last"}]
-    assert (await submitted(dsn=flows.bench.dsns.run.render()))[-1].task.task_timeout_ms == 5000
+    assert (await submitted(dsn=flows.database.dsns.run.render()))[-1].task.task_timeout_ms == 5000
 
 
 async def test_a_cancellation_is_noticed_although_no_check_is_due(flows):
@@ -171,14 +171,14 @@ async def test_a_resubmitted_member_is_its_new_task(flows):
     await flows.joined(task("a"), task("last", "a"))
     await resubmit(flows)
     assert (await flows.state("last"), (await flows.result("a")).state) == (WAITS, "PENDING")
-    events = await run_tasks(app, dsn=flows.bench.dsns.run.render())
+    events = await run_tasks(app, dsn=flows.database.dsns.run.render())
     assert (len(events), events[-1].key, (await flows.result("a")).result) == (2, "last", "value")
 
 
 async def test_a_resubmitted_member_that_fails_holds_also_a_later_task(flows):
     await flows.joined(task("a"), task("last", "a"))
     await resubmit(flows)
-    new = (await submitted(dsn=flows.bench.dsns.run.render()))[-1]
+    new = (await submitted(dsn=flows.database.dsns.run.render()))[-1]
     await flows.end(new.key, "FAILED", labels=new.task.labels)
     await flows.joined(task("late", "a"))
     assert [await flows.state(key) for key in ("last", "late")] == [HELD, HELD]

@@ -73,7 +73,7 @@ async def test_of_members_that_end_together_the_last_to_commit_releases(flows, j
     a, b = await join.member("a"), await join.member("b")
     async with flows.before_commit(lambda lane: flows.store(a, lane=lane)) as group:
         group.create_task(flows.store(b))
-        await flows.bench.until_waiting(1)
+        await flows.database.until_waiting(1)
         assert await flows.state("last") == WAITS
     assert await flows.state("last") == RELEASED
 
@@ -91,12 +91,12 @@ async def test_a_member_that_reports_twice_counts_once(flows, join):
 @pytest.mark.oceanbase
 @pytest.mark.parametrize(("fault", "is_stored"), [(DropCommitOk(), True), (CutBeforeCommit(), False)])
 async def test_a_lost_commit_counts_and_releases_once(flows, join, fault, is_stored):
-    run = flows.bench.dsns.run
+    run = flows.database.dsns.run
     async with MySQLProxy(*run.hosts[0]) as proxy:
         for key, before, after in (("a", WAITS, WAITS), ("b", WAITS, RELEASED)):
             event, armed = await join.member(key), proxy.arm(fault)
             with pytest.raises(CommitUnconfirmed):
-                await flows.store(event, lane=flows.bench.lane(run.with_host("127.0.0.1", proxy.port)))
+                await flows.store(event, lane=flows.database.lane(run.with_host("127.0.0.1", proxy.port)))
             assert (bool(armed.fired), await flows.state("last")) == (True, after if is_stored else before)
             assert (await flows.store(event)).duplicate is is_stored
             assert await flows.state("last") == after
@@ -126,7 +126,7 @@ async def test_two_processes_make_one_join(flows):
     await flows.commit(task("a"), task("last", "a"))
     async with flows.before_commit(lambda lane: flows.checks(lane).check("last", QUEUE_ID)) as group:
         group.create_task(flows.checks().check("last", QUEUE_ID))
-        await flows.bench.until_waiting(1)
+        await flows.database.until_waiting(1)
     await flows.end("a")
     assert await flows.state("last") == RELEASED
 
@@ -135,7 +135,7 @@ async def test_a_member_that_ends_while_its_chord_is_written_counts(flows):
     begin, member = ending(chords=[chord("last", 1)]), ending(members=[MemberReport("last", "a", True)])
     async with flows.before_commit(lambda lane: flows.store(begin, lane=lane)) as group:
         group.create_task(flows.store(member))
-        await flows.bench.until_waiting(1)
+        await flows.database.until_waiting(1)
     assert await flows.state("last") == RELEASED
 
 
@@ -225,7 +225,7 @@ async def test_results_that_begin_each_others_chords_do_not_deadlock(flows):
     async with flows.before_commit(lambda lane: flows.store(holder, lane=lane)) as group:
         for count, event in enumerate((first, second), 1):
             group.create_task(flows.store(event))
-            await flows.bench.until_waiting(count)
+            await flows.database.until_waiting(count)
     assert [await flows.state(name) for name in "xy"] == [RELEASED, RELEASED]
 
 

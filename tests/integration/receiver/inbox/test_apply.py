@@ -15,7 +15,7 @@ from receiver.inbox.outcome import Applied, EventConflict, InvalidEvent, Version
 from receiver.inbox.record import record_of
 from receiver.inbox.statements import INSERT_INBOX
 from tests.support.processes.waiting import DEADLINE_S
-from tests.support.receiver.fixtures.database import NAME, PATIENT, Bench
+from tests.support.receiver.fixtures.database import NAME, PATIENT, ReceiverDatabase
 from tests.support.wire.events import QUEUE, TASK, an_event, an_id, event_bytes
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ FIRST = Applied(applied=True, duplicate=False)
 STALE = Applied(applied=False, duplicate=False)
 
 
-async def test_a_new_event_makes_its_inbox_row_and_its_view(receiver: Bench) -> None:
+async def test_a_new_event_makes_its_inbox_row_and_its_view(receiver: ReceiverDatabase) -> None:
     given = an_event(1, version=7, result={"a": 1})
     assert await receiver.store().apply(given) == FIRST
     (row,) = await receiver.inbox()
@@ -57,7 +57,7 @@ async def test_a_new_event_makes_its_inbox_row_and_its_view(receiver: Bench) -> 
         assert 0 <= (clock["now"] - moment).total_seconds() < 60
 
 
-async def test_a_repeated_event_is_a_duplicate_and_moves_nothing(receiver: Bench) -> None:
+async def test_a_repeated_event_is_a_duplicate_and_moves_nothing(receiver: ReceiverDatabase) -> None:
     store = receiver.store()
     await store.apply(an_event(1))
     before = await receiver.inbox(), await receiver.views()
@@ -67,13 +67,13 @@ async def test_a_repeated_event_is_a_duplicate_and_moves_nothing(receiver: Bench
     assert (await receiver.inbox(), await receiver.views()) == before
 
 
-async def test_an_event_that_was_stored_a_year_ago_is_still_known(receiver: Bench) -> None:
+async def test_an_event_that_was_stored_a_year_ago_is_still_known(receiver: ReceiverDatabase) -> None:
     await receiver.store().apply(an_event(1))
     await receiver.sql("UPDATE receiver_inbox SET accepted_at = accepted_at - INTERVAL 1 YEAR")
     assert await receiver.store().apply(an_event(1)) == Applied(applied=True, duplicate=True)
 
 
-async def test_a_repeated_event_in_another_spelling_is_the_same_event(receiver: Bench) -> None:
+async def test_a_repeated_event_in_another_spelling_is_the_same_event(receiver: ReceiverDatabase) -> None:
     store = receiver.store()
     await store.apply(an_event(1, result={"a": 1, "b": "é"}))
     other = (
@@ -89,7 +89,7 @@ async def test_a_repeated_event_in_another_spelling_is_the_same_event(receiver: 
 
 
 @pytest.mark.oceanbase
-async def test_eight_deliveries_of_one_event_at_once_advance_the_view_once(receiver: Bench) -> None:
+async def test_eight_deliveries_of_one_event_at_once_advance_the_view_once(receiver: ReceiverDatabase) -> None:
     answers = await _apply_all(receiver, [an_event(1)] * 8)
     assert answers.count(FIRST) == 1
     assert answers.count(Applied(applied=True, duplicate=True)) == 7
@@ -97,7 +97,7 @@ async def test_eight_deliveries_of_one_event_at_once_advance_the_view_once(recei
     assert (await receiver.view())["applied_events"] == 1
 
 
-async def test_eight_that_wait_for_one_row_at_the_same_moment_advance_the_view_once(receiver: Bench) -> None:
+async def test_eight_that_wait_for_one_row_at_the_same_moment_advance_the_view_once(receiver: ReceiverDatabase) -> None:
     given = an_event(1)
     holding, release = asyncio.Event(), asyncio.Event()
 
@@ -118,7 +118,7 @@ async def test_eight_that_wait_for_one_row_at_the_same_moment_advance_the_view_o
 
 
 @pytest.mark.oceanbase
-async def test_the_same_id_with_other_content_is_a_conflict_and_changes_nothing(receiver: Bench) -> None:
+async def test_the_same_id_with_other_content_is_a_conflict_and_changes_nothing(receiver: ReceiverDatabase) -> None:
     store = receiver.store()
     first, other = an_event(1, result=1), an_event(1, version=9, result=2)
     await store.apply(first)
@@ -130,14 +130,16 @@ async def test_the_same_id_with_other_content_is_a_conflict_and_changes_nothing(
     assert await store.apply(first) == Applied(applied=True, duplicate=True)
 
 
-async def test_an_event_that_differs_in_an_unknown_member_only_is_a_conflict(receiver: Bench) -> None:
+async def test_an_event_that_differs_in_an_unknown_member_only_is_a_conflict(receiver: ReceiverDatabase) -> None:
     store = receiver.store()
     await store.apply(an_event(1, added_later="a"))
     with pytest.raises(EventConflict):
         await store.apply(an_event(1, added_later="b"))
 
 
-async def test_an_older_version_is_kept_without_moving_the_view_and_its_duplicate_says_so(receiver: Bench) -> None:
+async def test_an_older_version_is_kept_without_moving_the_view_and_its_duplicate_says_so(
+    receiver: ReceiverDatabase,
+) -> None:
     store = receiver.store()
     await store.apply(an_event(1, version=5, result={"kept": True}))
     before = await receiver.views()
@@ -149,7 +151,7 @@ async def test_an_older_version_is_kept_without_moving_the_view_and_its_duplicat
     assert await receiver.views() == before
 
 
-async def test_the_same_version_under_another_id_rolls_everything_back(receiver: Bench) -> None:
+async def test_the_same_version_under_another_id_rolls_everything_back(receiver: ReceiverDatabase) -> None:
     store = receiver.store()
     await store.apply(an_event(1, version=5))
     before = await receiver.inbox(), await receiver.views()
@@ -160,14 +162,14 @@ async def test_the_same_version_under_another_id_rolls_everything_back(receiver:
     assert (await receiver.inbox(), await receiver.views()) == before
 
 
-async def test_a_conflict_is_judged_against_the_views_present_version_only(receiver: Bench) -> None:
+async def test_a_conflict_is_judged_against_the_views_present_version_only(receiver: ReceiverDatabase) -> None:
     store = receiver.store()
     await store.apply(an_event(1, version=5))
     await store.apply(an_event(2, version=6))
     assert await store.apply(an_event(3, version=5)) == STALE
 
 
-async def test_versions_grow_past_gaps_and_every_advance_is_counted(receiver: Bench) -> None:
+async def test_versions_grow_past_gaps_and_every_advance_is_counted(receiver: ReceiverDatabase) -> None:
     store = receiver.store()
     for number, version in enumerate((1, 2, 10, 2**63, 2**64 - 1), start=1):
         assert await store.apply(an_event(number, version=version)) == FIRST
@@ -178,7 +180,7 @@ async def test_versions_grow_past_gaps_and_every_advance_is_counted(receiver: Be
 
 
 @pytest.mark.oceanbase
-async def test_two_first_events_of_one_new_task_at_once_lose_neither(receiver: Bench) -> None:
+async def test_two_first_events_of_one_new_task_at_once_lose_neither(receiver: ReceiverDatabase) -> None:
     for round_number in range(10):
         task = an_id(round_number, kind="c")
         low = an_event(2 * round_number, version=1, task_id=task)
@@ -194,7 +196,7 @@ async def test_two_first_events_of_one_new_task_at_once_lose_neither(receiver: B
         assert view["applied_events"] == applied[an_id(2 * number)] + applied[an_id(2 * number + 1)]
 
 
-async def test_events_of_one_task_in_every_order_end_in_the_newest_state(receiver: Bench) -> None:
+async def test_events_of_one_task_in_every_order_end_in_the_newest_state(receiver: ReceiverDatabase) -> None:
     events = [an_event(number, version=number) for number in range(1, 17)]
     answers = await _apply_all(
         receiver, [events[index] for index in (7, 3, 15, 0, 9, 12, 4, 1, 14, 6, 2, 11, 5, 10, 8, 13)]
@@ -206,7 +208,7 @@ async def test_events_of_one_task_in_every_order_end_in_the_newest_state(receive
     assert sum((await receiver.applied_flags()).values()) == view["applied_events"]
 
 
-async def test_consumers_and_queues_do_not_see_each_other(receiver: Bench) -> None:
+async def test_consumers_and_queues_do_not_see_each_other(receiver: ReceiverDatabase) -> None:
     other_queue = "b" * 32
     for consumer, queue in ((NAME, QUEUE), (NAME, other_queue), ("other", QUEUE)):
         store = receiver.store(consumer_name=consumer, queue_id=queue)
@@ -215,7 +217,7 @@ async def test_consumers_and_queues_do_not_see_each_other(receiver: Bench) -> No
     assert [view["applied_events"] for view in await receiver.views()] == [1, 1, 1]
 
 
-async def test_an_event_of_another_queue_or_without_a_result_writes_nothing(receiver: Bench) -> None:
+async def test_an_event_of_another_queue_or_without_a_result_writes_nothing(receiver: ReceiverDatabase) -> None:
     store = receiver.store()
     with pytest.raises(InvalidEvent, match="another queue"):
         await store.apply(an_event(1, queue_id="b" * 32))
@@ -225,7 +227,7 @@ async def test_an_event_of_another_queue_or_without_a_result_writes_nothing(rece
     assert await receiver.inbox() == await receiver.views() == []
 
 
-async def test_a_failing_view_update_leaves_no_inbox_row(receiver: Bench) -> None:
+async def test_a_failing_view_update_leaves_no_inbox_row(receiver: ReceiverDatabase) -> None:
     store = receiver.store(times=replace(PATIENT, row_lock_s=1))
     await store.apply(an_event(1, version=1))
     before = await receiver.inbox(), await receiver.views()
@@ -238,7 +240,7 @@ async def test_a_failing_view_update_leaves_no_inbox_row(receiver: Bench) -> Non
 
 
 async def test_a_unique_key_that_somebody_added_refuses_events_and_lets_none_into_another_tasks_view(
-    receiver: Bench,
+    receiver: ReceiverDatabase,
 ) -> None:
     await receiver.sql("ALTER TABLE receiver_task_views ADD UNIQUE KEY uq_wrong (state)")
     store = receiver.store()
@@ -255,7 +257,7 @@ async def test_a_unique_key_that_somebody_added_refuses_events_and_lets_none_int
     assert (await receiver.inbox(), await receiver.views()) == before
 
 
-async def test_a_duplicate_key_from_a_trigger_is_that_events_trouble_alone(receiver: Bench) -> None:
+async def test_a_duplicate_key_from_a_trigger_is_that_events_trouble_alone(receiver: ReceiverDatabase) -> None:
     await receiver.sql("CREATE TABLE seen (task_id VARCHAR(32) PRIMARY KEY)")
     await receiver.sql(
         "CREATE TRIGGER once AFTER INSERT ON receiver_inbox FOR EACH ROW"
@@ -271,7 +273,7 @@ async def test_a_duplicate_key_from_a_trigger_is_that_events_trouble_alone(recei
 
 
 @pytest.mark.oceanbase
-async def test_three_racers_whose_first_rolls_back_end_with_one_row(receiver: Bench) -> None:
+async def test_three_racers_whose_first_rolls_back_end_with_one_row(receiver: ReceiverDatabase) -> None:
     lane = receiver.lane(name="first")
     holding, release = asyncio.Event(), asyncio.Event()
     given = an_event(1)
@@ -311,7 +313,7 @@ async def test_three_racers_whose_first_rolls_back_end_with_one_row(receiver: Be
     assert (await receiver.view())["applied_events"] == 1
 
 
-async def test_an_inbox_row_that_was_removed_comes_back_without_moving_the_view(receiver: Bench) -> None:
+async def test_an_inbox_row_that_was_removed_comes_back_without_moving_the_view(receiver: ReceiverDatabase) -> None:
     store = receiver.store()
     await store.apply(an_event(1, version=3))
     before = await receiver.views()
@@ -321,7 +323,7 @@ async def test_an_inbox_row_that_was_removed_comes_back_without_moving_the_view(
     assert await receiver.views() == before
 
 
-async def test_a_result_comes_back_digit_for_digit(receiver: Bench) -> None:
+async def test_a_result_comes_back_digit_for_digit(receiver: ReceiverDatabase) -> None:
     results = (
         '{"n":18446744073709551617.10}',
         "-0",
@@ -344,7 +346,7 @@ async def test_a_result_comes_back_digit_for_digit(receiver: Bench) -> None:
 
 
 @pytest.mark.oceanbase
-async def test_a_result_of_250_kib_comes_back_digit_for_digit(receiver: Bench) -> None:
+async def test_a_result_of_250_kib_comes_back_digit_for_digit(receiver: ReceiverDatabase) -> None:
     result = "[" + ",".join(f"{number}.10" for number in range(10_000_000, 10_021_000)) + "]"
     assert 240 * 1024 < len(result) < 256 * 1024
     given = Event.parse(event_bytes(1, result=msgspec.Raw(result.encode())))
@@ -354,7 +356,7 @@ async def test_a_result_of_250_kib_comes_back_digit_for_digit(receiver: Bench) -
     assert await receiver.store().apply(given) == Applied(applied=True, duplicate=True)
 
 
-async def test_a_missing_result_is_sql_null_also_after_a_version_that_had_one(receiver: Bench) -> None:
+async def test_a_missing_result_is_sql_null_also_after_a_version_that_had_one(receiver: ReceiverDatabase) -> None:
     store = receiver.store()
     await store.apply(an_event(1, version=1))
     assert (await receiver.view())["result"] is None
@@ -364,7 +366,7 @@ async def test_a_missing_result_is_sql_null_also_after_a_version_that_had_one(re
     assert (await receiver.view())["result"] is None
 
 
-async def test_a_state_that_is_no_success_stays_what_it_is(receiver: Bench) -> None:
+async def test_a_state_that_is_no_success_stays_what_it_is(receiver: ReceiverDatabase) -> None:
     store = receiver.store()
     for number, state in enumerate(("SUCCEEDED", "NEEDS_REVIEW", "FAILED", "CANCELLED"), 1):
         await store.apply(an_event(number, version=number, event_type=f"task.{state.lower()}"))
@@ -372,7 +374,7 @@ async def test_a_state_that_is_no_success_stays_what_it_is(receiver: Bench) -> N
 
 
 async def test_the_row_vanishing_between_insert_and_look_starts_again_from_the_insert(
-    receiver: Bench, monkeypatch: pytest.MonkeyPatch
+    receiver: ReceiverDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await receiver.store().apply(an_event(1))
     store = receiver.store()
@@ -393,7 +395,7 @@ async def test_the_row_vanishing_between_insert_and_look_starts_again_from_the_i
     assert (await receiver.view())["applied_events"] == 1
 
 
-async def _apply_all(receiver: Bench, events: list[Event]) -> list[Applied]:
+async def _apply_all(receiver: ReceiverDatabase, events: list[Event]) -> list[Applied]:
     """Apply all at once, each on a store of its own; a lost race is run again."""
 
     async def one(event: Event) -> Applied:

@@ -23,13 +23,13 @@ async def orders(receiver):
     return receiver
 
 
-def store_of(bench, handler=shop_handler.on_result, name=NAME, **options):
-    lane = bench.lane(bench.dsns.admin)
+def store_of(database, handler=shop_handler.on_result, name=NAME, **options):
+    lane = database.lane(database.dsns.admin)
     return Store(lane, consumer_name=name, queue_id=QUEUE, on_result=Handler(handler), **options)
 
 
-async def calls_by_task(bench):
-    return {row["task_id"]: row["results"] for row in await bench.sql("SELECT task_id, results FROM orders")}
+async def calls_by_task(database):
+    return {row["task_id"]: row["results"] for row in await database.sql("SELECT task_id, results FROM orders")}
 
 
 @pytest.mark.parametrize(

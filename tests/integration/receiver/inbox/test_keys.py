@@ -7,7 +7,7 @@ import pytest
 from receiver.inbox import statements
 from receiver.inbox.outcome import Applied
 from receiver.inbox.record import record_of
-from tests.support.receiver.fixtures.database import NAME, Bench
+from tests.support.receiver.fixtures.database import NAME, ReceiverDatabase
 from tests.support.wire.events import QUEUE, an_event, an_id
 
 pytestmark = pytest.mark.older_mysql
@@ -17,7 +17,7 @@ INBOX_KEY = ("consumer_name", "queue_id", "event_id")
 VIEW_KEY = ("consumer_name", "queue_id", "task_id")
 
 
-async def inbox_insert(receiver: Bench, key: dict[str, str]) -> None:
+async def inbox_insert(receiver: ReceiverDatabase, key: dict[str, str]) -> None:
     await receiver.sql(
         "INSERT INTO receiver_inbox (consumer_name, queue_id, event_id, event, event_sha256, applied, accepted_at)"
         " VALUES (%s, %s, %s, '{}', '', 1, UTC_TIMESTAMP(6))",
@@ -25,7 +25,7 @@ async def inbox_insert(receiver: Bench, key: dict[str, str]) -> None:
     )
 
 
-async def view_insert(receiver: Bench, key: dict[str, str]) -> None:
+async def view_insert(receiver: ReceiverDatabase, key: dict[str, str]) -> None:
     await receiver.sql(
         "INSERT INTO receiver_task_views (consumer_name, queue_id, task_id, task_version, last_event_id, state,"
         " applied_events, created_at, updated_at)"
@@ -34,7 +34,7 @@ async def view_insert(receiver: Bench, key: dict[str, str]) -> None:
     )
 
 
-async def test_look_alikes_are_different_keys(receiver: Bench) -> None:
+async def test_look_alikes_are_different_keys(receiver: ReceiverDatabase) -> None:
     tables = (("receiver_inbox", INBOX_KEY, inbox_insert), ("receiver_task_views", VIEW_KEY, view_insert))
     for table, names, insert in tables:
         for column in names:
@@ -45,14 +45,14 @@ async def test_look_alikes_are_different_keys(receiver: Bench) -> None:
                 assert found == [{"found": value}], (table, column)
 
 
-async def test_receiver_names_that_differ_in_case_are_different_consumers(receiver: Bench) -> None:
+async def test_receiver_names_that_differ_in_case_are_different_consumers(receiver: ReceiverDatabase) -> None:
     for name in ("view", "View", "VIEW"):
         assert await receiver.store(consumer_name=name).apply(an_event(1)) == Applied(applied=True, duplicate=False)
     assert {row["consumer_name"] for row in await receiver.inbox()} == {"view", "View", "VIEW"}
     assert [view["applied_events"] for view in await receiver.views()] == [1, 1, 1]
 
 
-async def test_each_lookup_reaches_one_row_by_the_primary_key(receiver: Bench) -> None:
+async def test_each_lookup_reaches_one_row_by_the_primary_key(receiver: ReceiverDatabase) -> None:
     # An INSERT has no plan to explain; the primary key is the only one that it could meet.
     store = receiver.store()
     for number in range(50):

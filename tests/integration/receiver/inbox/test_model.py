@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from receiver.inbox.outcome import EventConflict, VersionConflict
-from tests.support.receiver.fixtures.database import Bench, bench
+from tests.support.receiver.fixtures.database import ReceiverDatabase, receiver_database
 from tests.support.wire.events import an_event, an_id
 
 if TYPE_CHECKING:
@@ -76,7 +76,7 @@ async def test_every_answer_and_every_row_is_the_models(receiver_dsns: ReceiverD
     dice = random.Random(seed)
     model = Model()
     met: set[str] = set()
-    async with bench(receiver_dsns) as receiver:
+    async with receiver_database(receiver_dsns) as receiver:
         stores = [receiver.store() for _ in range(3)]
         for step in range(250):
             event = an_arbitrary_event(dice)
@@ -88,7 +88,9 @@ async def test_every_answer_and_every_row_is_the_models(receiver_dsns: ReceiverD
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-async def test_events_in_groups_are_answered_and_stored_as_if_each_had_come_alone(receiver: Bench, seed: int) -> None:
+async def test_events_in_groups_are_answered_and_stored_as_if_each_had_come_alone(
+    receiver: ReceiverDatabase, seed: int
+) -> None:
     dice = random.Random(seed)
     model = Model()
     met: set[str] = set()
@@ -109,7 +111,7 @@ async def test_events_in_groups_are_answered_and_stored_as_if_each_had_come_alon
     assert 0 == tally.alone_after_group < tally.grouped
 
 
-async def assert_rows(receiver: Bench, model: Model) -> None:
+async def assert_rows(receiver: ReceiverDatabase, model: Model) -> None:
     inbox = {row["event_id"]: (row["event_sha256"], bool(row["applied"])) for row in await receiver.inbox()}
     views = {
         row["task_id"]: (row["task_version"], row["last_event_id"], row["result"], row["applied_events"])

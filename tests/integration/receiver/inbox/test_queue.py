@@ -22,7 +22,7 @@ from toxiproxy.mysql.proxy import MySQLProxy
 if TYPE_CHECKING:
     from orbit.mysql.times import LaneTimes
     from orbit.protocol.events.event import Event
-    from tests.support.receiver.fixtures.database import Bench, Queue
+    from tests.support.receiver.fixtures.database import Queue, ReceiverDatabase
 
 pytestmark = [pytest.mark.lowest, pytest.mark.older_mysql]
 
@@ -31,7 +31,7 @@ KNOWN = Applied(applied=True, duplicate=True)
 SIZE = 8
 
 
-def grouped(receiver: Bench, proxy: MySQLProxy | None = None, times: LaneTimes = PATIENT) -> Queue:
+def grouped(receiver: ReceiverDatabase, proxy: MySQLProxy | None = None, times: LaneTimes = PATIENT) -> Queue:
     dsn = receiver.dsns.run if proxy is None else receiver.dsns.run.with_host("127.0.0.1", proxy.port)
     return receiver.queue(dsn=dsn, times=times, budget_s=60)
 
@@ -88,7 +88,7 @@ async def test_an_event_that_the_database_refuses_is_found_by_halving(receiver):
     assert store.tally.groups < 30
 
 
-async def test_events_of_one_task_are_applied_in_the_order_in_which_they_came(receiver: Bench) -> None:
+async def test_events_of_one_task_are_applied_in_the_order_in_which_they_came(receiver: ReceiverDatabase) -> None:
     store = grouped(receiver)
     given = [
         an_event(10 * version + task, version=version, task_id=an_id(task, kind="c"))
@@ -100,7 +100,7 @@ async def test_events_of_one_task_are_applied_in_the_order_in_which_they_came(re
     assert [(view["task_version"], view["applied_events"]) for view in await receiver.views()] == [(8, 8)] * 4
 
 
-async def test_a_locked_view_holds_up_its_own_event_and_no_neighbour_for_good(receiver: Bench) -> None:
+async def test_a_locked_view_holds_up_its_own_event_and_no_neighbour_for_good(receiver: ReceiverDatabase) -> None:
     store = grouped(receiver, times=replace(PATIENT, row_lock_s=1))
     (locked,) = events(0, 1)
     await store.apply(locked)

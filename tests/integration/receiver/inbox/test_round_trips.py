@@ -9,7 +9,7 @@ import pytest
 from receiver import Receiver
 from receiver.inbox.outcome import Applied, VersionConflict
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.fixtures.database import PATIENT, Bench
+from tests.support.receiver.fixtures.database import PATIENT, ReceiverDatabase
 from tests.support.receiver.fixtures.process import cancelled_task
 from tests.support.wire.events import an_event
 from toxiproxy.mysql.proxy import MySQLProxy
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.older_mysql
 
 
 async def test_a_newer_event_takes_two_commands_a_stale_one_six_a_duplicate_four_and_then_two(
-    receiver: Bench,
+    receiver: ReceiverDatabase,
 ) -> None:
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
         store = receiver.store(dsn=receiver.dsns.run.with_host("127.0.0.1", proxy.port), times=PATIENT)

@@ -12,7 +12,7 @@ from orbit.mysql.statement import Statement
 from receiver.inbox.outcome import Applied, EventConflict, VersionConflict
 from receiver.inbox.record import record_of
 from receiver.inbox.statements import ADVANCE_VIEW, NOT_NEWER
-from tests.support.receiver.fixtures.database import NAME, Bench
+from tests.support.receiver.fixtures.database import NAME, ReceiverDatabase
 from tests.support.wire.events import QUEUE, an_event, an_id
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ KNOWN = Applied(applied=True, duplicate=True)
 @pytest.mark.long
 @pytest.mark.parametrize("time", ["BEFORE INSERT", "AFTER INSERT", "BEFORE UPDATE", "AFTER UPDATE"])
 @pytest.mark.parametrize("table", ["receiver_inbox", "receiver_task_views"])
-async def test_no_trigger_changes_a_verdict(receiver: Bench, table: str, time: str) -> None:
+async def test_no_trigger_changes_a_verdict(receiver: ReceiverDatabase, table: str, time: str) -> None:
     await receiver.sql("CREATE TABLE audit (id BIGINT AUTO_INCREMENT PRIMARY KEY, note TEXT)")
     await receiver.sql("INSERT INTO audit (note) VALUES ('a'), ('b'), ('c')")
     await receiver.sql(
@@ -58,7 +58,7 @@ async def test_no_trigger_changes_a_verdict(receiver: Bench, table: str, time: s
             await receiver.sql(statement)
 
 
-async def assert_every_verdict(receiver: Bench, store: Store) -> None:
+async def assert_every_verdict(receiver: ReceiverDatabase, store: Store) -> None:
     assert await store.apply(an_event(1, version=4)) == FIRST
     assert await store.apply(an_event(2, version=5)) == FIRST
     assert await store.apply(an_event(3, version=3)) == STALE
@@ -80,7 +80,7 @@ async def assert_every_verdict(receiver: Bench, store: Store) -> None:
     assert await receiver.view() == kept
 
 
-async def test_a_triggers_own_range_error_is_no_verdict(receiver: Bench) -> None:
+async def test_a_triggers_own_range_error_is_no_verdict(receiver: ReceiverDatabase) -> None:
     await receiver.sql(
         "CREATE TRIGGER broken BEFORE UPDATE ON receiver_task_views FOR EACH ROW"
         " SET NEW.applied_events = 0 - NEW.applied_events"
@@ -93,7 +93,7 @@ async def test_a_triggers_own_range_error_is_no_verdict(receiver: Bench) -> None
     assert await receiver.applied_flags() == {an_id(1): 1}
 
 
-async def test_the_guard_holds_at_every_size_of_version(receiver: Bench) -> None:
+async def test_the_guard_holds_at_every_size_of_version(receiver: ReceiverDatabase) -> None:
     for version in (1, 2, 2**63 - 1, 2**63, 2**64 - 2, 2**64 - 1):
         store = receiver.store(consumer_name=str(version))
         assert await store.apply(an_event(1, version=version)) == FIRST
@@ -107,7 +107,7 @@ async def test_the_guard_holds_at_every_size_of_version(receiver: Bench) -> None
         assert view["task_version"] == min(version + 1, 2**64 - 1)
 
 
-async def test_many_views_are_advanced_by_one_statement_or_none_of_them(receiver: Bench) -> None:
+async def test_many_views_are_advanced_by_one_statement_or_none_of_them(receiver: ReceiverDatabase) -> None:
     await receiver.sql("ALTER TABLE receiver_task_views ADD COLUMN noted INT NULL")
     await receiver.sql(
         "CREATE TRIGGER noting BEFORE UPDATE ON receiver_task_views FOR EACH ROW SET NEW.noted = RAND() * 999"

@@ -41,7 +41,7 @@ from tests.support.wire.events import QUEUE, an_event, an_id
 from tests.support.wire.flood import flood
 
 if TYPE_CHECKING:
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 
 @pytest.fixture
@@ -49,7 +49,9 @@ def variables(variables: dict[str, str]) -> dict[str, str]:
     return {**variables, "RECEIVER_HTTP": "127.0.0.1:0"}
 
 
-async def test_metrics_and_health_follow_what_happens(receiver: Bench, variables: dict[str, str], api: Api) -> None:
+async def test_metrics_and_health_follow_what_happens(
+    receiver: ReceiverDatabase, variables: dict[str, str], api: Api
+) -> None:
     for _ in range(5):
         await cancelled_task(api)
     async with ReceiverProcess("consume", variables=variables) as process, httpx.AsyncClient(timeout=30) as client:
@@ -88,7 +90,9 @@ async def test_metrics_and_health_follow_what_happens(receiver: Bench, variables
 
 
 @pytest.mark.long
-async def test_silent_connections_keep_nobody_out(receiver: Bench, variables: dict[str, str], api: Api) -> None:
+async def test_silent_connections_keep_nobody_out(
+    receiver: ReceiverDatabase, variables: dict[str, str], api: Api
+) -> None:
     async with ReceiverProcess("consume", variables=variables) as process, httpx.AsyncClient(timeout=30) as client:
         (line,) = await process.logged(message("monitoring"))
         await process.logged(message("consuming"))
@@ -110,7 +114,7 @@ async def opened(address: Address, count: int) -> None:
         pass
 
 
-async def test_events_in_doubt_are_settled_by_the_rows_that_can_be_read(receiver: Bench) -> None:
+async def test_events_in_doubt_are_settled_by_the_rows_that_can_be_read(receiver: ReceiverDatabase) -> None:
     async def handle(_: Delivery) -> None:
         """Never called."""
 

@@ -14,7 +14,7 @@ from tests.support.database import admin
 from tests.support.database.reused import install
 from tests.support.database.servers import new_receiver
 from tests.support.processes.waiting import eventually, until
-from tests.support.receiver.fixtures.database import Bench
+from tests.support.receiver.fixtures.database import ReceiverDatabase
 from tests.support.receiver.fixtures.outbox_application import Application
 from tests.support.receiver.fixtures.process import ReceiverProcess, message
 from tests.support.receiver.fixtures.relays import Gate, gate, leader, locks, written_elsewhere  # noqa: F401
@@ -61,7 +61,7 @@ async def test_a_relay_also_leads_without_gtids(own_mysql, platform_dsn, credent
             await admin.sql(dsns.admin, "SET GLOBAL gtid_mode = %s", mode)
     variables = variables | {"ORBIT_RECEIVER_DSN": dsns.run.render()}
     async with AsyncExitStack() as stack:
-        application = Application(Bench(dsns, stack), platform_dsn, credentials, variables)
+        application = Application(ReceiverDatabase(dsns, stack), platform_dsn, credentials, variables)
         await one_leads_and_sends_each_row_once(application, node, gate)
 
 

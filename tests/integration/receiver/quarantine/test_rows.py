@@ -24,10 +24,10 @@ from tests.support.wire.events import QUEUE, an_event, an_id
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.quarantine.rows import QuarantineEntry
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 
-def opened(receiver: Bench, **scope: str) -> Quarantine:
+def opened(receiver: ReceiverDatabase, **scope: str) -> Quarantine:
     return Quarantine(receiver.lane(), **{"consumer_name": NAME, "queue_id": QUEUE, **scope})
 
 
@@ -46,7 +46,7 @@ async def states(quarantine: Quarantine) -> dict[str, QuarantineState]:
 
 
 @pytest.mark.oceanbase
-async def test_a_delivery_that_is_refused_again_is_counted_in_its_row(receiver: Bench) -> None:
+async def test_a_delivery_that_is_refused_again_is_counted_in_its_row(receiver: ReceiverDatabase) -> None:
     quarantine = opened(receiver)
     await quarantine.keep(conflict(1))
     # On OceanBase, the times of statements in quick succession can be out of order.
@@ -62,7 +62,7 @@ async def test_a_delivery_that_is_refused_again_is_counted_in_its_row(receiver: 
 
 
 @pytest.mark.oceanbase
-async def test_a_discarded_event_stays_discarded(receiver: Bench) -> None:
+async def test_a_discarded_event_stays_discarded(receiver: ReceiverDatabase) -> None:
     quarantine = opened(receiver)
     await quarantine.keep(conflict(1))
     await discard_events(quarantine, an_id(1, kind="d"))
@@ -82,7 +82,7 @@ async def test_a_discarded_event_stays_discarded(receiver: Bench) -> None:
     assert await quarantine.discarded_among([an_id(1), an_id(2)]) == {an_id(1)}
 
 
-async def test_a_version_conflict_names_the_other_event_and_its_digest(receiver: Bench) -> None:
+async def test_a_version_conflict_names_the_other_event_and_its_digest(receiver: ReceiverDatabase) -> None:
     store, quarantine = receiver.store(), opened(receiver)
     first, second = an_event(1), an_event(2, event_type="task.failed")
     await store.apply(first)
@@ -99,7 +99,7 @@ async def test_a_version_conflict_names_the_other_event_and_its_digest(receiver:
 
 
 async def test_when_it_is_full_only_the_row_of_a_stored_event_is_used_again(
-    receiver: Bench, monkeypatch: pytest.MonkeyPatch
+    receiver: ReceiverDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(rows, "MAX_EVENTS", 3)
     quarantine = opened(receiver)
@@ -121,7 +121,7 @@ async def test_when_it_is_full_only_the_row_of_a_stored_event_is_used_again(
 
 
 async def test_a_full_table_is_left_alone_and_named_in_one_warning(
-    receiver: Bench, monkeypatch: pytest.MonkeyPatch
+    receiver: ReceiverDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(rows, "MAX_EVENTS", 1)
     monkeypatch.setattr("receiver.quarantine.keeper.PAUSE_S", 3600)
@@ -135,7 +135,7 @@ async def test_a_full_table_is_left_alone_and_named_in_one_warning(
     assert ([line["event_id"] for line in lines], lane.tally.committed) == ([an_id(2)], 1)
 
 
-async def test_only_the_events_own_key_is_shown_and_found(receiver: Bench) -> None:
+async def test_only_the_events_own_key_is_shown_and_found(receiver: ReceiverDatabase) -> None:
     quarantine = opened(receiver)
     texts = (
         r'{"handler":"pay","key":"a\"%_","labels":{"key":"b"},"occurred_at":""}',
@@ -150,7 +150,7 @@ async def test_only_the_events_own_key_is_shown_and_found(receiver: Bench) -> No
     assert [len(await quarantine.search(None, key)) for key in ('a"%_', "a", "b", None)] == [1, 0, 0, 0]
 
 
-async def test_every_statement_finds_its_rows_by_the_key(receiver: Bench) -> None:
+async def test_every_statement_finds_its_rows_by_the_key(receiver: ReceiverDatabase) -> None:
     await opened(receiver).keep(conflict(1))
     # MySQL 8.0 rightly scans an empty inbox.
     store = receiver.store()
@@ -173,7 +173,7 @@ async def test_every_statement_finds_its_rows_by_the_key(receiver: Bench) -> Non
 
 
 async def test_what_cannot_be_written_is_logged_and_the_keeper_goes_on(
-    receiver: Bench, monkeypatch: pytest.MonkeyPatch
+    receiver: ReceiverDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("receiver.quarantine.keeper.SHUTDOWN_WAIT_S", DEADLINE_S)
     keeper = QuarantineWriter(opened(receiver))
@@ -194,7 +194,7 @@ async def admit(_: object) -> None:
 
 
 @pytest.mark.parametrize("is_discarded", [False, True])
-async def test_a_request_has_one_taker_until_its_lease_ends(receiver: Bench, is_discarded: bool) -> None:
+async def test_a_request_has_one_taker_until_its_lease_ends(receiver: ReceiverDatabase, is_discarded: bool) -> None:
     quarantine, refused = opened(receiver), conflict(1)
     one = refused.delivery_id
     await quarantine.keep(refused)
@@ -218,7 +218,7 @@ async def test_a_request_has_one_taker_until_its_lease_ends(receiver: Bench, is_
     assert [found async for found in quarantine.requested_retries()] == []
 
 
-async def test_a_discard_by_an_older_release_ends_the_request_of_an_open_row(receiver: Bench) -> None:
+async def test_a_discard_by_an_older_release_ends_the_request_of_an_open_row(receiver: ReceiverDatabase) -> None:
     quarantine = opened(receiver)
     await quarantine.keep(conflict(1))
     await quarantine.request_retry([conflict(1).delivery_id])

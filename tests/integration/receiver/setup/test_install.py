@@ -14,7 +14,7 @@ from receiver.records.schema import ddl, schema_sql
 from receiver.setup.install import InstallRefused, init
 from tests.support.database import admin
 from tests.support.receiver.fixtures.commands import Commands
-from tests.support.receiver.fixtures.database import Bench
+from tests.support.receiver.fixtures.database import ReceiverDatabase
 from tests.support.wire.events import an_event
 
 if TYPE_CHECKING:
@@ -205,7 +205,9 @@ async def test_a_database_in_plain_text_beyond_loopback_is_warned_of_once(
     assert [line["level"] for line in exposed] == ["warning"] * warnings
 
 
-async def test_the_run_time_account_needs_three_privileges_on_two_tables_and_no_more(receiver: Bench) -> None:
+async def test_the_run_time_account_needs_three_privileges_on_two_tables_and_no_more(
+    receiver: ReceiverDatabase,
+) -> None:
     run = receiver.dsns.run
     await receiver.sql(f"REVOKE ALL ON `{run.database}`.* FROM %s@'%%'", run.user)
     for table in ("receiver_inbox", "receiver_task_views"):

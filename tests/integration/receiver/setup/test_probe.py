@@ -10,13 +10,13 @@ import pytest
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from tests.support.database.binlog import log_position
 from tests.support.processes.waiting import DEADLINE_S
-from tests.support.receiver.fixtures.database import PATIENT, Bench
+from tests.support.receiver.fixtures.database import PATIENT, ReceiverDatabase
 from tests.support.timeouts import timing_out
 from tests.support.wire.events import an_event
 from toxiproxy import HoldCommit, MySQLProxy
 
 
-async def test_it_is_written_to_the_binary_log_and_leaves_every_row_as_it_was(receiver: Bench) -> None:
+async def test_it_is_written_to_the_binary_log_and_leaves_every_row_as_it_was(receiver: ReceiverDatabase) -> None:
     store = receiver.store()
     for number in range(3):
         await store.apply(an_event(number, version=number + 1))
@@ -26,7 +26,7 @@ async def test_it_is_written_to_the_binary_log_and_leaves_every_row_as_it_was(re
     assert (await receiver.inbox(), await receiver.views()) == before
 
 
-async def test_without_an_event_there_is_nothing_to_commit(receiver: Bench) -> None:
+async def test_without_an_event_there_is_nothing_to_commit(receiver: ReceiverDatabase) -> None:
     assert not await receiver.probe().prove_commit()
     await receiver.store(consumer_name="other").apply(an_event(1))
     assert not await receiver.probe().prove_commit()
@@ -34,7 +34,7 @@ async def test_without_an_event_there_is_nothing_to_commit(receiver: Bench) -> N
 
 
 @pytest.mark.oceanbase
-async def test_it_fails_while_commits_get_no_answer_although_a_rehearsal_passes(receiver: Bench) -> None:
+async def test_it_fails_while_commits_get_no_answer_although_a_rehearsal_passes(receiver: ReceiverDatabase) -> None:
     await receiver.store().apply(an_event(1))
     before, release = await receiver.inbox(), asyncio.Event()
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
@@ -56,7 +56,7 @@ async def test_it_fails_while_commits_get_no_answer_although_a_rehearsal_passes(
 
 
 @pytest.mark.parametrize("events", [1, 2, 20])
-async def test_others_start_while_the_commit_of_one_start_hangs(receiver: Bench, events: int) -> None:
+async def test_others_start_while_the_commit_of_one_start_hangs(receiver: ReceiverDatabase, events: int) -> None:
     store, release = receiver.store(), asyncio.Event()
     for number in range(events):
         await store.apply(an_event(number, version=number + 1))

@@ -11,14 +11,14 @@ from structlog.testing import capture_logs
 from orbit.mysql.errors import NotCommitted
 from receiver.setup.startup import DatabaseRefused, check_at_start, check_essentials
 from tests.support.database.servers import receiver_accounts
-from tests.support.receiver.fixtures.database import Bench, bench
+from tests.support.receiver.fixtures.database import ReceiverDatabase, receiver_database
 from tests.support.wire.events import an_event, an_id
 
 if TYPE_CHECKING:
     from orbit.sandbox import MySQLServer
 
 
-async def test_what_init_made_is_accepted_with_the_run_time_account(receiver: Bench) -> None:
+async def test_what_init_made_is_accepted_with_the_run_time_account(receiver: ReceiverDatabase) -> None:
     await check_at_start(receiver.lane())
 
 
@@ -63,7 +63,7 @@ async def test_what_init_made_is_accepted_with_the_run_time_account(receiver: Be
     ],
 )
 async def test_what_breaks_a_rule_is_refused_by_name_at_a_start_and_after_an_outage(
-    receiver: Bench, change: str, problem: str
+    receiver: ReceiverDatabase, change: str, problem: str
 ) -> None:
     await receiver.sql(change)
     for check in (check_at_start, check_essentials):
@@ -72,7 +72,7 @@ async def test_what_breaks_a_rule_is_refused_by_name_at_a_start_and_after_an_out
         assert problem in str(raised.value)
 
 
-async def test_a_foreign_key_refuses_a_start_and_lets_a_running_receiver_go_on(receiver: Bench) -> None:
+async def test_a_foreign_key_refuses_a_start_and_lets_a_running_receiver_go_on(receiver: ReceiverDatabase) -> None:
     await receiver.sql("CREATE TABLE consumers (name VARCHAR(64) COLLATE utf8mb4_0900_bin PRIMARY KEY)")
     await receiver.sql(
         "ALTER TABLE receiver_inbox ADD CONSTRAINT fk FOREIGN KEY (consumer_name) REFERENCES consumers (name)"
@@ -82,7 +82,7 @@ async def test_a_foreign_key_refuses_a_start_and_lets_a_running_receiver_go_on(r
     await check_essentials(receiver.lane())
 
 
-async def test_what_was_added_is_named_in_one_warning_and_refuses_nothing(receiver: Bench) -> None:
+async def test_what_was_added_is_named_in_one_warning_and_refuses_nothing(receiver: ReceiverDatabase) -> None:
     await receiver.sql("ALTER TABLE receiver_inbox ADD COLUMN dba_note VARCHAR(20) NULL, ADD KEY by_date (accepted_at)")
     await receiver.sql("CREATE TRIGGER watch BEFORE INSERT ON receiver_inbox FOR EACH ROW SET @seen = 1")
     await check_essentials(receiver.lane())
@@ -101,7 +101,7 @@ async def test_a_server_that_may_lose_what_it_confirmed_is_refused_by_the_names_
     own_mysql: MySQLServer,
 ) -> None:
     accounts = await asyncio.to_thread(lambda: receiver_accounts(own_mysql, own_mysql.create_database("receiver")))
-    async with bench(accounts) as receiver:
+    async with receiver_database(accounts) as receiver:
         await check_at_start(receiver.lane())
         await receiver.sql(
             "SET GLOBAL innodb_flush_log_at_trx_commit = 2, sync_binlog = 0, max_allowed_packet = 1048576"
@@ -114,7 +114,7 @@ async def test_a_server_that_may_lose_what_it_confirmed_is_refused_by_the_names_
     )
 
 
-async def test_a_rehearsal_passes_with_the_run_time_account_and_leaves_nothing(receiver: Bench) -> None:
+async def test_a_rehearsal_passes_with_the_run_time_account_and_leaves_nothing(receiver: ReceiverDatabase) -> None:
     await receiver.probe().rehearse()
     assert await receiver.inbox() == await receiver.views() == []
 
@@ -128,7 +128,9 @@ async def test_a_rehearsal_passes_with_the_run_time_account_and_leaves_nothing(r
         ("DROP TABLE receiver_task_views", 1146),
     ],
 )
-async def test_a_rehearsal_meets_whatever_an_event_would_meet(receiver: Bench, change: str, errno: int) -> None:
+async def test_a_rehearsal_meets_whatever_an_event_would_meet(
+    receiver: ReceiverDatabase, change: str, errno: int
+) -> None:
     run = receiver.dsns.run
     await receiver.sql(change.format(database=run.database, user=run.user))
     with pytest.raises(NotCommitted) as raised:
@@ -136,7 +138,7 @@ async def test_a_rehearsal_meets_whatever_an_event_would_meet(receiver: Bench, c
     assert raised.value.errno == errno
 
 
-async def test_a_rehearsal_sends_each_statement_of_an_event_alone_and_in_a_group(receiver: Bench) -> None:
+async def test_a_rehearsal_sends_each_statement_of_an_event_alone_and_in_a_group(receiver: ReceiverDatabase) -> None:
     async def shapes() -> set[str]:
         digests = "SELECT DIGEST_TEXT FROM performance_schema.events_statements_summary_by_digest"
         rows = await receiver.sql(f"{digests} WHERE SCHEMA_NAME = DATABASE()")

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from tests.support.platform.nodes import Api, Node
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 
 @pytest.fixture
@@ -46,7 +46,12 @@ async def test_a_node(manager: socket.socket, platform_dsn: DSN) -> None:
 
 
 async def test_a_receiver(
-    manager: socket.socket, tmp_path: Path, node: Node, credentials: dict[str, Any], receiver: Bench, api: Api
+    manager: socket.socket,
+    tmp_path: Path,
+    node: Node,
+    credentials: dict[str, Any],
+    receiver: ReceiverDatabase,
+    api: Api,
 ) -> None:
     variables = receiver_variables(tmp_path, url=node.base_url, credentials=credentials, dsn=receiver.dsns.run)
     given = {"ORBIT_SUBSCRIPTION_ID": await subscribe(api), "NOTIFY_SOCKET": str(tmp_path / "notify")}

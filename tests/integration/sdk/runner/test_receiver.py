@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from orbit.sdk import Credentials, OrbitClient
 from tests.integration.examples.test_runner import run
 from tests.support.checkout import ROOT
-from tests.support.receiver.fixtures.database import bench
+from tests.support.receiver.fixtures.database import receiver_database
 from tests.support.receiver.fixtures.process import ReceiverProcess, message, outcome, receiver_variables, subscribe
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ async def test_a_task_that_was_retried_once_is_applied_once(
     tmp_path: Path, node: Node, credentials: dict[str, Any], api: Api, receiver_dsns: ReceiverDSNs
 ) -> None:
     subscription_id = await subscribe(api, event_types=["task.succeeded", "task.failed"])
-    async with bench(receiver_dsns) as receiver:
+    async with receiver_database(receiver_dsns) as receiver:
         variables = receiver_variables(
             tmp_path,
             url=node.base_url,

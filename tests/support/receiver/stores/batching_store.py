@@ -11,7 +11,7 @@ from receiver.inbox.store import Store
 from tests.support.wire.events import an_event, an_id
 
 STRANGER = "stranger"
-"""The consumer name of the other event. The test bench does not show its rows."""
+"""The consumer name of the other event. `ReceiverDatabase` does not show its rows."""
 
 
 FIRST = Applied(applied=True, duplicate=False)

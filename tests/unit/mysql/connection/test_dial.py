@@ -1,4 +1,4 @@
-"""What a failed connect means, what a session is set to, and the driver's insides that we rely on."""
+"""What a failed connect means, what a session is set to, and the driver's internals that we rely on."""
 
 from __future__ import annotations
 
@@ -147,7 +147,7 @@ def _source(function: object) -> str:
     return inspect.getsource(function)  # type: ignore[arg-type]  # - a function, from a driver without types
 
 
-def test_the_driver_has_the_insides_that_driver_py_relies_on() -> None:
+def test_aiomysql_internals_are_unchanged() -> None:
     """Breaks when aiomysql changes them; then orbit/mysql/connection/driver.py has to be read again."""
     assert aiomysql.__version__.startswith("0.3.")
     base = aiomysql.Connection

@@ -67,7 +67,7 @@ if TYPE_CHECKING:
     from orbit.mysql.statement import Statement
     from orbit.sdk import EventConsumer
     from tests.support.platform.nodes import Api, Node
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 NOWHERE = DSN.parse("mysql://u:p@127.0.0.1:1/none", source="test")
 FAILURE = "KeyError at shop/results.py:41 in on_result"
@@ -146,7 +146,7 @@ def credentials_of(scene: Scene) -> str:
 
 @pytest.fixture
 async def scene(
-    node: Node, credentials: dict[str, Any], receiver: Bench, api: Api, monkeypatch: pytest.MonkeyPatch
+    node: Node, credentials: dict[str, Any], receiver: ReceiverDatabase, api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> Scene:
     """A receiver that has stored some events, and whose page counts all of them at the first visit."""
     monkeypatch.setattr("receiver.observe.page.data.COUNTING_BUDGET_S", 30)
@@ -176,7 +176,7 @@ async def scene(
 
 @pytest.mark.long
 async def test_in_good_times_it_says_so_and_results_are_only_shown_on_request(
-    scene: Scene, chromium: Browser, receiver: Bench
+    scene: Scene, chromium: Browser, receiver: ReceiverDatabase
 ) -> None:
     scene.busy(900, 3)
     succeeded = likely_id(0)
@@ -205,7 +205,7 @@ async def test_in_good_times_it_says_so_and_results_are_only_shown_on_request(
 
 @pytest.mark.long
 async def test_problems_come_first_and_foreign_text_stays_text(
-    scene: Scene, chromium: Browser, platform_dsn: DSN, api: Api, receiver: Bench
+    scene: Scene, chromium: Browser, platform_dsn: DSN, api: Api, receiver: ReceiverDatabase
 ) -> None:
     scene.busy(50_000, 3, refused=12)
     await scene.refuse(99, f"ValueError: {BAD}", key="<b>key</b>")
@@ -388,7 +388,7 @@ async def test_tasks_that_are_not_submitted_are_problems_and_can_be_found(scene:
         assert ("&lt;script&gt;document" in page, BAD in page) == (True, False)
 
 
-async def test_a_row_under_another_id_is_noticed(scene: Scene, receiver: Bench) -> None:
+async def test_a_row_under_another_id_is_noticed(scene: Scene, receiver: ReceiverDatabase) -> None:
     await receiver.sql("UPDATE receiver_inbox SET event_id = %s WHERE event_id = %s", likely_id(700), likely_id(3))
     async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
         found = (await client.get(f"find?id={likely_id(700)}")).text
@@ -398,7 +398,7 @@ async def test_a_row_under_another_id_is_noticed(scene: Scene, receiver: Bench) 
 
 @pytest.mark.parametrize("length", [0, 90])
 async def test_an_event_that_is_cut_off_is_named_wherever_it_appears(
-    scene: Scene, receiver: Bench, length: int
+    scene: Scene, receiver: ReceiverDatabase, length: int
 ) -> None:
     await receiver.sql("UPDATE receiver_inbox SET event = LEFT(event, %s) WHERE event_id = %s", length, likely_id(59))
     async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
@@ -409,7 +409,9 @@ async def test_an_event_that_is_cut_off_is_named_wherever_it_appears(
 
 
 @pytest.mark.long
-async def test_controls_of_direction_reverse_nothing(scene: Scene, receiver: Bench, chromium: Browser) -> None:
+async def test_controls_of_direction_reverse_nothing(
+    scene: Scene, receiver: ReceiverDatabase, chromium: Browser
+) -> None:
     queue_id, result = scene.settings.credentials.queue_id, msgspec.json.encode({"a": BIDI, "b": "afterwards"})
     event = an_event(event_id=likely_id(70), task_id=likely_id(71), queue_id=queue_id, result=msgspec.Raw(result))
     await Store(receiver.lane(), consumer_name=NAME, queue_id=queue_id).apply(event)
@@ -421,7 +423,9 @@ async def test_controls_of_direction_reverse_nothing(scene: Scene, receiver: Ben
             assert await browser.reversed_words() == []
 
 
-async def test_control_characters_are_shown_as_text_and_a_key_is_quoted(scene: Scene, receiver: Bench) -> None:
+async def test_control_characters_are_shown_as_text_and_a_key_is_quoted(
+    scene: Scene, receiver: ReceiverDatabase
+) -> None:
     queue_id, text = scene.settings.credentials.queue_id, "a\x00\x1b[2J\x7f\x85\u2028\u200b\r\n\tb"
     event = an_event(event_id=likely_id(70), task_id=likely_id(71), queue_id=queue_id, key="k", labels={"file": text})
     await Store(receiver.lane(), consumer_name=NAME, queue_id=queue_id).apply(event)
@@ -437,7 +441,7 @@ async def test_control_characters_are_shown_as_text_and_a_key_is_quoted(scene: S
 @pytest.mark.long
 @pytest.mark.parametrize("first", ["10:01:00", "10:15:30"])
 async def test_a_period_that_was_counted_early_is_counted_again(
-    scene: Scene, receiver: Bench, monkeypatch: pytest.MonkeyPatch, first: str
+    scene: Scene, receiver: ReceiverDatabase, monkeypatch: pytest.MonkeyPatch, first: str
 ) -> None:
     visits, tables = [first, "11:00:00"], Queries.tables
 
@@ -461,7 +465,7 @@ async def test_other_machines_need_a_token() -> None:
 
 
 @pytest.mark.parametrize("statement", [OLDER, COUNT_IN_PERIOD], ids=["list", "count"])
-async def test_the_index_is_enough_to_find_events_by_time(receiver: Bench, statement: Statement) -> None:
+async def test_the_index_is_enough_to_find_events_by_time(receiver: ReceiverDatabase, statement: Statement) -> None:
     await receiver.sql(
         "INSERT INTO receiver_inbox WITH RECURSIVE n AS (SELECT 1 AS i UNION ALL SELECT i + 1 FROM n WHERE i < 1000)"
         " SELECT %s, %s, LPAD(i, 32, '0'), '{}', '', 1, DATE '2026-01-31' + INTERVAL i HOUR FROM n",

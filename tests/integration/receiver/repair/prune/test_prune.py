@@ -32,7 +32,7 @@ from tests.support.wire.events import QUEUE, an_event, an_id
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 LATER = datetime.now(UTC).replace(tzinfo=None) + timedelta(days=1)
 """Everything that the tests store is older than this."""
@@ -42,20 +42,20 @@ def pruner(dsn: DSN) -> Pruner:
     return Pruner(dsn, consumer_name=NAME, queue_id=QUEUE)
 
 
-async def shortened(receiver: Bench, before: datetime = LATER, **given: Any) -> PruneCounts:
+async def shortened(receiver: ReceiverDatabase, before: datetime = LATER, **given: Any) -> PruneCounts:
     async with pruner(receiver.dsns.run) as one:
         pruned = await one.prune_results(before, **{"without": (), "dry_run": False, **given})
     await unlocked(receiver)
     return pruned
 
 
-async def unlocked(receiver: Bench) -> None:
+async def unlocked(receiver: ReceiverDatabase) -> None:
     """Wait until the server has noticed that the session with the lock of `prune` has ended."""
     free = module._LOCK.text.replace("GET_LOCK", "IS_FREE_LOCK").replace(", 0)", ") AS free")
     await eventually(lambda: receiver.sql(free), lambda rows: rows[0]["free"])
 
 
-async def problems(receiver: Bench) -> set[tuple[str, str | None]]:
+async def problems(receiver: ReceiverDatabase) -> set[tuple[str, str | None]]:
     async with TableReader(receiver.dsns.run) as reader:
         return {
             (str(fault.problem), fault.event_id)
@@ -66,12 +66,12 @@ async def problems(receiver: Bench) -> set[tuple[str, str | None]]:
         }
 
 
-async def mended(receiver: Bench) -> tuple[int, int]:
+async def mended(receiver: ReceiverDatabase) -> tuple[int, int]:
     async with TableReader(receiver.dsns.run) as reader:
         return (await rebuild_views(reader, receiver.lane(), Scope(NAME, QUEUE)))[:2]
 
 
-async def test_without_its_result_an_event_is_still_known_and_its_view_stays(receiver: Bench) -> None:
+async def test_without_its_result_an_event_is_still_known_and_its_view_stays(receiver: ReceiverDatabase) -> None:
     store = receiver.store()
     first, second = an_event(1, result={"n": "x" * 500}), an_event(2, task_id=an_id(2, kind="c"))
     for event in (first, second):
@@ -96,7 +96,7 @@ async def test_without_its_result_an_event_is_still_known_and_its_view_stays(rec
     assert await problems(receiver) == set()
 
 
-async def test_what_a_pruned_event_can_still_repair_is_repaired(receiver: Bench) -> None:
+async def test_what_a_pruned_event_can_still_repair_is_repaired(receiver: ReceiverDatabase) -> None:
     await receiver.store().apply(an_event(1, result="kept"))
     await shortened(receiver)
     await receiver.sql("UPDATE receiver_task_views SET state = 'LOST'")
@@ -110,14 +110,16 @@ async def test_what_a_pruned_event_can_still_repair_is_repaired(receiver: Bench)
 
 
 @pytest.fixture
-async def deleting(receiver: Bench) -> DSN:
+async def deleting(receiver: ReceiverDatabase) -> DSN:
     """An account that may also delete rows."""
     dsn = receiver.dsns.run
     await receiver.sql(f"GRANT DELETE ON `{dsn.database}`.* TO %s@'%%'", dsn.user)
     return dsn
 
 
-async def test_old_tasks_go_with_all_their_rows_and_younger_ones_stay_whole(receiver: Bench, deleting: DSN) -> None:
+async def test_old_tasks_go_with_all_their_rows_and_younger_ones_stay_whole(
+    receiver: ReceiverDatabase, deleting: DSN
+) -> None:
     store = receiver.store()
     events = [
         an_event(10 * task + version, task_id=an_id(task, kind="c"), version=version)
@@ -143,7 +145,7 @@ async def test_old_tasks_go_with_all_their_rows_and_younger_ones_stay_whole(rece
 
 
 async def test_a_refused_event_cannot_be_stored_twice_after_its_task_was_removed(
-    receiver: Bench, deleting: DSN
+    receiver: ReceiverDatabase, deleting: DSN
 ) -> None:
     """The quarantine finds out from the inbox what has become of an event. `retry --all` tries what seems to wait."""
     stored, recorded, discarded = (an_event(number, task_id=an_id(number, kind="c")) for number in (1, 2, 3))
@@ -167,7 +169,7 @@ async def test_a_refused_event_cannot_be_stored_twice_after_its_task_was_removed
         await retry_event(store, quarantine, an_id(2, kind="d"))
 
 
-async def test_without_the_privilege_nothing_is_deleted(receiver: Bench) -> None:
+async def test_without_the_privilege_nothing_is_deleted(receiver: ReceiverDatabase) -> None:
     await receiver.store().apply(an_event(1))
     async with pruner(receiver.dsns.run) as one:
         with pytest.raises(NotCommitted) as raised:
@@ -176,7 +178,7 @@ async def test_without_the_privilege_nothing_is_deleted(receiver: Bench) -> None
     assert len(await receiver.views()) == 1
 
 
-async def test_two_at_a_time_are_refused(receiver: Bench) -> None:
+async def test_two_at_a_time_are_refused(receiver: ReceiverDatabase) -> None:
     await receiver.store().apply(an_event(1, result=1))
     lane = receiver.lane(times=PATIENT)
     await lane.read(lambda tx: tx.fetch(module._LOCK), budget_s=30)
@@ -189,7 +191,7 @@ async def test_two_at_a_time_are_refused(receiver: Bench) -> None:
 
 @pytest.mark.long
 async def test_pruning_while_events_arrive_again_and_again(
-    receiver: Bench, deleting: DSN, monkeypatch: pytest.MonkeyPatch
+    receiver: ReceiverDatabase, deleting: DSN, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each event arrives twice, in any order, while results are removed in small batches. Each is applied once."""
     monkeypatch.setattr(removal, "BATCH_SIZE", 5)
@@ -221,7 +223,9 @@ async def test_pruning_while_events_arrive_again_and_again(
 
 
 @pytest.mark.long
-async def test_killed_in_the_middle_it_leaves_whole_events_and_the_next_run_does_the_rest(receiver: Bench) -> None:
+async def test_killed_in_the_middle_it_leaves_whole_events_and_the_next_run_does_the_rest(
+    receiver: ReceiverDatabase,
+) -> None:
     for number in range(1, 7):
         await receiver.store().apply(an_event(number, task_id=an_id(number, kind="c"), result="x" * 99))
     variables = {"ORBIT_RECEIVER_DSN": receiver.dsns.run.render()}
@@ -239,7 +243,7 @@ async def test_killed_in_the_middle_it_leaves_whole_events_and_the_next_run_does
 
 @pytest.mark.long
 async def test_a_check_finds_nothing_while_whole_tasks_go(
-    receiver: Bench, deleting: DSN, monkeypatch: pytest.MonkeyPatch
+    receiver: ReceiverDatabase, deleting: DSN, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(removal, "BATCH_SIZE", 3)
     store = receiver.store()
@@ -253,7 +257,7 @@ async def test_a_check_finds_nothing_while_whole_tasks_go(
     assert await receiver.inbox() == await receiver.views() == []
 
 
-async def test_its_statements_read_one_page_by_the_key(receiver: Bench) -> None:
+async def test_its_statements_read_one_page_by_the_key(receiver: ReceiverDatabase) -> None:
     with_rows = (
         "INSERT INTO receiver_inbox WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 900)"
         f" SELECT '{NAME}', '{QUEUE}', LPAD(HEX(i * 1000 + %s), 32, '0'), '{{}}', '', 1, NOW() FROM n"

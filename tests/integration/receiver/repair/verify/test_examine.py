@@ -18,7 +18,7 @@ from tests.support.wire.events import QUEUE, an_event, an_id
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
-    from tests.support.receiver.fixtures.database import Bench
+    from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 SCOPE = Scope(NAME, QUEUE)
 ONE, SEVERAL, BIG = an_id(1, kind="c"), an_id(2, kind="c"), an_id(3, kind="c")
@@ -27,7 +27,7 @@ ONE, SEVERAL, BIG = an_id(1, kind="c"), an_id(2, kind="c"), an_id(3, kind="c")
 Found = set[tuple[str, str | None, str | None]]
 
 
-async def fill(receiver: Bench) -> None:
+async def fill(receiver: ReceiverDatabase) -> None:
     store = receiver.store()
     for event in (
         an_event(1, task_id=ONE, result={"n": 1}),
@@ -39,7 +39,7 @@ async def fill(receiver: Bench) -> None:
         await store.apply(event)
 
 
-async def found(receiver: Bench, *, counted: int = PAGE_SIZE) -> Found:
+async def found(receiver: ReceiverDatabase, *, counted: int = PAGE_SIZE) -> Found:
     async with TableReader(receiver.dsns.run) as reader:
         return {
             (str(fault.problem), fault.task_id, fault.event_id)
@@ -50,7 +50,7 @@ async def found(receiver: Bench, *, counted: int = PAGE_SIZE) -> Found:
         }
 
 
-async def mended(receiver: Bench, *, task_id: str | None = None) -> tuple[int, int]:
+async def mended(receiver: ReceiverDatabase, *, task_id: str | None = None) -> tuple[int, int]:
     async with TableReader(receiver.dsns.run, task_id=task_id) as reader:
         return (await rebuild_views(reader, receiver.lane(), SCOPE))[:2]
 
@@ -118,7 +118,9 @@ LEFT: dict[str, tuple[str, Found]] = {
 }
 
 
-async def test_each_damage_is_found_and_repaired_from_the_inbox_if_it_has_what_is_needed(receiver: Bench) -> None:
+async def test_each_damage_is_found_and_repaired_from_the_inbox_if_it_has_what_is_needed(
+    receiver: ReceiverDatabase,
+) -> None:
     await fill(receiver)
     assert await found(receiver) == set()
     assert await mended(receiver) == (0, 0)
@@ -147,14 +149,14 @@ def content(view: dict[str, object]) -> dict[str, object]:
     return {name: value for name, value in view.items() if not name.endswith("_at")}
 
 
-async def test_one_task_is_rebuilt_alone(receiver: Bench) -> None:
+async def test_one_task_is_rebuilt_alone(receiver: ReceiverDatabase) -> None:
     await fill(receiver)
     await receiver.sql("UPDATE receiver_task_views SET state = 'LOST'")
     assert await mended(receiver, task_id=ONE) == (1, 0)
     assert {task for _, task, _ in await found(receiver)} == {SEVERAL, BIG}
 
 
-async def test_more_tasks_with_several_events_than_are_counted_at_a_time(receiver: Bench) -> None:
+async def test_more_tasks_with_several_events_than_are_counted_at_a_time(receiver: ReceiverDatabase) -> None:
     store = receiver.store()
     for number in range(1, 7):
         for version in (1, 2):
@@ -169,7 +171,9 @@ DAMAGE = "UPDATE receiver_task_views SET task_version = task_version + 9, state 
 
 
 @pytest.mark.long
-async def test_running_receivers_cause_no_findings_and_a_rebuild_meanwhile_repairs_everything(receiver: Bench) -> None:
+async def test_running_receivers_cause_no_findings_and_a_rebuild_meanwhile_repairs_everything(
+    receiver: ReceiverDatabase,
+) -> None:
     """Events of one task come in any order, some at the same time, and both commands read again and again."""
     tasks, versions = 60, 6
     events = [

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from tests.support.platform.reviews import Floor, resolve, retry
-from tests.support.receiver.fixtures.database import Bench
+from tests.support.receiver.fixtures.database import ReceiverDatabase
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
     receiver_variables,
@@ -38,14 +38,14 @@ RESOLUTIONS: list[tuple[str, dict[str, Any], str | None]] = [
 ]
 
 
-async def views(receiver: Bench) -> dict[str, tuple[Any, ...]]:
+async def views(receiver: ReceiverDatabase) -> dict[str, tuple[Any, ...]]:
     """State, version, result and the number of applied events of each task."""
     shown = ("state", "task_version", "result", "applied_events")
     return {view["task_id"]: tuple(view[name] for name in shown) for view in await receiver.views()}
 
 
 async def test_a_resolution_moves_the_view_from_needs_review_to_what_the_person_said(
-    tmp_path: Path, node: Node, api: Api, credentials: dict[str, Any], receiver: Bench, platform_dsn: DSN
+    tmp_path: Path, node: Node, api: Api, credentials: dict[str, Any], receiver: ReceiverDatabase, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api, event_types=RESULTS)
     variables = receiver_variables(
@@ -76,7 +76,7 @@ async def test_a_resolution_moves_the_view_from_needs_review_to_what_the_person_
 
 @pytest.mark.long
 async def test_a_task_that_is_done_again_has_a_view_of_its_own_and_the_old_one_stays(
-    tmp_path: Path, node: Node, api: Api, credentials: dict[str, Any], receiver: Bench, platform_dsn: DSN
+    tmp_path: Path, node: Node, api: Api, credentials: dict[str, Any], receiver: ReceiverDatabase, platform_dsn: DSN
 ) -> None:
     subscription_id = await subscribe(api, event_types=RESULTS)
     variables = receiver_variables(
