@@ -4,8 +4,8 @@ A server that waits for a replica, a quorum or disk space confirms no COMMIT, an
 left. Each new try would leave one more such session, until the server accepts no connections at all, from anybody.
 KILL does not help: it closes the connection, but the session continues to wait.
 
-A session that the list does not show counts as ended. So nothing is limited through OceanBase's proxy, whose list has
-no statements.
+A session that the server's process list does not show counts as ended. So nothing is limited through OceanBase's proxy,
+whose list has no statements.
 """
 
 from __future__ import annotations

@@ -5,10 +5,11 @@ ROLLBACK or after the connection was dropped. After COMMIT was passed to the soc
 lost connection, a timeout, a cancellation) raises CommitUnconfirmed. Only this stage matters, not the error number. The
 connection is then dropped and never used again.
 
-A transaction with n statements takes n + 1 round trips, because with autocommit=0 the first statement opens it. A lane
-only pings while it is unused. It never reconnects in an open transaction, because a new session would answer COMMIT
-with OK although there is nothing to commit. For the same reason, COMMIT is only sent if the server's status flag says
-that a transaction is open.
+There is no BEGIN, because with autocommit=0 the first statement opens the transaction. Statements that are batched by
+`Transaction.together` share one round trip where possible, and COMMIT always takes its own. A lane only pings while it
+is unused. It never reconnects in an open transaction, because a new session would answer COMMIT with OK although there
+is nothing to commit. For the same reason, COMMIT is only sent if the server's status flag says that a transaction is
+open.
 """
 
 from __future__ import annotations

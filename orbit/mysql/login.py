@@ -1,7 +1,8 @@
 """Where each new connection gets its user and password, if they can change while the program runs.
 
 The source is a file, or a function of the application that may ask a service for a token. It can block or fail, so it
-runs in a thread, and nobody waits for it without a deadline. Its last answer then stands in, and may still be valid.
+runs in a thread, and nobody waits for it without a deadline. If it fails or times out, its last answer is used, which
+may still be valid.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Write what is written in one turn of the event loop with one system call.
+"""Combine all writes of one turn of the event loop into one system call.
 
 The answers to commands that were committed together are sent in the same turn, and an HTTP answer is written in two
 parts. Each system call on a socket costs more than the data in it, and wakes up the other side.

@@ -1,4 +1,4 @@
-"""Numbers, times and ages as a tired person reads them. No I/O."""
+"""Format numbers, times and ages so that they can be read at a glance. No I/O."""
 
 from __future__ import annotations
 

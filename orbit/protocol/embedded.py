@@ -1,6 +1,7 @@
 """What a process and its embedded node say to each other: one request and one answer, each a line of JSON.
 
-A deploy can replace the files under a running worker, which then starts a newer node. So these messages only grow.
+A deploy can replace the files under a running worker, which then starts a newer node. So members can be added to these
+messages, but never changed or removed.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 The pause is a share of the time for which that load has lasted.
 
 A rate cannot show load, because a chain of quick steps has a high rate too, and each wait would only slow it down. So
-the caller tells load by a fact, such as that no worker has a free slot. If a wait starves the system, that fact ends,
-and the waits begin at zero again. So a short burst hardly waits.
+the caller detects load by a condition, such as that no worker has a free slot. If a wait starves the workers, that
+condition no longer holds, and the waits begin at zero again. So a short burst hardly waits.
 """
 
 from __future__ import annotations

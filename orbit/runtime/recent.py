@@ -1,4 +1,4 @@
-"""Ask a slow source at most once in a while, however often somebody wants to know."""
+"""Cache the answer of a slow source for a fixed time."""
 
 from __future__ import annotations
 

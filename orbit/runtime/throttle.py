@@ -1,6 +1,6 @@
-"""Let work that nobody waits for go in groups, because a transaction costs about the same for one row as for many.
+"""Batch work that nobody waits for, because a transaction costs about the same for one row as for many.
 
-The first piece after a silence goes at once. What follows within `GROUP_S` goes together when that time is over.
+The first request after an idle period runs at once. Those that follow within `GROUP_S` run together at its end.
 """
 
 from __future__ import annotations

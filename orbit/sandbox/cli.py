@@ -1,6 +1,6 @@
 """`orbit-sandbox run [-- COMMAND]`: a temporary MySQL and Orbit for one command, or until Ctrl-C.
 
-`sql` and `mysql-args` lead into the database of a sandbox that runs.
+`sql` and `mysql-args` give access to the database of a running sandbox.
 """
 
 from __future__ import annotations

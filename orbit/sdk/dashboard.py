@@ -1,4 +1,4 @@
-"""The two calls behind the dashboard's lists. They are no methods of the client, so that they are no public names."""
+"""The two calls behind the dashboard's lists. They are not methods of the client, which would make them public."""
 # ruff: noqa: SLF001 - this module is a part of the client
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ The parts of a node share these modules:
 
 platform    its database, notifications and limits
 wake        notifications between the tasks of one process
-poller      notices changes by other nodes, and times that have come
+poller      notices changes by other nodes, and work that has become due
 handoff     hands a new task or delivery to a waiting session
 reads       one statement for reads that several callers need at the same time
 offload     processes large documents in a thread

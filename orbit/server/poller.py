@@ -1,4 +1,4 @@
-"""Notice what nobody has told this node: changes by other nodes, and times that have come.
+"""Poll the database for changes by other nodes, and for work that has become due.
 
 Waiting sessions are notified at once about changes that their own node commits (`wake`). For everything else, a node
 runs one query for all of its sessions, instead of several for each of them. If other nodes are running, it does so
@@ -7,7 +7,8 @@ Otherwise, once a second is enough. So in the first second after the start of a 
 second.
 
 An embedded node asks less often (`Limits.node_others_s`), because its own worker and receiver usually take the work.
-For the same reason, it leaves new deliveries to the node that has made them, until that has missed its next group.
+For the same reason, it leaves new deliveries to the node that has made them, unless that node fails to send them with
+its next batch.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ class _Notification(NamedTuple):
 
 
 class Poller:
-    """Asks the database for one node. It has its own connection, which holds the lock that shows others this node."""
+    """One node's poller. Its own connection holds the named lock by which other nodes detect this one."""
 
     def __init__(self, platform: Platform) -> None:
         self._platform = platform

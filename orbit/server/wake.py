@@ -145,7 +145,7 @@ class Wake:
         tx.when_over(over)
 
     def later(self, key: str, delay_s: float) -> None:
-        """Notify after a delay, more punctually than `poller`. Beyond `TIMERS_MAX`, it is left to that."""
+        """Notify after a delay, more punctually than the poller, which takes over beyond `TIMERS_MAX` timers."""
 
         def due() -> None:
             self._timers -= 1

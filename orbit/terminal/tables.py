@@ -1,4 +1,4 @@
-"""Format objects for people: several as a table that fits into the terminal, and a single one with a line a member."""
+"""Format objects for people: several as a table that fits into the terminal, a single one with a line per member."""
 
 from __future__ import annotations
 

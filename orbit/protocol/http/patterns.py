@@ -1,4 +1,4 @@
-"""Words for the regular expressions that msgspec quotes when it refuses a request."""
+"""Readable descriptions of the regular expressions that msgspec quotes when it refuses a request."""
 
 from __future__ import annotations
 

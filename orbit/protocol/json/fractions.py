@@ -1,4 +1,4 @@
-"""Read a JSON number with a fraction as a Decimal, and know it again, so that it is written as a number again.
+"""Read a JSON number with a fraction as a Decimal, and remember it, so that it is written back as a number.
 
 Any other Decimal is written as a string. A subclass cannot mark the difference, because libraries go by the exact
 class: msgspec would refuse it, and PyMySQL would quote it, so that MySQL calculates with it as a float. A Decimal has

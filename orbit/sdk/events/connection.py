@@ -35,7 +35,10 @@ RENEWED_AFTER_SHARE: Final = 1 / 3
 
 
 class NeededDelay(Delay):
-    """A delay that is worth an attempt. A node without delays only holds back a delivery that has started."""
+    """A delay that is needed even if it costs an attempt.
+
+    A node that does not support delays only holds back a delivery that is released as started.
+    """
 
     __slots__ = ()
 

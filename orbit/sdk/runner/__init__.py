@@ -1,4 +1,4 @@
 """`WorkerRunner`: it registers and calls handlers, renews leases, reports outcomes, and drains within a time limit.
 
-`orbit.sdk` exports its public names. It must not know the consumer's room.
+`orbit.sdk` exports its public names. This package must not import `orbit.sdk.events`.
 """

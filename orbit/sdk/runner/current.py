@@ -71,7 +71,7 @@ class RunningAttempt:
 
     @property
     def ends_its_process(self) -> bool:
-        """Whether WorkerInterrupted has struck. Its threads then end with the child, before the attempt's report."""
+        """Whether WorkerInterrupted was raised. Its threads then end with the child, before the attempt's report."""
         return self.interruption is not None and not isinstance(self.interruption.error, Exception)
 
     def interruption_since(self, earlier: Interruption | None) -> Interruption | None:
@@ -106,7 +106,7 @@ def running_asyncio_task() -> asyncio.Task[Any] | None:
 
 @contextmanager
 def reraising_interruption() -> Iterator[None]:
-    """End a block with the `Interruption` that has struck in it, even if the block has caught or replaced it.
+    """End a block with the `Interruption` that was raised in it, even if the block has caught or replaced it.
 
     Code that reads the application's objects catches every exception, and would take a time limit for a bad value.
     SQLAlchemy's pool only logs it. So this surrounds each such call that we make for a task. It must not surround the

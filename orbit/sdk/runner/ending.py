@@ -1,7 +1,8 @@
-"""Run a handler's function to its real end, and let the attempt's record decide how it has ended.
+"""Run a handler's function until all its work has ended. What is recorded on the attempt decides the outcome.
 
-What leaves a function says little. `gather(return_exceptions=True)` turns a stop into a value, a pool of threads keeps
-it in a future, and a `TaskGroup` wraps it in a group. Threads and asyncio tasks can also outlive the function.
+The function's return value or exception is not reliable. `gather(return_exceptions=True)` turns a stop into a value, a
+pool of threads keeps it in a future, and a `TaskGroup` wraps it in a group. Threads and asyncio tasks can also outlive
+the function.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Submit tasks through a worker's own connection, so that one transaction accepts, assigns and starts each of them.
 
-The worker asks for each of these starts, so a frozen one gets no task that would later need a review.
+A task only starts at the worker's request, so a frozen worker is never given one that would later need a review.
 """
 
 from __future__ import annotations
@@ -49,7 +49,10 @@ class Submissions:
         """There are at most as many as the worker has slots."""
 
     def offer(self, submit: Submit) -> Future[str | None]:
-        """Submit a task once, and return its id. After None, submit it by HTTP, which also tells what is wrong.
+        """Try once to submit a task, and return a future for its id.
+
+        The result is None if the submission was not sent, was refused or got no answer. The caller should then submit
+        the task by HTTP, which also reports the reason for a refusal.
 
         Cancelling the future changes nothing. It may never get a result if the worker is just ending.
         """
@@ -71,7 +74,9 @@ class Submissions:
         task.add_done_callback(self._ended)
 
     async def _submit(self, submit: Submit, answer: Future[str | None]) -> None:
-        """After a lost answer, only ask what was started, because a person may have given the task up by then.
+        """Send the submission. If its answer is lost, only ask whether it has started a task.
+
+        It is not sent again, because an operator may have given the task up by then.
 
         If this is cancelled, the platform decides about the attempt.
         """

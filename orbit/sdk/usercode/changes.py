@@ -31,7 +31,7 @@ _SCALARS: Final = (str, int, float, Decimal, type(None))
 
 
 class Place(NamedTuple):
-    """Where two values are compared. `converted` says that code of the receiving type has had its say above."""
+    """Where two values are compared. If `converted`, code of an enclosing type may have changed the value."""
 
     path: str
     hints: list[Any]

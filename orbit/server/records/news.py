@@ -1,4 +1,4 @@
-"""The query for everything that a node has to react to although nobody has told it.
+"""The poller's query, which finds the work for which a node gets no notification.
 
 All parts read a few entries of an index, so the query costs little, however many rows there are. It also tells
 whether other nodes are running. For this, each node holds one of two named locks (manual, 14.14 "Locking Functions"):

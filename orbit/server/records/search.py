@@ -2,7 +2,7 @@
 
 No index has both a task's handler and its time, because each change of a state would have to pay for it. So there are
 two ways to the same answer. If few tasks have the wanted handlers, all of these are sorted. Otherwise, they are
-frequent enough to be met on a walk back through their state.
+frequent enough to be found by scanning the tasks of each state, newest first.
 """
 # ruff: noqa: S608 - only constants are formatted
 

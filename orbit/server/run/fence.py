@@ -1,4 +1,4 @@
-"""Keep an embedded node from writing while a dump is loaded, and afterwards with what it remembers.
+"""Keep an embedded node from writing while a dump is loaded, and from writing its stale state afterwards.
 
 Each transaction begins by reading the fence; see `records.fence`. It then holds the first table of a dump until it
 ends, so the load replaces all of its rows or none. A node that has noticed a load commits nothing more, and a new one

@@ -33,7 +33,7 @@ async def open_ledger(
     """Like `Ledger.open_with`. The consumer that has waited longest gets its first delivery, if its window allows it.
 
     Consumers wait under the id of their queue, and are known by the ids of their subscription and their own. An
-    event that `may_wait` is only offered after a silence, and otherwise goes with the next group.
+    event that `may_wait` is only offered after an idle period, and is otherwise sent with the next batch.
     """
     waiter = platform.handoff.first(queue_id) if offer else None
     if waiter is None or (may_wait and platform.wake.throttle.holds(subscription_key(waiter.who[0]))):

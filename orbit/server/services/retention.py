@@ -57,7 +57,7 @@ class Position(NamedTuple):
 
 
 class _Page(NamedTuple):
-    """Tasks that are old enough to be the end of a history that goes, and the place after which they were found."""
+    """Tasks that are old enough to be the last of an expired history, and the position after which they were found."""
 
     start: Position
     tasks: list[Position]

@@ -1,6 +1,6 @@
 """Compare a submission that conflicts with the task that already has its key.
 
-The digests only say that something differs. If that is only an option, the caller may take that task for its own.
+The digests only say that something differs. If that is only an option, the caller may accept the existing task instead.
 """
 
 from __future__ import annotations

@@ -4,7 +4,8 @@ Tasks with a key are read in the order of `tasks.key_turn`, about PAGES pages of
 one page for each capability. The next search of the session continues there, and begins again where the delayed tasks
 begin. So a search does not take longer if many tasks are delayed or wait for the same key. If it cannot read all keys,
 tasks with other keys may have to wait for one of the next searches, which follow soon. They end when they have
-read all keys and found nothing. If a key has become free behind the walk, the node's poller causes the next lap.
+read all keys and found nothing. If a key becomes free after the searches have passed it, the node's poller starts
+another pass.
 """
 
 from __future__ import annotations

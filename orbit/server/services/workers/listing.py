@@ -47,7 +47,7 @@ def _record(row: dict[str, Any], task_ids: list[str]) -> WorkerRecord:
 
 
 def _within(workers: list[WorkerRecord], room: int) -> list[WorkerRecord]:
-    """Return what fits into `room` bytes. The ids of tasks give way before a worker does."""
+    """Return what fits into `room` bytes. Task ids are left out before any worker is."""
     for most in (sql.TASKS_MOST, 10, 0):
         workers = [replace(worker, task_ids=worker.task_ids[:most]) for worker in workers]
         count = fitting((len(msgspec.json.encode(worker)) for worker in workers), room)

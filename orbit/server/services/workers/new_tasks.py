@@ -65,9 +65,9 @@ async def hand_off(
     *,
     tasks: Sequence[tuple[TaskRow, Submitter | None]],
 ) -> None:
-    """Assign the tasks that this transaction creates, if a claim would get them and no older one.
+    """Assign this transaction's new tasks to the worker, unless they might overtake an older task that it can run.
 
-    Notify the queue of those that are left.
+    If any of them stay unassigned, notify the sessions that wait on the queue.
     """
     session = waiter.who
     idle = [claim for claim in claims if claim.found.whole and not claim.found.task_ids]
@@ -99,7 +99,7 @@ async def recall(platform: Platform, session: Session, message_id: str) -> NextT
     """Return the task that a submission has started. Raises the errors of `LanePool.run`. Safe to cancel.
 
     A transaction that starts one has locked the instance's row, so this waits for a COMMIT that is still in progress.
-    An earlier session that has not got so far can start nothing any more.
+    An earlier session that has not taken this lock yet can no longer start a task.
     """
 
     async def work(tx: Transaction) -> NextTask | None:

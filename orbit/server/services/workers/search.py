@@ -151,8 +151,9 @@ class Search:
     ) -> list[Candidate]:
         """Return the first `size` of the `known` tasks and those of the surveyed lines.
 
-        If all that a line gave is among the first, it may have more of them, and is read again. Those lines share a
-        read of about twice `size` tasks. Few lines can be like that again, so their share at least doubles each time.
+        If all tasks that were read from a line are among the first `size`, it may have more, so it is read again. Those
+        lines share a read of about twice `size` tasks. Only a few of them can need yet another read, so their share at
+        least doubles each time.
         """
         read = self._lines_of(survey, now)
         depths = {line: len(tasks) for line, tasks in read.items()}

@@ -94,7 +94,7 @@ async def page(
 
 
 class Pages:
-    """Fills the templates. `behind_dashboard`, the overview leaves the verdict, causes and schedules to that."""
+    """Fills the templates. With `behind_dashboard`, the overview omits the verdict, causes and schedules."""
 
     def __init__(
         self,

@@ -263,7 +263,7 @@ class Consumer:
             return claimed.full or len(claimed.deliveries) == credit
 
     async def _send(self, leased: Sequence[Delivery], numbers: Sequence[int | None], push: Push) -> None:
-        """Push a set in one frame. Each gets its own if the consumer knows no sets, or if a stored text is damaged."""
+        """Push the deliveries in one frame, or singly if the consumer knows no sets, or a stored text is damaged."""
         limits, leased_at = self._platform.limits, now()
         ends = leased_at + limits.delivery_lease_s  # counted from after the claim, so slightly too late
         for delivery, number in zip(leased, numbers, strict=True):
@@ -322,7 +322,7 @@ class Consumer:
             self._look()
 
     def _renewed(self, verdicts: Verdicts) -> None:
-        """Keep the places of renewed deliveries for longer. At the end, because their leases now end last."""
+        """Keep the places of renewed deliveries for longer. Move them to the end, since they now expire last."""
         ends = now() + self._platform.limits.delivery_lease_s
         for verdict in verdicts.verdicts:
             given = self._outstanding.pop((verdict.delivery_id, verdict.epoch), None)

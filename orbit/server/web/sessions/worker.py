@@ -86,7 +86,7 @@ class Worker:
         self._told = Watch()
         """Notified when something happened to the instance that its session did not do, such as a cancellation."""
         self._carried: WorkerState | None = None
-        """The state of the last look, carried on by what this session did since."""
+        """The worker's state as it was last read, updated with what this session has done since."""
         self._started: set[str] = set()
         self._ended: set[str] = set()
         """What the worker has started and ended since the last look began."""
