@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 ADAPTERS: Final[list[Callable[[object], object | None]]] = []
-"""Each adapter returns the handler for an object, or None. `receiver.app.extension.register` adds them."""
+"""Each adapter returns the handler for an object, or None."""
 
 
 def as_handler(candidate: Any) -> Any:

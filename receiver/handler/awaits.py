@@ -5,7 +5,7 @@ reachable may be awaited later. Python reports such a coroutine through a functi
 `install_unawaited_hook` replaces.
 
 Python frees the coroutine at once, unless a reference cycle holds it, as the traceback of a caught error often does.
-For that case, `collect_unawaited_coroutines` runs the garbage collector after the handler and before the COMMIT.
+That case needs the garbage collector before the COMMIT.
 """
 
 from __future__ import annotations
@@ -37,7 +37,6 @@ _HARMLESS: Final = frozenset({"sleep", "AsyncSession.flush"})
 release 0.2.0 may omit that `await`."""
 
 _call_by_coroutine_id: Final[dict[int, CallScope]] = {}
-"""The handler call of each suspect coroutine, while `collect_unawaited_coroutines` runs the garbage collector."""
 
 
 @cache
@@ -100,8 +99,8 @@ def collect_unawaited_coroutines(call: CallScope) -> None:
 def _find_suspects(call: CallScope, held_ids: set[int]) -> set[int]:
     """Return the ids of the unstarted coroutines that could use the call's transaction.
 
-    `held_ids` has the ids of that transaction and of its session and connection. A coroutine is a suspect if it refers
-    to one of them, or if a finished frame, as a traceback keeps it, refers to both the coroutine and one of them.
+    A coroutine is a suspect if it refers to an object in `held_ids`, or if a finished frame, as a traceback keeps it,
+    refers to both the coroutine and such an object.
     """
     # The oldest generation is large. The call's objects can only be in it if a collection has moved them there.
     generations = (0, 1) if count_gc_promotions() == call.gc_promotions_at_start else (0, 1, 2)

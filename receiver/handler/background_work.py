@@ -27,10 +27,8 @@ if TYPE_CHECKING:
     from receiver.handler.scope import CallScope
 
 BACKGROUND_WORK: Final[ContextVar[BackgroundWork | None]] = ContextVar("receiver_handed", default=None)
-"""Marks the running code as work that a handler has handed to a thread or a pool.
-
-A thread-local value would be wrong. A worker thread of anyio that a handler has started later serves other callers. It
-runs each job in the caller's context, so those jobs do not see this variable.
+"""A thread-local value would be wrong, because a worker thread of anyio that a handler has started later serves others.
+That thread runs each job in its caller's context, so those jobs do not see this variable.
 """
 
 
@@ -93,7 +91,6 @@ def install_thread_hooks() -> None:
 
 
 def _active_call() -> CallScope | None:
-    """Return the handler call to which the running code belongs, unless that call has ended."""
     call = CURRENT_CALL.get()
     if call is None and (work := BACKGROUND_WORK.get()) is not None:
         call = work.call
@@ -101,7 +98,6 @@ def _active_call() -> CallScope | None:
 
 
 def _mark_thread(thread: Thread, work: BackgroundWork) -> None:
-    """Replace the `run` method of this one thread, so that `BACKGROUND_WORK` is set in it."""
     run, members = thread.run, vars(thread)
     # Other code may have replaced `run` on this instance too. That replacement is put back when the thread starts.
     instance_override = {"run": run} if "run" in members else {}

@@ -1,6 +1,6 @@
 """Loads and calls the user's handler, which writes the user's own rows in the transaction that stores a result event.
 
-The user names it with `RECEIVER_HANDLER=package.module:function`. `receiver.inbox` calls it through `Handler`.
+The user names it with `RECEIVER_HANDLER=package.module:function`.
 
     async def on_result(transaction: Transaction, event: Event) -> None:
         await transaction.execute(
@@ -8,10 +8,9 @@ The user names it with `RECEIVER_HANDLER=package.module:function`. `receiver.inb
             {"key": event.key, "state": event.state},
         )
 
-The function is called when the event is newer than its task's view, which is the row with the task's latest state,
-unless that view had a success. It runs after the inbox and the view were written, and before COMMIT. So your rows are
-committed together with the event, once, or not at all. If the function raises an exception, everything is rolled back,
-and the event is delivered again later.
+The function is called when the event is newer than its task's view, unless that view had a success. It runs after the
+inbox and the view were written, and before COMMIT. So your rows are committed together with the event, once, or not at
+all. If the function raises an exception, everything is rolled back, and the event is delivered again later.
 
 The function may run several times before one of its transactions is committed. So it must not do anything outside of
 the database, such as sending an e-mail. Make that a task, with `receiver.outbox`.
@@ -100,15 +99,7 @@ def load_handler(name: str) -> OnResult:
 
 
 class Handler:
-    """A user's function or Router, in the form that the inbox calls. See `receiver.inbox.calls.Dispatcher`.
-
-    One transaction can store several events. For each transaction, the inbox calls these methods in this order:
-
-    1. `split` groups the events into calls of the user's functions.
-    2. `invoke` makes one of these calls.
-    3. `conclude` writes what follows from the events, after all calls and before the COMMIT.
-    4. `finish` runs the calls' callbacks, such as those of `on_commit`, after the COMMIT or the rollback.
-    """
+    """A user's function or Router, in the form that the inbox calls. See `receiver.inbox.calls.Dispatcher`."""
 
     def __init__(self, handler: OnResult, mistakes: Mistakes | None = None, reader: str = "") -> None:
         """`reader` becomes `Origin.reader`, and is usually the id of the subscription."""
@@ -120,7 +111,7 @@ class Handler:
     def split(self, events: Sequence[Event]) -> list[list[Event]]:
         """Group the events into calls: one for each event, and one for all events of a batch function.
 
-        The calls are in the order of their first events. Events that need no call are left out.
+        The calls are in the order of their first events.
         """
         calls: dict[object, list[Event]] = {}
         for event in events:
@@ -143,12 +134,10 @@ class Handler:
         """Call the user's function for the events. After any exception, the caller must roll the transaction back.
 
         Raises StatementFailed after an outage or a conflict with another transaction, even if the function has caught
-        that error. Raises NeedsSavepoint if the call must be repeated (see `running`) and has already sent SQL. The
-        caller then starts the transaction again with `undoable`, so that a savepoint can undo the call. Raises
-        HandlerFailed for everything else. Safe to cancel.
+        that error. Raises NeedsSavepoint if the call must be repeated (see `running`), has already sent SQL, and is not
+        `undoable`. Raises HandlerFailed for everything else. Safe to cancel.
 
-        `waiting` is the caller's list of the calls that wait for the transaction to end, because they have registered
-        callbacks, as with `on_commit`. This appends to it, also after an exception. The caller passes it to `finish`.
+        A call that has callbacks for the transaction's outcome is appended to `waiting`, also after an exception.
         """
         function = self.function_for(events[0])
         assert function is not None
@@ -159,7 +148,7 @@ class Handler:
                     events = prepare_events(self._target, events)  # an App unwraps and decrypts the results
             except ValueError as error:  # the result is encrypted, and waits for a process that has its key
                 raise _to_handler_failed(function, events[0], error) from None
-        install_hooks()  # they detect mistakes, such as a write through another connection or a forgotten `await`
+        install_hooks()
         moved: dict[UserFunction, Exception | None] = {}
         while True:
             call = await begin_call(transaction, events[0], self._mistakes)
@@ -174,10 +163,8 @@ class Handler:
             raised, recorded_failure = await _run_in_own_task(call, function, events, waiting)
             if call.misplaced is None or transaction.failure is not None or len(moved) == _MAX_MOVES:
                 break
-            await call.dbapi.undo()  # raises NeedsSavepoint if the call has sent SQL, and is not `undoable`
+            await call.dbapi.undo()
             moved[call.misplaced.function] = call.misplaced.awaitable_error
-        # A call can fail in three ways: the function has `raised`, we have recorded a failure that it may have caught,
-        # such as a forbidden statement, or the database has failed. If several apply, the loop below reports the first.
         database_failure = transaction.failure
         # A temporary failure of the database is not the function's fault. CANCELLED is marked as temporary too, but it
         # means that the function has interrupted its own statement, as with `asyncio.wait_for`, so it fails the event.
@@ -186,7 +173,7 @@ class Handler:
         for failure in (raised, recorded_failure, database_failure):
             if failure is not None:
                 raise _to_handler_failed(function, events[0], failure)
-        await call.dbapi.clean_up()  # or the next event would inherit this call's @variables and named locks
+        await call.dbapi.clean_up()
 
     async def conclude(self, transaction: mysql.Transaction, events: Sequence[Event]) -> None:
         """Let an App write the rows that follow from these results, such as the next steps of a chain.
@@ -201,10 +188,7 @@ class Handler:
         return False
 
     async def finish(self, waiting: Sequence[CallScope], ending: TransactionOutcome | None) -> None:
-        """Tell the calls of a transaction how it has ended, and let their threads end. Safe to cancel.
-
-        `ending` is None after a cancellation, and no callback runs then.
-        """
+        """Tell the calls of a transaction how it has ended, and let their threads end. Safe to cancel."""
         try:
             if ending is not None:
                 for call in waiting:
@@ -232,10 +216,7 @@ class Handler:
 async def _run_in_own_task(
     call: CallScope, function: UserFunction, events: Sequence[Event], waiting: list[CallScope]
 ) -> tuple[BaseException | None, Exception | None]:
-    """Run the function in a new asyncio task. Return two failures, each of which can be None.
-
-    The first is the function's exception. The second comes from `CallScope.end`, and is a failure that was recorded
-    during the call, although the function may have returned normally.
+    """Run the function in a new asyncio task. Return its exception and any failure that was recorded meanwhile.
 
     A separate task isolates context variables and scoped sessions, whose key is the task. It also lets tasks that the
     function has created but not awaited start before `end` runs, so that `end` notices their statements.
@@ -249,7 +230,7 @@ async def _run_in_own_task(
                 await prepare(call, waiting)
             with tracing.within_storage(events[0]):
                 await running.run(function, call, list(events))
-                await call.prepare()  # runs the `before_commit` listeners of the call's SQLAlchemy session
+                await call.prepare()
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:  # noqa: BLE001 - SystemExit would end the event loop

@@ -18,11 +18,10 @@ CURRENT_CALL: Final[ContextVar[CallScope | None]] = ContextVar("receiver_call", 
 """The handler call to which the running code belongs. Asyncio tasks that the handler starts inherit the value."""
 
 BEFORE_CALL_HOOKS: Final[set[Callable[[CallScope, Sequence[CallScope]], Awaitable[None]]]] = set()
-"""Awaited before the user's function. `receiver.django` adds a hook that makes Django's ORM use the event's
-transaction.
+"""Awaited before the user's function.
 
-A hook gets the new call, and those earlier calls of the same transaction that have callbacks for its outcome. Django's
-hook needs them if all calls of a transaction must share one `atomic` block, as with a plugin that caches queries.
+A hook gets the new call, and those earlier calls of the same transaction that have callbacks for its outcome. Django
+needs them if all calls of a transaction must share one `atomic` block, as with a plugin that caches queries.
 """
 
 BEFORE_SUBMIT_CHECKS: Final[set[Callable[[], object]]] = set()

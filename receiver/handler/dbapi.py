@@ -3,9 +3,8 @@
 It has no socket of its own, but runs statements in the transaction that stores the event. They all go through `send`,
 so there is no way around `StatementGuard`, whichever object made the statement.
 
-The DB-API is blocking, but the receiver's connection is async. So `send` has two ways to wait for the coroutine
-`_send`. On the event loop, SQLAlchemy runs the blocking code in a greenlet, which `await_only` suspends. A thread asks
-the event loop to run the coroutine, and blocks until that is done.
+The DB-API is blocking, but the receiver's connection is async. On the event loop, SQLAlchemy runs the blocking code in
+a greenlet, which `await_only` suspends. A thread asks the event loop to send its statement, and blocks meanwhile.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ Several tasks or threads can share the connection, so the guard gets the sender'
 """
 
 _column_type_cache: Final[WeakKeyDictionary[Transaction, dict[frozenset[str], timestamps.Tables]]] = WeakKeyDictionary()
-"""A cache of column types. It lasts one transaction, so that a migration of the user's tables needs no restart."""
+"""This cache lasts one transaction, so that a migration of the user's tables needs no restart."""
 
 
 class Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
@@ -80,7 +79,6 @@ class Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
         return count
 
     def query(self, sql: str | bytearray) -> None:
-        """Send SQL whose parameters are already filled in, and keep the result."""
         self._result = self.connection.send(sql if isinstance(sql, str) else sql.decode())
 
     async def _async_soft_close(self) -> None:
@@ -90,7 +88,6 @@ class Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
 class GuardedConnection(PoolProxiedConnection):
     """The connection of one call. It checks each statement with the guard, and runs it in the event's transaction.
 
-    - `application` describes the MySQL session: its database, its SQL mode and its limits.
     - `failure` is the first error that keeps the event from being stored, even if the handler has caught that error.
     - `on_late` is called for each statement that comes after `end`, to report that mistake of the handler.
     - `is_used_by_thread` is set when a plain function, in its thread, uses its argument `transaction`.
@@ -153,8 +150,6 @@ class GuardedConnection(PoolProxiedConnection):
     def send(self, sql: str) -> Result:
         """Run SQL whose parameters are already filled in, from a thread or from a greenlet on the event loop.
 
-        If the statement sets a savepoint, that is added to the sender's OPEN_SAVEPOINTS.
-
         Raises NotAllowed, the driver's errors, and StatementFailed after an error that has ended the transaction.
         """
         if not self.ended:
@@ -192,7 +187,6 @@ class GuardedConnection(PoolProxiedConnection):
             raise futures.CancelledError from None  # an Exception, so that the thread's code cleans up as after others
 
     async def _send_for_thread(self, sql: str) -> _ResultAndSavepoint | None:
-        """Run `_send` for a thread, and register the asyncio task meanwhile, so that `end` can cancel it."""
         task = asyncio.current_task()
         assert task is not None
         self._thread_tasks.add(task)
@@ -202,10 +196,7 @@ class GuardedConnection(PoolProxiedConnection):
             self._thread_tasks.discard(task)
 
     async def _send(self, sql: str) -> _ResultAndSavepoint | None:
-        """Check and run one statement at a time. Return its result, and the savepoint that it has set, if any.
-
-        Return None if the call has ended while the statement was waiting for the earlier ones.
-        """
+        """Return None if the call has ended while the statement was waiting for the earlier ones."""
         self._pending_statements += 1
         try:
             async with self._statement_lock:
@@ -216,7 +207,7 @@ class GuardedConnection(PoolProxiedConnection):
                 except NotAllowed as refusal:
                     self.fail(refusal)
                     raise
-                if timestamps.MARK in sql:  # `escape` has marked a datetime
+                if timestamps.MARK in sql:
                     sql = await self._convert_timestamps(sql)
                 data = sql.encode()
                 if len(data) + 1 >= self.application.max_allowed_packet:
@@ -230,7 +221,6 @@ class GuardedConnection(PoolProxiedConnection):
             self._pending_statements -= 1
 
     async def _convert_timestamps(self, sql: str) -> str:
-        """Look up the column types, and convert the datetimes that go into TIMESTAMP columns; see `timestamps`."""
         statement, cache = (
             timestamps.MarkedStatement(sql, self.guard.quoted_or_comment),
             _column_type_cache.setdefault(self.transaction, {}),
@@ -262,7 +252,6 @@ class GuardedConnection(PoolProxiedConnection):
             self.failure = error
 
     def refuse(self, reason: str) -> NoReturn:
-        """Keep the event from being stored, and raise NotAllowed."""
         refusal = NotAllowed(reason)
         self.fail(refusal)
         raise refusal

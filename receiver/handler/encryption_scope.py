@@ -25,7 +25,6 @@ ENCRYPTION_SCOPE: Final[ContextVar[EncryptionScope | None]] = ContextVar("receiv
 
 @contextmanager
 def use_encryption_scope(scope: EncryptionScope) -> Iterator[EncryptionScope]:
-    """Make `scope` the current one for a block."""
     token = ENCRYPTION_SCOPE.set(scope)
     try:
         yield scope
@@ -34,11 +33,9 @@ def use_encryption_scope(scope: EncryptionScope) -> Iterator[EncryptionScope]:
 
 
 def note_decrypted() -> None:
-    """Record that the running task or result function has got decrypted data."""
     if (scope := ENCRYPTION_SCOPE.get()) is not None:
         scope.is_encrypted = True
 
 
 def has_decrypted() -> bool:
-    """Whether the running task or result function has got decrypted data."""
     return (scope := ENCRYPTION_SCOPE.get()) is not None and scope.is_encrypted

@@ -61,7 +61,6 @@ async def run_outcome_callbacks(calls: Sequence[CallScope], outcome: Transaction
 async def _run_callback(
     call: CallScope, callback: Callable[[], None], outcome: TransactionOutcome, *, in_thread: bool
 ) -> None:
-    """Run one callback within its time limit, with the context variables of its handler call."""
     context = call.context.copy()
     try:
         async with asyncio.timeout(IN_DOUBT_TIMEOUT_S if outcome.committed is None else CALLBACK_TIMEOUT_S):
@@ -74,7 +73,6 @@ async def _run_callback(
             else:
                 await call.thread.run(partial(context.run, callback))
     except TimeoutError:
-        # After an unconfirmed COMMIT, the timeout is expected; see IN_DOUBT_TIMEOUT_S.
         if outcome.committed is not None:
             _log.error("on_commit callback failed", reason=f"it has not ended within {CALLBACK_TIMEOUT_S:.0f} s")
 

@@ -33,7 +33,6 @@ def create_engine(dbapi: GuardedConnection, database: str | None) -> AsyncEngine
 
 
 def create_connection(engine: AsyncEngine, dbapi: GuardedConnection) -> Connection:
-    """Create a connection whose transaction has begun."""
     connection = _Connection(engine.sync_engine, dbapi)
     connection.dbapi = dbapi
     connection.begin()
@@ -41,7 +40,6 @@ def create_connection(engine: AsyncEngine, dbapi: GuardedConnection) -> Connecti
 
 
 def create_session(connection: AsyncConnection, dbapi: GuardedConnection) -> AsyncSession:
-    """Create a session that has joined the connection's transaction."""
     session = AsyncSession(
         connection,
         sync_session_class=_Session,
@@ -59,8 +57,7 @@ class _Dialect(MySQLDialect_aiomysql):
     supports_statement_cache = True
 
     def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
-        # `is_reporting_outcome` is true once MySQL's transaction is over. A savepoint that the handler has left open
-        # has ended with it, so there is nothing to send.
+        # A savepoint that the handler has left open has ended with MySQL's transaction, so there is nothing to send.
         if not connection.dbapi.is_reporting_outcome:
             super().do_rollback_to_savepoint(connection, name)  # type: ignore[no-untyped-call]
 
@@ -80,8 +77,6 @@ def _only_async(name: str) -> property:
 
 
 class _RefusesToEnd:
-    """A mixin for SQLAlchemy's Connection and Session that refuses `commit`, `rollback` and `close`."""
-
     dbapi: GuardedConnection
 
     run_sync = _only_async("run_sync")
@@ -120,10 +115,7 @@ class _Session(_RefusesToEnd, Session):
         return transaction
 
     def unflushed(self) -> frozenset[int] | None:
-        """Return the ids of the objects with unwritten changes, or None while `begin` sets its savepoint.
-
-        With these ids, `guard` refuses a rollback that the session does not know of.
-        """
+        """Return the ids of the objects with unwritten changes, or None while `begin` sets its savepoint."""
         return None if self._beginning else frozenset(map(id, (*self.new, *self.dirty, *self.deleted)))
 
     def add(self, instance: object, *arguments: Any, **options: Any) -> None:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def on_error(context: ExceptionContext) -> None:
-    """Make a DBAPIError a StatementFailed too. This listens to `handle_error`, so it covers both Core and the ORM."""
+    """This listens to `handle_error`, so it covers both Core and the ORM."""
     if isinstance(context.sqlalchemy_exception, DBAPIError):
         _make_statement_failed(context.sqlalchemy_exception)
 
@@ -36,8 +36,6 @@ def _make_statement_failed(error: Any) -> Any:
 
 @cache
 def _combined_class(original: type[DBAPIError]) -> type:
-    """Return a subclass of `original` and StatementFailed, with the name, module and message of `original`."""
-
     def reduce(error: DBAPIError) -> tuple[object, ...]:
         # A pickle cannot name this class.
         reduced = original.__reduce__(error)

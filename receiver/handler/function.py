@@ -40,7 +40,7 @@ def why_not_a_handler(candidate: object) -> str:
 
 def is_async(function: Callable[..., Any]) -> bool:
     """Whether a function is an `async def`, or leads to one through `__wrapped__`, which `functools.wraps` sets."""
-    inner = functions.called(function)  # looks through a partial, a cache, or an object with `__call__`
+    inner = functions.called(function)
     wrapped = getattr(inner, "__wrapped__", getattr(function, "__wrapped__", None))
     return inspect.iscoroutinefunction(inner) or (wrapped is not None and is_async(wrapped))
 

@@ -9,10 +9,8 @@ Functions and triggers need no check, because MySQL does not let them end a tran
 The handler may use savepoints, but a ROLLBACK TO must not undo more than it means to. So it is refused in three cases:
 
 - The savepoint was not set in this call of the handler. Rolling back could then undo the rows of an earlier event.
-- Another asyncio task or thread of the handler has written since. For example, task A sets a savepoint, task B inserts
-  a row on the same connection, and A's rollback would remove that row without B's knowledge.
-- The handler has bypassed its SQLAlchemy session, whose pending changes differ from those at the savepoint. For
-  example, it executes SAVEPOINT, calls `session.add(order)`, and rolls back. The session would still insert the order.
+- Another asyncio task or thread of the handler has written since, and would lose that write without knowing.
+- The handler has bypassed its SQLAlchemy session, whose pending changes differ from those at the savepoint.
 
 In this module, `sql` is a statement as it is sent. `code` is that statement in upper case, with its strings and
 comments masked, so that a search only finds real SQL.
@@ -49,7 +47,6 @@ _SAVEPOINT: Final = re.compile(
 _WRITES: Final = frozenset({*_DML, "CALL", "LOAD", "TRUNCATE"})
 """The first words of statements that can change rows. `check` refuses the last three, but `is_write` can meet them."""
 _WITH_WRITES: Final = re.compile(r"\)\s*(?:UPDATE|DELETE)\b")
-"""Finds the UPDATE or DELETE that follows the common table expressions of a WITH."""
 _INTO_FILE: Final = re.compile(r"\bINTO\s+(?:OUT|DUMP)FILE\b")
 _PARENTHESES: Final = re.compile(r"\([^()]*\)")
 _USER_VARIABLES: Final = re.compile(r"SET\s*@\w[^,]*(?:,\s*@\w[^,]*)*")
@@ -75,9 +72,8 @@ class Advice(str):
 class Savepoint:
     """A savepoint that the handler has set.
 
-    `unflushed` is what `StatementGuard.unflushed` returned when the savepoint was set. `has_outside_write` is true once
-    a task or thread that is not inside the savepoint has written, because a rollback would then undo that write too.
-    `rollbacks` counts the rollbacks to it, so that `on_commit` functions that were added before one can be dropped.
+    `has_outside_write` is true once a task or thread that is not inside the savepoint has written. `rollbacks` counts
+    the rollbacks to it, so that `on_commit` functions that were added before one can be dropped.
     """
 
     unflushed: frozenset[int] | None
@@ -107,8 +103,7 @@ class StatementGuard:
         """Raise NotAllowed unless `sql` is one statement that can neither end the transaction nor affect other events.
 
         `inside` are the savepoints that the sending asyncio task or thread has set, or has inherited from the one that
-        started it. For all other savepoints, a write is an outside write. Return the new savepoint if the statement
-        sets one, so that the caller can add it to `inside`, and otherwise None.
+        started it. Return the new savepoint if the statement sets one.
         """
         code = self.quoted_or_comment.sub(_mask_quoted_or_comment, sql).upper().strip().rstrip("; \t\r\n")
         if ";" in code:
@@ -129,7 +124,6 @@ class StatementGuard:
         raise NotAllowed(f"a statement must be a query, {', '.join(_DML)}, or about a savepoint")
 
     def _track_session_state(self, sql: str, code: str) -> None:
-        """Remember the named locks and @variables that a statement uses, for `reset_statements`."""
         self._has_named_locks |= "GET_LOCK" in code
         if "@" in code:
             quoted = self.quoted_or_comment.pattern
@@ -139,13 +133,11 @@ class StatementGuard:
             self._variables.update(name for name in names if name)
 
     def _track_savepoint(self, statement: re.Match[str]) -> Savepoint | None:
-        """Track a SAVEPOINT, RELEASE or ROLLBACK TO, and return the savepoint if it is new. Raises NotAllowed."""
         name = statement["name"]
         if statement["new"]:
             self._savepoints[name] = Savepoint(self.unflushed())
             return self._savepoints[name]
         if (savepoint := self._savepoints.get(name)) is None:
-            # Events share a transaction, so this could undo the rows of an earlier one.
             raise NotAllowed("the savepoint was not set for this event")
         if not statement["back"]:  # RELEASE; the other branches are for ROLLBACK TO
             self._savepoints.pop(name).released = True
@@ -159,10 +151,7 @@ class StatementGuard:
         return None
 
     def reset_statements(self) -> list[str]:
-        """Return the statements that remove the @variables and named locks of the checked statements.
-
-        Otherwise, the next event on this connection would inherit them.
-        """
+        """Return the statements that remove the @variables and named locks of the checked statements."""
         statements = ["DO RELEASE_ALL_LOCKS()"] if self._has_named_locks else []
         if self._variables:
             statements.append("SET " + ", ".join(f"{name} = NULL" for name in sorted(self._variables)))
@@ -170,12 +159,10 @@ class StatementGuard:
 
 
 def is_write(sql: str) -> bool:
-    """Whether a statement can change rows."""
     return _is_write_code(_quoted_or_comment_regex(backslashes=True, ansi=False).sub(" ", sql).upper())
 
 
 def _is_write_code(code: str) -> bool:
-    """Like `is_write`, for SQL in upper case whose strings and comments have been masked."""
     keyword = _first_keyword(code)
     return keyword in _WRITES or (keyword == "WITH" and _WITH_WRITES.search(code) is not None)
 
@@ -205,7 +192,7 @@ def _quoted_or_comment_regex(*, backslashes: bool, ansi: bool) -> re.Pattern[str
 def _mask_quoted_or_comment(match: re.Match[str]) -> str:
     """Return a placeholder for a string, a quoted name or a comment, so that its text is not taken for SQL.
 
-    A string becomes "?", and a comment a space. A simple name in backticks stays, because it can name a savepoint.
+    A simple name in backticks stays, because it can name a savepoint.
     """
     text = match[0]
     if text[0] in "'\"`":

@@ -77,7 +77,6 @@ def handed_back_versions(event: Event) -> str | None:
 
 
 def handed_back_payload(event: Event) -> bytes:
-    """Return the JSON of the payload that was handed back."""
     return bytes(_decode_handed_back(event.result or "").payload)
 
 

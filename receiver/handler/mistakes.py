@@ -1,7 +1,6 @@
 """Mistakes of the user's handler that are only reported, while its event is still stored.
 
-Most are writes that do not commit together with the event, and so can be doubled or lost. `receiver.observe.mistakes`
-stores them, so that an operator sees them.
+Most are writes that do not commit together with the event, and so can be doubled or lost.
 """
 
 from __future__ import annotations
@@ -64,7 +63,6 @@ _TEXTS: Final = {
         ),
     ),
 }
-"""The title and the advice for each kind of mistake."""
 
 
 class Mistake(NamedTuple):
@@ -75,13 +73,11 @@ class Mistake(NamedTuple):
 
     @property
     def title(self) -> str:
-        """What has happened, and where."""
         title, _ = _TEXTS[self.kind]
         return f"{title} at {self.line}"
 
     @property
     def advice(self) -> str:
-        """What this means for the user's rows, and what to do."""
         _, advice = _TEXTS[self.kind]
         return advice
 
@@ -89,8 +85,7 @@ class Mistake(NamedTuple):
 class Mistakes:
     """Collects the mistakes of one process. It needs no bound, because each kind is kept only once for each line.
 
-    With `accept_outside_writes`, the user says that writes through other connections are intended. `count` includes
-    repeated mistakes.
+    `count` includes repeated mistakes.
     """
 
     def __init__(self, *, accept_outside_writes: bool = False) -> None:

@@ -42,7 +42,7 @@ class InsertTemplate(NamedTuple):
     def statements(self, rows: Iterable[Any], mogrify: Callable[[str, Any], str], max_bytes: int) -> Iterator[str]:
         """Yield the SQL for these rows of parameters. Consecutive rows share a statement if their tails are equal.
 
-        `mogrify` fills in a template. Only a statement with a single row can be longer than `max_bytes`.
+        Only a statement with a single row can be longer than `max_bytes`.
         """
         head, width = mogrify(self.head, ()), _count_placeholders(self.row)
         batch: list[str] = []
@@ -87,7 +87,6 @@ def _count_placeholders(template: str) -> int:
 
 
 def _split_parameters(parameters: Any, width: int) -> tuple[Any, Any]:
-    """Return the parameters for a row with `width` placeholders, and those for the tail."""
     if isinstance(parameters, dict):
         return parameters, parameters
     if isinstance(parameters, tuple | list):

@@ -48,6 +48,6 @@ Unlike `CURRENT_CALL`, it is also set in the call's `on_commit` callbacks, becau
 REPLAYED_TASK: Final[ContextVar[str | None]] = ContextVar("receiver_replayed_task", default=None)
 """The id of the task whose result is being replayed, if the receiver had acknowledged that result before.
 
-The function has then had this result once, so Orbit may already have the tasks that it submits. The outbox holds them
-back until the replay has compared them with Orbit. Like `ORIGIN`, this is also set in the call's callbacks.
+The function has then had this result once, so Orbit may already have the tasks that it submits. Like `ORIGIN`, this is
+also set in the call's callbacks.
 """

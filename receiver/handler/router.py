@@ -2,14 +2,11 @@
 
 An event reaches its function in one of two ways:
 
-- The router is the configured handler. The receiver then does not call the router. It looks the function up with
-  `route`, runs it itself, and ends each transaction with the router's `FollowUpWriter`, if there is one.
-- The user's own handler wraps the router, and calls it. `Router.__call__` then looks up and runs the function for one
-  event, and calls `_schedule_follow_ups` instead of using a `FollowUpWriter`.
+- The router is the configured handler. The receiver then looks the function up with `route`, runs it itself, and uses
+  the router's `FollowUpWriter`.
+- The user's own handler wraps the router, and calls it. `_schedule_follow_ups` then takes the place of that writer.
 
 `App` is a subclass, and overrides the methods that do nothing here.
-
-The functions at the end of this module give the receiver access to the private members, which are hidden from users.
 """
 
 from __future__ import annotations
@@ -58,7 +55,7 @@ class Router:
     def __init__(self) -> None:
         self._routes: dict[str, dict[str, UserFunction | None]] = {}
         """The function by type of task and by state. None means that the results are ignored."""
-        # Remember the user's line that creates the router. The error for an unknown type of task points to it.
+        # The error for an unknown type of task points to the user's line that creates the router.
         caller = sys._getframe(1)  # noqa: SLF001 - the documented way
         while caller.f_back is not None and caller.f_locals.get("self") is self:  # the `__init__` of a subclass
             caller = caller.f_back
@@ -106,17 +103,17 @@ class Router:
         self._schedule_follow_ups(call.dbapi.transaction, event)
 
     def _prepare_event(self, event: Event) -> Event:
-        """Return an event in the form in which its function gets it. An App removes its own data from the result."""
+        """Return an event in the form in which its function gets it."""
         return event
 
     def _follow_up_writer(self) -> FollowUpWriter | None:
-        """Return a new writer of follow-up rows, which the caller uses for all its transactions. Only for an App."""
+        """Return a new writer of follow-up rows, which the caller uses for all its transactions."""
 
     def _schedule_follow_ups(self, transaction: mysql.Transaction, event: Event) -> None:
         """Have an App's follow-up rows written for an event that a wrapping handler has routed."""
 
     def _function_for(self, event: Event) -> UserFunction | None:
-        """Return the function for an event, or None if it needs no call. `event.handler` is its type of task."""
+        """Return the function for an event, or None if it needs no call."""
         by_state = self._routes.get(event.handler or OTHER_TYPES, self._routes.get(OTHER_TYPES))
         if by_state is None:
             raise NoRoute
@@ -125,8 +122,8 @@ class Router:
     def _ignores(self, event: Event) -> bool:
         """Whether `ignore` was called with the name of the event's type. Ignoring "*" does not count.
 
-        An App asks this about a task with `exactly_once`, which runs when its event is stored. If this process lacks
-        that task's function, the event may only be stored without running it if the user has asked for that by name.
+        If this process lacks the body of an `exactly_once` task, its event may only be stored without running the body
+        if the user has asked for that by name.
         """
         return self._routes.get(event.handler or "", {}).get(event.state, False) is None
 
@@ -150,33 +147,29 @@ def route(router: Router, event: Event) -> UserFunction | None:
 
 
 def prepare_events(router: Router, events: Iterable[Event]) -> list[Event]:
-    """Return events as a router's functions get them."""
     return [router._prepare_event(event) for event in events]  # noqa: SLF001 - hidden from users only
 
 
 def follow_up_writer_of(router: Router) -> FollowUpWriter | None:
-    """Return a new `FollowUpWriter` if the router is an App, and else None."""
     return router._follow_up_writer()  # noqa: SLF001 - hidden from users only
 
 
 def has_batches(handler: object) -> bool:
-    """Whether this is a router with a batch function. The receiver then takes more deliveries at a time."""
+    """Whether this is a router with a batch function."""
     routes = handler._routes.values() if isinstance(handler, Router) else ()  # noqa: SLF001 - hidden from users only
     return any(function is not None and function.batch for by_state in routes for function in by_state.values())
 
 
 def has_functions(router: Router) -> bool:
-    """Whether a router has a function for any result. An App can have nothing but tasks."""
+    """Whether a router has a function for any result."""
     return any(any(by_state.values()) for by_state in router._routes.values())  # noqa: SLF001 - hidden from users only
 
 
 def line_of_router(router: Router) -> str:
-    """Return the `file:number` at which a router was created."""
     return router._line  # noqa: SLF001 - hidden from users only
 
 
 def _states_of(state: str | Iterable[str] | None) -> Sequence[str]:
-    """Return the states that the argument `state` of `Router.on` stands for."""
     if state is None:
         return STATES
     return [state] if isinstance(state, str) else list(state)

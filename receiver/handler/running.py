@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 
 async def run(function: UserFunction, call: CallScope, events: list[Event]) -> None:
-    """Call the function, await its result, and flush the ORM session. Its exceptions pass on. Safe to cancel.
+    """Call the function, await its result, and flush the ORM session. Safe to cancel.
 
     Wherever the function is called, an awaitable that it returns is awaited on the event loop.
     """
@@ -72,11 +72,10 @@ async def run(function: UserFunction, call: CallScope, events: list[Event]) -> N
     if type(result) in {GeneratorType, AsyncGeneratorType, map, filter}:
         call.dbapi.refuse("the handler returned an iterator, which nobody runs")
     if call.must_flush:
-        await greenlet_spawn(call.flush)  # SQLAlchemy's way to run its blocking API without blocking the loop
+        await greenlet_spawn(call.flush)
 
 
 def _call_on_loop(function: UserFunction, call: CallScope, argument: object) -> object:
-    """Call an async function, or a plain one that was moved here because it has failed in its thread."""
     if function not in call.moved:
         return function.target(call.transaction, argument)
     # `call.moved` maps the function to the error of its awaitable in case 2, and to None in case 3.
@@ -96,7 +95,6 @@ def _call_on_loop(function: UserFunction, call: CallScope, argument: object) -> 
 
 
 async def _call_in_thread(function: UserFunction, call: CallScope, argument: object) -> object:
-    """Call the function in the call's thread, and take over the context variables that it has set there."""
     # The result is passed in a list that is emptied below. If the thread kept a reference to it, a coroutine in it
     # would only be freed after the call has ended.
     results = []

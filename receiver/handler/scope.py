@@ -1,12 +1,12 @@
 """The state of one call of a handler.
 
 SQLAlchemy's objects believe that they have a transaction of their own, but never send its COMMIT. So what
-`Session.commit()` would do is spread over the life of a call. `call.py` and `running.py` drive these steps:
+`Session.commit()` would do is spread over the life of a call:
 
 1. `begin_call` creates the scope, and the handler runs.
 2. If the handler returns, `flush` writes its session's changes, and `prepare` calls the listeners of `before_commit`.
 3. `end` closes the call to further statements, also after an exception, and says whether it has failed the event.
-4. The receiver commits or rolls back in MySQL. The same transaction can have the calls of several events.
+4. The receiver commits or rolls back in MySQL.
 5. `_mirror_outcome` tells SQLAlchemy's objects which of the two has happened, so that listeners such as `after_commit`
    run. Then `close` releases the call's thread. A call without `outcome_callbacks` is closed right after step 3.
 """
@@ -56,14 +56,9 @@ _get_end_listeners: Final = attrgetter(
     *("before_commit", "after_commit", "after_rollback", "after_soft_rollback", "after_transaction_end"),
     *("deleted_to_detached", "deleted_to_persistent", "pending_to_transient", "persistent_to_transient"),
 )
-"""Gets the listeners of the events that a session can have when its transaction ends."""
 _MAX_ENGINES: Final = 32
 _engines: Final[dict[Application, AsyncEngine]] = {}
-"""A cache of engines. An engine has no connections, only a dialect for its server and the compiled statements.
-
-The key, `Application`, is not an app. It has the settings that the application's SQL expects of a MySQL session, such
-as the server, the database and the SQL mode.
-"""
+"""An engine has no connections, only a dialect for its server and the compiled statements."""
 
 
 def count_gc_promotions() -> int:
@@ -76,11 +71,7 @@ class Misplaced(NamedTuple):
 
     function: UserFunction
     awaitable_error: Exception | None
-    """The error of the awaitable that the function has returned, or None if it failed before it returned.
-
-    It is kept because the move is a guess. If the function turns out to be blocking code, which fails on the event loop
-    before it returns an awaitable, this first error is the one that is reported.
-    """
+    """The error of the awaitable that the function has returned, or None if it failed before it returned."""
 
 
 class CallScope:
@@ -89,7 +80,6 @@ class CallScope:
     The connection and the session are only created when they are first used. So `"session" in vars(self)` tells whether
     the handler has used its session.
 
-    - `task` is the asyncio task that runs the handler, and is None before and afterwards.
     - `strict` is set for calls through a `Router` or an `App`, and refuses a write to our database through another
       connection; see `watch`.
     - `end_callbacks` run when the handler has ended, and can fail the event.
@@ -98,7 +88,6 @@ class CallScope:
     - `misplaced` is the function that has failed in this call, and is to be moved before the call is repeated. `moved`
       has the functions that were misplaced in earlier calls for this event, each with its `Misplaced.awaitable_error`.
     - `returned` says that the handler has raised no exception, and `succeeded` that nothing else has failed the event.
-    - Only `receiver.django` uses `django_state`.
     """
 
     def __init__(self, engine: AsyncEngine, dbapi: GuardedConnection, event: Event, mistakes: Mistakes) -> None:
@@ -144,9 +133,8 @@ class CallScope:
     def ids_referenced_elsewhere(self) -> set[int]:
         """Return the ids of the handler's transaction, session and connection, if other objects refer to them.
 
-        If none does, no coroutine with a forgotten `await` can hold them, and the module `awaits` skips its search.
-        `own_references` counts the references that are always there: this scope's attribute, and the session's to its
-        connection.
+        Only then can a coroutine with a forgotten `await` hold them. `own_references` counts the references that are
+        always there: this scope's attribute, and the session's to its connection.
         """
         members = vars(self)
         own_references = {
@@ -179,7 +167,6 @@ class CallScope:
 
     @property
     def must_flush(self) -> bool:
-        """Whether `flush` has something to do."""
         if "session" not in vars(self) or self.dbapi.failure is not None or self.dbapi.ended:
             return False
         session: Any = self.session.sync_session
@@ -202,7 +189,6 @@ class CallScope:
 
     @property
     def _has_listeners(self) -> bool:
-        """Whether a listener waits for the end of SQLAlchemy's transaction. If none does, ending it is skipped."""
         if "_connection" not in vars(self):
             return False
         connection = self._connection
@@ -231,8 +217,8 @@ class CallScope:
 
         This sends nothing to MySQL. It calls the methods of the base classes, because our subclasses refuse them.
 
-        `outcome.committed` is None if the COMMIT got no answer. After a successful call, the session is then only
-        closed, because the outcome is unknown. A call that has failed always counts as rolled back.
+        If the COMMIT got no answer after a successful call, the session is only closed, because the outcome is unknown.
+        A call that has failed always counts as rolled back.
         """
         session = self.session.sync_session if "session" in vars(self) else None
         try:
@@ -251,8 +237,7 @@ class CallScope:
     async def end(self, *, returned: bool) -> Exception | None:
         """Accept no more statements. Return why the event must not be stored, or None. Safe to cancel.
 
-        `returned` is false if the handler has raised an exception or was cancelled. The caller has that exception
-        already, so this only returns a failure that was recorded with `dbapi.fail`.
+        This only returns a failure that was recorded with `dbapi.fail`, and not the handler's exception.
         """
         self.returned = returned
         await self.dbapi.end()

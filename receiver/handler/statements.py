@@ -31,7 +31,6 @@ def execute_statement(connection: Connection, statement: str | Executable, param
 
 
 def fetch_rows(connection: Connection, statement: str | Executable, parameters: Parameters) -> list[tuple[Any, ...]]:
-    """Run a query, and return its rows."""
     # For a whole list, the driver would only keep the rows of the last query.
     results = _run_batches(connection, statement, [[row] for row in _adapt_rows(statement, parameters)])
     return [tuple(row) for result in results if result.returns_rows for row in result]

@@ -30,7 +30,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 THREAD_NAME: Final = "receiver-handler"
-"""`background_work` skips threads with this name, because their jobs already run in a copy of the call's context."""
 
 MAX_THREADS: Final = 512
 """How many threads may run functions at once. Python cannot kill a thread, so the threads of hung calls add up."""
@@ -41,25 +40,23 @@ _thread_slots: Final = threading.BoundedSemaphore(MAX_THREADS)
 class HandlerThread(Executor):
     """Runs jobs in order. The thread starts with a job, and ends with the last one unless `keep_alive` is set.
 
-    With `keep_alive`, it waits for more jobs until `close`. If a new job could deadlock behind a running one, `run` and
-    `submit` pass it to a second, *spare* HandlerThread.
+    If a new job could deadlock behind a running one, as when a plain function calls async code with `asyncio.run`, it
+    goes to a second, *spare* HandlerThread.
     """
 
     def __init__(self) -> None:
         self.keep_alive = False
         # `_in_function` is true while a job from `run` is unfinished, whereas `is_busy` counts every job.
         self._closed = self._in_function = False
-        # Each job with its `on_done`. The running job stays at the front until it has ended.
+        # The running job stays at the front until it has ended.
         self._jobs: deque[tuple[Callable[[], object], Callable[[Any, BaseException | None], object]]] = deque()
         self._lock = threading.Lock()
-        # An idle thread waits here. `add` and `close` put in an item to make it check again.
         self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()  # much cheaper than a Condition
         self._thread: threading.Thread | None = None
         self._spare: HandlerThread | None = None
 
     @property
     def is_busy(self) -> bool:
-        """Whether a job is running or waiting to run."""
         return bool(self._jobs)
 
     async def run(self, function: Callable[[], T]) -> T:
@@ -143,10 +140,6 @@ class HandlerThread(Executor):
             self._spare.close()
 
     def _spare_thread(self) -> HandlerThread:
-        """Return a second thread, for a job that must not queue behind the running one.
-
-        The running job may be waiting for the new one, as when a plain function calls async code with `asyncio.run`.
-        """
         if self._spare is None:
             self._spare = HandlerThread()
             if self._closed:
@@ -154,7 +147,6 @@ class HandlerThread(Executor):
         return self._spare
 
     def _work(self) -> None:
-        """The thread's main loop. Once it has set `_thread` to None, the next `add` starts a new thread."""
         while True:
             with self._lock:
                 if not self._jobs and (self._closed or not self.keep_alive):

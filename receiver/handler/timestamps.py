@@ -8,8 +8,8 @@ the UTC time. 12:00 at +02:00 becomes
 
     '2026-05-01 12:00:00'/*UTC 2026-05-01 10:00:00*/
 
-When the statement is complete, `MarkedStatement` finds the column of each marker. For a TIMESTAMP, it replaces the
-literal with a CONVERT_TZ of the UTC time. It does not parse the SQL fully, but works on the list of its words.
+When the statement is complete, a literal for a TIMESTAMP is replaced with a CONVERT_TZ of the UTC time. The SQL is not
+parsed fully, but taken as a list of words.
 
 A *word* is a name, keyword or number, a whole string or comment, or one of `( ) , . =`, in lower case. Other operators
 are left out.
@@ -57,7 +57,6 @@ class _Part(NamedTuple):
 
 
 def add_marker(literal: str, value: datetime) -> str:
-    """Append a marker with the UTC time of `value` to the driver's literal of that datetime."""
     return f"{literal}{MARK}{value.astimezone(UTC).replace(tzinfo=None)}*/"
 
 
@@ -79,7 +78,7 @@ class MarkedStatement:
         parts, copied_until = [], 0
         for index, data_type in sorted(_marker_types(self._words, tables)):
             if data_type == "timestamp" and (mark := _MARKED.fullmatch(self._tokens[index][0])):
-                # The token before the marker is the literal. Both are replaced.
+                # The token before the marker is the literal.
                 parts.append(self._sql[copied_until : self._tokens[index - 1].start()])
                 parts.append(f"CONVERT_TZ('{mark[1]}', '+00:00', @@SESSION.time_zone)")
                 copied_until = self._tokens[index].end()
@@ -135,9 +134,8 @@ def _split_into_parts(
 ) -> list[_Part]:
     """Split a statement into its assignments, the values of its inserted rows, and its other clauses.
 
-    A part begins at each keyword of a clause, and at each item of the clause's list. `SET a = 1, b = IF(c, 2, 3) WHERE
-    d` has the parts `SET a = 1`, `, b = IF(c, 2, 3)` and `WHERE d`. `column_types` has a type for each word, and
-    `inserted_types` one for each column that an INSERT fills.
+    A part begins at each keyword of a clause, and at each item of the clause's list.
+    `SET a = 1, b = IF(c, 2, 3) WHERE d` has the parts `SET a = 1`, `, b = IF(c, 2, 3)` and `WHERE d`.
     """
     parts = [_Part(None, [])]
     # A stack with the current part at the top level, and in each open parenthesis. A parenthesis continues the part
@@ -156,7 +154,6 @@ def _split_into_parts(
             clause, position = word, 0
         list_depth = 2 if clause.startswith("value") else 1  # the items of VALUES are in parentheses
         is_in_list = len(levels) == list_depth
-        # A new part begins here. If it is an item of the clause's list, find the column that gets its value.
         if word in _CLAUSES or (is_in_list and word in {",", "("}):
             assigned_type = None
             if is_in_list:
@@ -164,7 +161,6 @@ def _split_into_parts(
                 # The longest start of an assignment has seven words: `, database . table . column =`.
                 if clause in {"set", "update"} and "=" in words[index : index + 7]:
                     assigned_type = column_types[words.index("=", index) - 1]
-                # In an INSERT, the item's position in the row says which column it fills.
                 elif clause in {"select", "values", "value"} and position < len(inserted_types):
                     assigned_type = inserted_types[position] if inserted_types[position] in _TEMPORAL else None
             levels[-1] = _Part(assigned_type, [])
@@ -180,7 +176,6 @@ def _inserted_types(words: Sequence[str], tables: Tables) -> Sequence[str | None
     if first not in {"insert", "replace"} or index is None or words[index + 1] == "set":
         return ()
     columns = tables[words[index]]
-    # Without a list of columns after the table's name, the INSERT fills all columns in the table's order.
     if words[index + 1] != "(" or ")" not in words[index:]:
         return list(columns.values())
     return [columns.get(word) for word in words[index + 2 : words.index(")", index)] if word != ","]

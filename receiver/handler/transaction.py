@@ -32,8 +32,6 @@ _NO_PARAMETERS: Final[Mapping[str, Any]] = MappingProxyType({})
 
 
 class _Call(Protocol):
-    """What a transaction needs of its `CallScope`."""
-
     dbapi: GuardedConnection
     moved: dict[UserFunction, Exception | None]
     transaction: Transaction

@@ -1,7 +1,6 @@
 """Converts the parameters of a handler's SQL. No I/O.
 
-`adapt_parameter` prepares a parameter before SQLAlchemy gets it, and `encoders` then write it as an SQL literal. Only
-`GuardedConnection` can write an `ExpandedList`, so any other connection needs `expand_lists`.
+Only `GuardedConnection` can write an `ExpandedList`, so any other connection needs `expand_lists`.
 """
 
 from __future__ import annotations
@@ -73,7 +72,6 @@ def _takes_list(statement: str | Executable, name: str) -> bool:
 
 
 def has_list(parameters: Mapping[str, object] | Sequence[object]) -> bool:
-    """Whether a driver's parameters include an `ExpandedList`."""
     values = parameters.values() if isinstance(parameters, Mapping) else parameters
     return any(isinstance(value, ExpandedList) for value in values)
 

@@ -134,5 +134,4 @@ def _find_user_line(call: CallScope, started_at: Sequence[str] = ()) -> str:
         awaiting.append(f"{frame.f_code.co_filename}:{frame.f_lineno}")
         coroutine = getattr(coroutine, "cr_await", None)
     parent = stack_lines(getattr(getcurrent().parent, "gr_frame", None))
-    # The list is ordered like a stack, the outermost call first. `line_among` takes its last line of user code.
     return line_among([*awaiting, *started_at, *parent, *stack_lines(sys._getframe())])  # noqa: SLF001 - documented

@@ -1,10 +1,7 @@
 """Lets a function that runs in the inbox's transaction have its own rules for retries, as a Celery task has.
 
-That function is usually the body of an `exactly_once` task. The code around it reads the number of the attempt with
-`attempt_of`, and raises `Retrying` or `GivingUp` to tell the inbox what follows a failure.
-
-A retry creates no new task: Orbit delivers the same event again. So however many tries it took, there is only one
-event. When events are replayed after a restore of the database, the function is therefore called only once for it.
+A retry creates no new task: Orbit delivers the same event again. A replay after a restore therefore finds only one
+event, however many tries it took.
 """
 
 from __future__ import annotations
@@ -19,8 +16,7 @@ ATTEMPTS: Final[ContextVar[Mapping[str, int] | None]] = ContextVar("receiver_att
 RETRYING: Final = "retry"
 """The cause that Orbit keeps with a delivery after `Retrying`.
 
-It marks the delivery as waiting on purpose. So status reports do not count it as a failure. And when the receiver has
-Orbit send failed deliveries again early, as after a fix, this one still waits for its delay.
+It marks the delivery as waiting on purpose, so it is neither counted as a failure nor sent again early.
 """
 
 
@@ -41,8 +37,7 @@ class Retrying(Exception):
 class GivingUp(Exception):
     """Roll back, and discard the event without another try.
 
-    An internal task is then sent to run Celery's failure hooks. `end` is `error` in serialised form, and goes into that
-    task's message, whose field "end" says how the original task has ended.
+    `end` is `error` in serialised form, for the internal task that runs Celery's failure hooks.
     """
 
     def __init__(self, error: Exception, end: Mapping[str, object]) -> None:

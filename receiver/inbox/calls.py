@@ -52,8 +52,7 @@ class TransactionOutcome(NamedTuple):
     """How a transaction has ended. `committed` is None if its COMMIT got no answer.
 
     Without an answer, the session that got the COMMIT may still commit. `wait_sql`, unless it is empty, is a query that
-    blocks until that session has committed or rolled back. `receiver.django.lending` runs it, so that a cache is not
-    invalidated before the COMMIT takes effect.
+    blocks until that session has committed or rolled back.
     """
 
     committed: bool | None
@@ -64,7 +63,7 @@ class NeedsSavepoint(Exception):
     """A call of the handler must be repeated, but has already written, and there is no savepoint to undo that.
 
     A call is only repeated to move its function (see `receiver.handler.running`), which is too rare to begin every call
-    with a savepoint. So `HandlerCalls.transact` runs the whole transaction again, now with savepoints.
+    with a savepoint.
     """
 
 
@@ -77,7 +76,7 @@ class Function(Protocol):
 class Dispatcher(Protocol):
     """Passes events to the user's functions, within the transaction that stores them.
 
-    `receiver.handler.call.Handler` implements this. A parameter or attribute named `on_result` holds one.
+    `receiver.handler.call.Handler` implements this.
     """
 
     def function_for(self, event: Event) -> Function | None:
@@ -109,7 +108,6 @@ class Dispatcher(Protocol):
 
 
 def function_of(on_result: Dispatcher | None, event: Event) -> Function | None:
-    """Return the function for an event, or None if it needs no call or its type is unknown."""
     try:
         return None if on_result is None else on_result.function_for(event)
     except HandlerFailed:
@@ -117,7 +115,6 @@ def function_of(on_result: Dispatcher | None, event: Event) -> Function | None:
 
 
 def unknown_type_failure(on_result: Dispatcher | None, event: Event) -> HandlerFailed | None:
-    """Return the failure of an event whose type of task the handler does not know, or None. This calls nothing."""
     try:
         if on_result is not None:
             on_result.function_for(event)
@@ -129,9 +126,9 @@ def unknown_type_failure(on_result: Dispatcher | None, event: Event) -> HandlerF
 class HandlerCalls:
     """Runs one transaction with calls of the handler, until `deadline` on the loop's clock.
 
-    `grouped` says that the transaction has several events. In a short try (see `queue`), `short_s` gives the time that
-    the handler has for an event. `handled_events` counts what has succeeded, and `took_s` is the time for that.
-    `current` has the events of the call that is running or has failed.
+    In a short try (see `queue`), `short_s` gives the time that the handler has for an event. `handled_events` counts
+    what has succeeded, and `took_s` is the time for that. `current` has the events of the call that is running or has
+    failed.
     """
 
     def __init__(
@@ -149,16 +146,13 @@ class HandlerCalls:
         self._now = asyncio.get_running_loop().time
         self._created_at = self._now()
         self._allowed_s = 0.0
-        """How much time the latest call was given."""
         self._transaction: Transaction | None = None
         self._session = (0, "")
         """The id of the transaction's MySQL session, and the identity of its server."""
         self.overrun: BaseException | None = None
         """The exception that ended a call at its time limit, or None."""
-        # The calls that must learn how the transaction ends, as for their `on_commit` callbacks.
         self._waiting: list[Any] = []
         self._undoable = False
-        """Whether each call begins with a savepoint. This is only set for the second try, after NeedsSavepoint."""
         self.current: Sequence[Event] = ()
         self.handled_events = 0
         self.took_s = 0.0
@@ -172,7 +166,6 @@ class HandlerCalls:
     ) -> T:
         """Like `Lane.run`, for a `work` that calls `handle`. Afterwards, pass the outcome to the waiting calls.
 
-        `wait_sql` returns the query for `TransactionOutcome.wait_sql`; the default, `str`, returns "" for no query.
         Raises HandlerFailed if a call has used up its time.
         """
         with suppress(NeedsSavepoint):
@@ -218,13 +211,11 @@ class HandlerCalls:
         try:
             return await lane.run(work, budget_s=self._deadline - self._now())
         except Exception as error:
-            # Any error but a call's timeout is raised as it is.
             if self.overrun is None or not self.current:
                 if isinstance(error, HandlerFailed):
                     # The handler itself may have cancelled one of its statements, which MySQL then still runs.
                     await self._kill_abandoned_session(lane)
                 raise
-        # Only a call that has run out of time gets here.
         was_database_answering = await self._kill_abandoned_session(lane)
         if not was_database_answering:
             raise NotCommitted(errno=None, kind=Kind.RECONNECT, stage=Stage.WORKING, reason="no answer in time")
@@ -249,7 +240,6 @@ class HandlerCalls:
                     self._allowed_s = min(self._allowed_s, sum(map(self._short_s, call_events)))
                     limit.reschedule(started_at + self._allowed_s)
                 await self._timed_call(transaction, call_events, limit, started_at)
-        # The events that needed no call count as handled too.
         self.handled_events += len(events) - sum(map(len, events_by_call))
 
     async def _timed_call(
@@ -288,8 +278,7 @@ class HandlerCalls:
     async def _kill_abandoned_session(self, lane: Lane | LanePool) -> bool:
         """Kill the session of a statement that got no answer, if there is one.
 
-        The return value does not say whether a session was killed. It is false if there is a sign that the database or
-        the network has failed, and true otherwise, in which case a timeout can be blamed on the handler.
+        Return false if there is a sign that the database or the network has failed.
         """
         failure = None if self._transaction is None else self._transaction.failure
         # Only a statement that was cancelled or lost its connection can still be running. Such a failure is transient,
@@ -302,7 +291,6 @@ class HandlerCalls:
             return error.errno in _NOT_KILLED
 
     async def _kill_session(self, other: Transaction) -> bool:
-        """Kill the session of the dropped connection. Return false if its server or the network has failed."""
         assert self._transaction is not None
         session_id, server = self._session
         other_id, other_server = await other.identity()

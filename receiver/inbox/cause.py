@@ -2,8 +2,7 @@
 
 The format is `OUTCOME`, the receiver's verdict such as `version_conflict`. If the user's handler has raised an
 exception, it is `handler_failed: CLASS[ with MySQL error NUMBER] at FILE:LINE`. Receivers of other releases read it,
-and users' scripts pass it to the option `--cause` of `receiver quarantine`, to select failed events. So it must stay as
-it is, and is not a message that can be reworded.
+and users' scripts pass it to `receiver quarantine --cause`. So it must not be reworded.
 """
 
 from __future__ import annotations
@@ -39,7 +38,6 @@ def signature(exception: str, errno: int | None, line: str) -> str:
 
 
 def read_cause(text: str) -> Cause:
-    """Return the fields of a stored cause."""
     outcome, _, rest = text.partition(": ")
     match = re.match(rf"\S+{_ERRNO}(\d{{1,5}}) at ", rest)
     return Cause(outcome, int(match[1]) if match else None)

@@ -2,10 +2,6 @@
 
 There is no I/O and no clock here. An event is only tried again within its lease. Whatever takes longer is released: it
 goes back to Orbit and waits there, where it takes no room from other events.
-
-An example: eight events share a transaction, and the handler raises an exception for the third. All eight are rolled
-back, and each gets TryAgain: the third alone, and the others in a group. The seven commit, and get Acknowledge. The
-third fails again, now as the only possible cause, and gets Release, which uses one of its attempts.
 """
 
 from __future__ import annotations
@@ -94,9 +90,10 @@ class RetryState:
     time of `lease_clock`."""
     attempt: int = 0
     epoch: int = 0
-    """Orbit sends both numbers with a delivery. `epoch` grows with every lease of the event, but `attempt` does not
-    grow after a release that has used no attempt. Both are 0 for an event without a lease, as when an operator retries
-    it from the quarantine. Such an event cannot wait in Orbit."""
+    """`epoch` grows with every lease of the event, but `attempt` does not grow after a release that has used no
+    attempt. Both are 0 for an event without a lease, as when an operator retries it from the quarantine. Such an event
+    cannot wait in Orbit.
+    """
     tries: int = 0
     started: bool = False
     """Whether any try has reached the database."""
@@ -107,10 +104,7 @@ class RetryState:
     """Whether the handler's call for this event is interrupted as soon as it takes unusually long; see `queue`."""
 
     def count_failure(self, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
-        """Count a try that ended with a database failure, and return the failure.
-
-        Return None, and count nothing, after any other result, a failure of a whole group, or a timeout in the queue.
-        """
+        """Count a try that ended with a database failure, and return the failure."""
         failure = result.verdict
         if not isinstance(failure, CommitUnconfirmed | NotCommitted):
             return None
@@ -139,8 +133,6 @@ class Conditions(NamedTuple):
 
 
 class Acknowledge(NamedTuple):
-    """The event is committed."""
-
     applied: Applied
 
 
@@ -152,11 +144,7 @@ class TryAgain(NamedTuple):
 
 
 class Release(NamedTuple):
-    """Do not acknowledge the event. Orbit delivers it again after `delay_s`, or with None at the end of its lease.
-
-    The outcome is UNCONFIRMED for an event in doubt, INVALID if the database refuses its values, UNAVAILABLE if the
-    database could not be used, or else that of the `EventRefused`.
-    """
+    """Do not acknowledge the event. Orbit delivers it again after `delay_s`, or with None at the end of its lease."""
 
     outcome: Outcome
     error: Exception
@@ -194,7 +182,6 @@ def decide(state: RetryState, result: TryResult, conditions: Conditions) -> Deci
 
 
 def _release_refused(state: RetryState, verdict: Exception) -> Release:
-    """Release an event that has failed for another reason than the database, such as an error of the handler."""
     if isinstance(verdict, HandlerFailed) and verdict.unknown_type:
         # The handler does not know this type of task and was not called, so no attempt is used. The delay grows with
         # the number of leases instead, so that an event which no receiver knows comes back less and less often.
@@ -204,7 +191,7 @@ def _release_refused(state: RetryState, verdict: Exception) -> Release:
 
 
 def retry_delay(attempt: int) -> float:
-    """Return for how many seconds an event waits in Orbit after this attempt has failed: 1, 4, 16, and so on."""
+    """Return for how many seconds an event waits in Orbit after this attempt has failed."""
     return backoff(attempt - 1, 1.0, LONGEST_DELAY_S, factor=4.0)
 
 
@@ -214,8 +201,8 @@ def _is_blocked(state: RetryState, result: TryResult) -> bool:
     is_only_suspect = result.suspect == 1 or result.group_size == 1
     if not isinstance(failure, NotCommitted) or not is_only_suspect:
         return False
-    # Three kinds of event stay in the queue. One without a lease (epoch 0) cannot go back to Orbit. One in doubt may be
-    # blocked by its own earlier COMMIT. And if a later event of the task waits, a release would let it overtake.
+    # An event without a lease (epoch 0) cannot go back to Orbit. One in doubt may be blocked by its own earlier COMMIT.
+    # And if a later event of the task waits, a release would let it overtake.
     if not state.epoch or state.in_doubt or result.has_later_event:
         return False
     # A short try normally reaches its time limit before any lock timeout.
@@ -226,7 +213,6 @@ def _is_blocked(state: RetryState, result: TryResult) -> bool:
 def _smaller_group(state: RetryState, result: TryResult) -> int:
     """Return the largest group for the next try, so that the event that has made a group fail ends up alone."""
     if result.suspect is not None:
-        # The events of the call that has failed are split in half. The others keep their group size.
         return (result.suspect + 1) // 2 if result.suspect else state.largest_group
     failure = result.verdict
     # No call was running, so any event can be the cause. After refused values or a deadlock, halve the whole group.
@@ -239,7 +225,6 @@ def _smaller_group(state: RetryState, result: TryResult) -> int:
 def _after_database_failure(
     state: RetryState, failure: CommitUnconfirmed | NotCommitted, conditions: Conditions
 ) -> Decision:
-    """Try again if the failure can be over in a moment and the lease has time left. Otherwise, pause or give up."""
     if failure.kind is Kind.DATA or conditions.forbid_retry(state):
         return _give_up(state, failure)
     # BACK_OFF, DEFECT and CONFIGURATION, which are not in `_BACKOFF_S`, would hit every event, and so would a
@@ -259,7 +244,6 @@ def _after_database_failure(
 
 
 def _give_up(state: RetryState, failure: CommitUnconfirmed | NotCommitted) -> Release:
-    """Stop trying the event during this lease, and decide whether that costs it an attempt."""
     if state.in_doubt:
         return Release(Outcome.UNCONFIRMED, failure, uses_attempt=True, delay_s=None)
     if failure.kind is Kind.DATA:
@@ -275,7 +259,7 @@ def _failure_kind(failure: NotCommitted) -> Kind:
     """Return the kind of a group's failure.
 
     BACK_OFF would mean that no event is the cause. But a trigger can raise any error number for a single event. So such
-    a number is classified again, by the rules for errors of the handler's own SQL (`classify_application`).
+    a number is classified again, like an error of the handler's own SQL.
     """
     if failure.kind is Kind.BACK_OFF and failure.errno is not None:
         return classify_application(failure.errno)

@@ -7,8 +7,6 @@ delivery that fails in the database can cost its event one of a limited number o
         │                                     │ three times in a row
         └──the database cannot be used──▶  OUTAGE  ──the probe passes──▶ AVAILABLE
 
-OUTAGE is `outage`, and DOUBTFUL means that `_unconfirmed_in_a_row` is above 0.
-
 Unanswered COMMITs are counted separately, because a server whose COMMITs wait for a replica, a quorum or its disk still
 answers all other statements.
 """
@@ -34,7 +32,6 @@ if TYPE_CHECKING:
 DOUBTS: Final = 3
 """So many unconfirmed COMMITs in a row begin an outage."""
 IN_DOUBT_MAX: Final = 1000
-"""How many events in doubt are remembered at most."""
 IDLE_S: Final = 30.0
 """If no event was stored for this long, the receiver pings the database."""
 FIRST_PROBE_S: Final = 2.0
@@ -50,7 +47,6 @@ class Health:
         self.in_doubt: dict[str, float] = {}
         """The `time.monotonic()` since which each event has been in doubt, by its id and oldest first."""
         self.outages = 0
-        """The number of outages that have begun."""
         self.reason = ""
         """What an operator must change to end the outage, if that is known."""
         self._outage = asyncio.Event()
@@ -58,25 +54,19 @@ class Health:
         self._last_unconfirmed_event: Event | None = None
         self._last_unconfirmed_failure: CommitUnconfirmed | NotCommitted | None = None
         self._probes = 0
-        """The number of probes since an event was last stored. The wait before the next probe grows with it."""
+        """The number of probes since an event was last stored."""
         self._idle = True
-        """Whether no event was stored since `until_outage` began its current wait of IDLE_S."""
 
     @property
     def outage(self) -> bool:
-        """Whether no events can be stored now."""
         return self._outage.is_set()
 
     @property
     def oldest_doubt_s(self) -> float:
-        """For how many seconds the oldest event has been in doubt; 0 without any."""
         return time.monotonic() - next(iter(self.in_doubt.values())) if self.in_doubt else 0.0
 
     def record_failed(self, failure: CommitUnconfirmed | NotCommitted) -> None:
-        """Begin an outage for a failure that would hit every event. Only the failure that begins an outage is logged.
-
-        A failure of the kind CONFIGURATION needs an operator, so its reason is kept in `reason`.
-        """
+        """Begin an outage for a failure that would hit every event."""
         if failure.kind is Kind.CONFIGURATION and failure.reason:
             self.reason = failure.reason
         if not self.outage:
@@ -151,5 +141,4 @@ class Health:
 
 
 def probe_delay(probes: int, *, jitter: float) -> float:
-    """Return the seconds until the next probe: between half and all of a maximum that doubles from 2 to 30."""
     return backoff(probes, FIRST_PROBE_S, LONGEST_PROBE_S, jitter=jitter)

@@ -87,7 +87,7 @@ class InvalidEvent(EventRefused):
 
 
 class EventConflict(EventRefused):
-    """The inbox has this event id with other content. The exception has both SHA-256 digests."""
+    """The inbox has this event id with other content."""
 
     outcome = Outcome.EVENT_CONFLICT
 
@@ -117,8 +117,7 @@ class VersionConflict(EventRefused):
 
 
 FIX_HANDLER_ADVICE: Final = "repair your task or handler; if you change its code, restart this process"
-"""The advice after HandlerFailed. Changed code needs a restart, because a running receiver has imported the old code.
-"""
+"""Changed code needs a restart, because a running receiver has imported the old code."""
 
 
 class NoRoute(LookupError):
@@ -191,6 +190,5 @@ class Undecided(Exception):
 
 
 def failure_log_fields(failure: CommitUnconfirmed | NotCommitted) -> dict[str, Any]:
-    """Return the log fields that describe a failure of the database."""
     name = type(failure).__name__
     return {"failure": name, "errno": failure.errno, "kind": str(failure.kind), "reason": str(failure)}

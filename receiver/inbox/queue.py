@@ -1,7 +1,6 @@
 """The in-memory queue that batches result events into transactions, and tries them again after a failure.
 
-A try gives each event a *verdict*, `Applied` or an exception, which `decide` turns into a decision. After `TryAgain`,
-the event returns to the front of the queue. The other decisions are final, and `put` yields them to its caller.
+A try gives each event a *verdict*, `Applied` or an exception, which `decide` turns into a decision.
 
 The rules for groups are:
 
@@ -15,8 +14,7 @@ The rules for groups are:
 A handler can get stuck, as on a row that a batch job has locked. Its event is then *blocked*: when the lock's timeout
 ends the try, the event is released, so that it waits in Orbit and holds up nothing here. Other events may need locked
 rows too, and each would wait for that timeout. So those in the queue at that moment get a *short try*: their calls are
-interrupted as soon as they take unusually long, and they count as blocked too. `decision` says which blocked events
-must stay in the queue all the same.
+interrupted as soon as they take unusually long, and they count as blocked too.
 
 A try that was cancelled before its COMMIT, or never began, gets a `NotCommitted` with `Kind.RETRY` and `Stage.OPENING`,
 so that no event is blamed.
@@ -67,8 +65,9 @@ if TYPE_CHECKING:
     from receiver.inbox.store import Store, Verdict
 
 LIMITS: Final = GroupLimits(commands=LARGEST_GROUP)
-"""The limits for forming groups. While a transaction runs, another one only begins once a full group, `enough` events
-or `enough_bytes` are waiting, or after `patience_s`. `size_bytes` limits one group."""
+"""While a transaction runs, another one only begins once a full group, `enough` events or `enough_bytes` are waiting,
+or after `patience_s`.
+"""
 _FULL: Final = 1 + 1e-9
 """The sum of the entries' shares in a full group, with room for rounding."""
 _DEADLOCK_ADVICE: Final = "if your application gets error 1213 on the handler's rows, set RECEIVER_BATCH_SIZE=1"
@@ -137,9 +136,8 @@ class Observer(Protocol):
 class InboxQueue:
     """Stores events with up to `transactions` at a time. Its callers limit how many wait. Use it with `async with`.
 
-    `batch_size` is the user's limit for the events in a transaction, and `budget_s` is a transaction's time limit. When
-    `draining` is set, running transactions finish, and events that wait are released. `find_discarded` returns those of
-    some event ids that an operator has discarded. Orbit may still deliver these, but they are not stored.
+    When `draining` is set, running transactions finish, and events that wait are released. `find_discarded` returns
+    those of some event ids that an operator has discarded, which are not stored.
     """
 
     def __init__(
@@ -186,11 +184,9 @@ class InboxQueue:
 
     @property
     def has_handler(self) -> bool:
-        """Whether stored events are passed to a handler."""
         return self._store.on_result is not None
 
     def knows_task_type(self, event: Event) -> bool:
-        """Whether the handler knows the type of the event's task. It is true if there is no handler."""
         return unknown_type_failure(self._store.on_result, event) is None
 
     async def put(self, entries: Sequence[Entry]) -> AsyncGenerator[tuple[FinalDecision, list[Entry]]]:
@@ -229,8 +225,8 @@ class InboxQueue:
     async def apply(self, event: Event, *, deadline: float, is_requested: bool = False) -> Applied:
         """Store one event that is not leased from Orbit, such as one whose retry an operator has requested.
 
-        `deadline` is a time of the lease clock. An event that `is_requested` runs alone, because if a group failed, the
-        handler would be called for it a second time.
+        An event that `is_requested` runs alone, because if a group failed, the handler would be called for it a second
+        time.
 
         Raises EventRefused, and Undecided after a failure of the database. Safe to cancel. If the event may have been
         committed, the CancelledError has a CommitUnconfirmed as its cause, which `unconfirmed_behind` finds.
@@ -242,7 +238,6 @@ class InboxQueue:
             async with aclosing(self.put([entry])) as decisions:
                 decision, _ = await anext(decisions)
         except asyncio.CancelledError as cancelled:
-            # MySQL has reported no error, and the connection of the COMMIT is unknown here.
             cause = CommitUnconfirmed(errno=None, connection_id=0) if entry.unconfirmed else None
             raise cancelled from cause
         if isinstance(decision, Acknowledge):
@@ -252,7 +247,7 @@ class InboxQueue:
         raise decision.error
 
     def _start_transactions(self, *, overdue: bool = False) -> None:
-        """Begin transactions up to the limit. Unless `overdue`, a small group waits while another transaction runs."""
+        """Unless `overdue`, a small group waits while another transaction runs."""
         loop, now = asyncio.get_running_loop(), lease_clock.now()
         while self._waiting and not self._closed and len(self._running) < self._transactions:
             if self._running and not overdue and not self._has_enough_for_group():
@@ -274,7 +269,6 @@ class InboxQueue:
         self._start_transactions(overdue=True)
 
     def _has_enough_for_group(self) -> bool:
-        """Whether so many events wait that they should not wait for the end of a running transaction."""
         first = self._waiting[0]
         if len(self._waiting) >= min(first.largest_group, self._full_group(first), LIMITS.enough):
             return True
@@ -362,8 +356,6 @@ class InboxQueue:
             entry.is_discarded = bool(entry.is_discarded) or entry.event.event_id in discarded
 
     def _on_transaction_done(self, calls: HandlerCalls | None, task: asyncio.Task[list[Verdict]]) -> None:
-        # A transaction that has committed gives one verdict for each event: `Applied`, or the error that refuses that
-        # event. A transaction that has failed gives one error for the whole group.
         group = self._running.pop(task)
         error: Exception | None = None
         try:
@@ -385,14 +377,12 @@ class InboxQueue:
         asyncio.get_running_loop().call_soon(self._start_transactions)
 
     def _on_group_failed(self, group: list[Entry], calls: HandlerCalls | None, error: Exception) -> None:
-        """Work out what a failed transaction means for each of its entries, and decide about them."""
         if isinstance(error, CommitUnconfirmed):
             fields = {"errno": error.errno, "connection_id": error.connection_id, "reason": str(error)}
             rows = [{"event_id": entry.event.event_id, "task_id": entry.event.task_id, **fields} for entry in group]
             log_each(__name__, "warning", "commit unconfirmed", rows)
         elif isinstance(error, NotCommitted) and error.errno == DEADLOCK and calls is not None:
             self._shrink_groups(group)
-        # The suspects are the events for which the handler was running when the transaction failed.
         suspects = set() if calls is None else {event.event_id for event in calls.current}
         waiting_task_ids = {entry.event.task_id for entry in self._waiting}
         if calls is not None and calls.was_stuck(error):
@@ -414,7 +404,6 @@ class InboxQueue:
             _log.warning("smaller batches after a deadlock", batch_size=after, todo=_DEADLOCK_ADVICE)
 
     def _expire_waiting_entries(self) -> None:
-        """Decide about the entries that are past their `start_by`, or whose try a drain or an outage forbids."""
         conditions = self._conditions()
         late = {entry for entry in self._waiting if conditions.now > entry.start_by or conditions.forbid_retry(entry)}
         if late:
@@ -428,7 +417,6 @@ class InboxQueue:
         return Conditions(lease_clock.now(), self._closed or self._draining.is_set(), self.health.outage, jitter)
 
     def _decide(self, entries: list[Entry], results: list[TryResult]) -> None:
-        """Decide about each entry. Put it back to the front of the queue, or hand the decision to its caller."""
         conditions = self._conditions()
         to_retry: list[Entry] = []
         final: dict[tuple[_Caller, FinalDecision], list[Entry]] = {}
@@ -463,14 +451,10 @@ class InboxQueue:
             caller.decided.put_nowait((decision, decided))
 
     def _record_failure(self, entry: Entry, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
-        """Let the entry count a failure of the database, and tell `health` whether its event is in doubt.
-
-        Return the failure if the entry has counted it.
-        """
         failure = entry.count_failure(result)
-        # `health` begins an outage after several unconfirmed COMMITs in a row. Once an event is in doubt, each further
-        # failure of the database counts as one, even if `failure` is None: the earlier COMMIT may still be stalled, and
-        # hold the row locks for which this try has waited in vain.
+        # Once an event is in doubt, each further failure of the database counts as an unconfirmed COMMIT, even if
+        # `failure` is None: the earlier COMMIT may still be stalled, and hold the row locks for which this try has
+        # waited in vain.
         if entry.in_doubt and entry.epoch and isinstance(result.verdict, CommitUnconfirmed | NotCommitted):
             self.health.record_unconfirmed(entry.event, result.verdict)
         elif isinstance(result.verdict, EventRefused) and not result.is_group_failure:
@@ -480,7 +464,6 @@ class InboxQueue:
 
 
 def _count_fellow_suspects(entry: Entry, suspects: set[str]) -> int | None:
-    """Return the entry's `TryResult.suspect`."""
     if not suspects:
         return None
     return len(suspects) if entry.event.event_id in suspects else 0

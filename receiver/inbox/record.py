@@ -24,8 +24,7 @@ class Record(NamedTuple):
 def record_of(event: Event, *, consumer_name: str, queue_id: str) -> Record:
     """Return the rows of `event` for one consumer and queue.
 
-    `Event.parse` has already checked the event itself. This also checks that it belongs here: raises InvalidEvent if it
-    is from another queue or not a result event.
+    Raises InvalidEvent if it is from another queue or not a result event.
     """
     if event.queue_id != queue_id:
         raise InvalidEvent("is from another queue")
@@ -43,8 +42,7 @@ def record_of(event: Event, *, consumer_name: str, queue_id: str) -> Record:
             "task_version": event.task_version,
             "last_event_id": event.event_id,
             "state": event.state,
-            # None becomes SQL NULL. The view always has the result of its last event, even if an earlier one had
-            # another.
+            # The view always has the result of its last event, even if an earlier one had another.
             "result": event.result,
         },
     )

@@ -23,7 +23,6 @@ GROUP_TARGET_S: Final = 0.25
 """How long a whole group should take, with its batch functions and `on_commit` callbacks. Callbacks hold no locks, and
 a batch function takes nearly as long for few events as for many, so HOLD_TARGET_S would only cost them throughput."""
 FIRST_GROUP: Final = 8
-"""The size of a group before anything is measured."""
 SHORT_TRY_S: Final = 0.05
 """The least time for an event in a short try. Our timer enforces it, because MySQL's lock timeout is at least 1 s."""
 COMMITS_TO_DOUBLE: Final = 256
@@ -44,7 +43,6 @@ class DeadlockLimit:
 
     @property
     def events(self) -> int:
-        """The present limit."""
         return math.floor(self._limit)
 
     def note_deadlock(self, group_size: int) -> None:
@@ -64,7 +62,6 @@ class CallTimes(dict[str | None, float]):
         self._weight = weight
 
     def note(self, calls: HandlerCalls) -> None:
-        """Add the calls that have returned."""
         if len(self) > _MAX_TYPES:
             self.clear()
         for event, took_s in calls.returned:
@@ -99,13 +96,11 @@ class GroupSizer:
     def short_try_s(self, event: Event) -> float:
         """Return the time after which the call for an event is unusually long.
 
-        That is four times the recent average, or four times the last time for this event's type if that is longer. With
-        the average alone, quick results of other tasks would make every call of a slow function look blocked.
+        With the average alone, quick results of other tasks would make every call of a slow function look blocked.
         """
         return max(SHORT_TRY_S, 4 * max(self._s_per_event, self._last_times.get(event.handler, 0.0)))
 
     def update(self, calls: HandlerCalls, error: Exception | None) -> None:
-        """Learn from a transaction that has ended, perhaps with an error."""
         self._mean_times.note(calls)
         self._last_times.note(calls)
         if error is None and calls.returned:
@@ -116,7 +111,7 @@ class GroupSizer:
             limit_by_time = _count_within(GROUP_TARGET_S, self._s_per_event)
             self._group_size = min(LARGEST_GROUP, limit_by_time, 2 * self._group_size)
         elif calls.overrun is not None:
-            # The group ran out of time. Scale what it managed within the limit down to the target.
+            # Scale what the group managed within the limit down to the target.
             self._group_size = int(calls.handled_events * GROUP_TARGET_S / GROUP_LIMIT_S)
         elif calls.current:  # all calls before the failing one were in vain
             self._group_size //= 2

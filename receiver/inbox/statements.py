@@ -36,12 +36,11 @@ INSERT_INBOX: Final = compile_statement(
         accepted_at=_NOW,
     )
 )
-"""Insert the event into the inbox. A duplicate key in this statement, and in no other, means that it is already stored.
-"""
+"""A duplicate key in this statement, and in no other, means that the event is already stored."""
 
 
 INSERT_MANY: Final = RepeatedRow(INSERT_INBOX)
-"""INSERT_INBOX for many events, in the order of their keys. A duplicate key means that one is already recorded."""
+"""INSERT_INBOX for many events, in the order of their keys."""
 
 _insert: Final = insert(receiver_task_views).values(
     **bound(receiver_task_views, *_VIEW_KEY, "task_version", "last_event_id", "state", "result"),
@@ -57,7 +56,6 @@ _is_newer: Final = and_(_new.task_version > _views.task_version, _is_same_view)
 
 
 def _compile_view_upsert(allowed: ColumnElement[bool]) -> Statement:
-    """Compile the statement that inserts a view, or updates it if `allowed` holds, or else fails with NOT_NEWER."""
     version = case(
         (allowed, _new.task_version),
         # This causes the error: a negative result from an unsigned column is out of range, in every SQL mode that our
@@ -82,7 +80,8 @@ def _compile_view_upsert(allowed: ColumnElement[bool]) -> Statement:
 
 ADVANCE_VIEW: Final = _compile_view_upsert(_is_newer)
 """Create or update the view. If it succeeds, the view has the event. If it fails with NOT_NEWER, an event was not newer
-than its task's view, which must then be read. This is also true for many rows in one statement."""
+than its task's view, which must then be read.
+"""
 
 ADVANCE_MANY: Final = RepeatedRow(ADVANCE_VIEW)
 """ADVANCE_VIEW for many views, in the order of their keys. Either all of them are updated, or none."""
@@ -99,7 +98,6 @@ _EVENTS: Final = and_(
 )
 
 MARK_STALE: Final = compile_statement(update(receiver_inbox).where(_EVENTS).values(applied=literal_column("0")))
-"""Record that these events did not update their views."""
 
 SELECT_ANY_RECORDED: Final = compile_statement(
     select(receiver_inbox.c.event_id)
@@ -108,12 +106,11 @@ SELECT_ANY_RECORDED: Final = compile_statement(
     .order_by(receiver_inbox.c.event_id)
     .limit(bindparam("most"))
 )
-"""Find the first recorded events by id. The probe uses one of their rows to test a COMMIT."""
+"""The probe uses one of these rows to test a COMMIT."""
 
 LOCK_IF_FREE: Final = compile_statement(
     select(receiver_inbox.c.event_id).where(same(receiver_inbox, *_INBOX_KEY)).with_for_update(skip_locked=True)
 )
-"""Lock a recorded event. Returns no row if another session has it."""
 
 WAIT_FOR_INSERT: Final = compile_statement(
     select(receiver_inbox.c.event_id).where(same(receiver_inbox, *_INBOX_KEY)).with_for_update(read=True)
@@ -136,7 +133,6 @@ SELECT_MANY: Final = compile_statement(
     .where(_EVENTS)
     .with_hint(receiver_inbox, "FORCE INDEX (PRIMARY)", "mysql")
 )
-"""Find the recorded ones among many events: event id, digest, applied."""
 
 SELECT_VERSIONS: Final = compile_statement(
     select(_views.task_id, _views.task_version, _views.last_event_id, _views.state)
@@ -147,7 +143,6 @@ SELECT_VERSIONS: Final = compile_statement(
     .with_hint(receiver_task_views, "FORCE INDEX (PRIMARY)", "mysql")
     .with_for_update()
 )
-"""Read the version, last event id and state of views, and lock the rows until the transaction ends."""
 
 SELECT_EARLIER_VERSIONS: Final = Statement(
     "SELECT task_id, task_version, last_event_id, state FROM receiver_task_views FORCE INDEX (PRIMARY)"

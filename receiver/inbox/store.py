@@ -4,9 +4,9 @@ After an unconfirmed COMMIT, call `apply` again with the same event. A SELECT is
 still commit. The INSERT waits for the row lock of that session. Then it either finds the row, which was committed, or
 inserts it now.
 
-The usual case needs no SELECT. The statement that updates the views is built to fail, with the MySQL error that is
-called NOT_NEWER here, if an event's version is not higher than that of its view. Only after that error, or after a
-duplicate key, is the transaction repeated with queries that find out which events were the cause.
+The usual case needs no SELECT. The statement that updates the views fails with NOT_NEWER if an event's version is not
+higher than that of its view. Only after that error, or after a duplicate key, is the transaction repeated with queries
+that find out which events were the cause.
 """
 
 from __future__ import annotations
@@ -45,7 +45,6 @@ if TYPE_CHECKING:
     from receiver.inbox.calls import Dispatcher
 
 STORE_TIMEOUT_S: Final = 5.0
-"""The time limit of one transaction."""
 
 MAX_ROUNDS: Final = 3
 """One call gives up after its transaction has failed this often with a duplicate key, or this often with NOT_NEWER."""
@@ -56,7 +55,6 @@ LOOKAHEAD_GROUPS: Final = 16
 _APPLIED: Final = Applied(applied=True, duplicate=False)
 _STALE: Final = Applied(applied=False, duplicate=False)
 _DUPLICATE: Final = {applied: Applied(applied=applied, duplicate=True) for applied in (False, True)}
-"""The verdict for a duplicate, by whether the event had updated its view when it was first stored."""
 
 Verdict: TypeAlias = "Applied | Exception"
 """What `Store.apply` returns or raises."""
@@ -69,16 +67,17 @@ class _Conflicts(Exception):
 class Store:
     """The inbox and the views of one consumer of one queue.
 
-    With a lane, which is one MySQL connection, it allows one call at a time. With a pool, it allows many.
+    With a lane, it allows one call at a time. With a pool, it allows many.
 
     The handler, `on_result`, is called for each event that updates its task's view, after the update. Its rows are
-    committed or rolled back together with the event. It is not called for an event that was applied under one of the
-    `earlier_names`, which the receiver had before an operator renamed it. Nor is it called if the view had a success:
-    only an Orbit that was restored to an older state ends such a task again, and the success has already taken effect.
+    committed or rolled back together with the event. The handler is not called for an event that was applied under one
+    of the `earlier_names`, which the receiver had before an operator renamed it. Nor is it called if the view had a
+    success: only an Orbit that was restored to an older state ends such a task again, and the success has already taken
+    effect.
 
-    `admit` is the check of `receiver.setup.admission` that storing is still safe. It runs at the end of each
-    transaction. It can refuse the whole transaction with NotCommitted, as while a backup is being restored. It can also
-    return errors for single events, by their ids, as for one so old that pruning may have deleted its inbox row.
+    `admit` checks at the end of each transaction that storing is still safe. It can refuse the whole transaction with
+    NotCommitted, as while a backup is being restored. It can also return errors for single events, by their ids, as for
+    one so old that pruning may have deleted its inbox row.
     """
 
     def __init__(
@@ -102,15 +101,12 @@ class Store:
     async def apply(self, event: Event, *, budget_s: float = STORE_TIMEOUT_S) -> Applied:
         """Store `event` and update its task's view, in one transaction of at most `budget_s` seconds.
 
-        When this returns, the event is committed, so the delivery may be acknowledged. `applied` is false if the view
-        already had a higher version. `duplicate` is true if the event was stored before; `applied` is then as it was.
+        When this returns, the event is committed, so the delivery may be acknowledged.
 
         Raises
 
         - InvalidEvent before any SQL;
-        - EventConflict if the event id is stored with another content. Nothing was changed;
-        - VersionConflict if the view has the same version from another event. Nothing was changed;
-        - HandlerFailed if `on_result` does, or runs out of time. Nothing was changed;
+        - EventConflict, VersionConflict or HandlerFailed, after which nothing was changed;
         - CommitUnconfirmed if the event may or may not be stored. Call this again with the same event to find out;
         - NotCommitted if this call has not stored the event. An earlier unconfirmed call may still have stored it.
 
@@ -128,8 +124,6 @@ class Store:
 
         Return a verdict for each, which can be an InvalidEvent, a conflict, or the HandlerFailed of an unknown type of
         task. Raise the other errors of `apply`.
-
-        `calls` makes the handler's calls for this transaction, and is None if there is no handler.
         """
         records = []
         verdicts: dict[str, Verdict] = {}
@@ -152,16 +146,9 @@ class Store:
     ) -> dict[str, Verdict]:
         """Write the events as if all were new, which is fastest, and start again with more checks if they are not.
 
-        Each round runs `write` in a new transaction. If that fails, it is rolled back, and the error decides what the
-        next round does:
-
-            DuplicateKey   An event is already in the inbox, but the error does not say which. With `lookup`, the next
-                           round first queries the inbox, and gives the stored events their verdicts.
-            NOT_NEWER      A view has refused its event. With `compare`, the next round reads the views before it writes
-                           them. It needs no `lookup`, because the INSERT has just found no duplicate.
-            _Conflicts     Some events are refused, and their errors become their verdicts.
-
-        Events that have got their verdict are left out of the next round. Any other error is raised.
+        Each round is a new transaction. A duplicate key does not say which event is stored, so the next round begins
+        with a `lookup` in the inbox. After NOT_NEWER, it must `compare` with the views, but needs no lookup, because
+        the INSERT has just found no duplicate.
         """
         lookup, compare = self._groups_to_look_up > 0, self._groups_to_compare > 0
         if lookup:
@@ -192,8 +179,8 @@ class Store:
                 verdicts |= conflicts.args[0]
             except NotCommitted as error:
                 # NOT_NEWER can occur even with `compare`: a view that does not exist yet cannot be locked, so another
-                # transaction can create it meanwhile. That deserves another round. But a user's trigger can raise the
-                # same error every time, so the rounds are limited.
+                # transaction can create it meanwhile. But a user's trigger can raise the same error every time, so the
+                # rounds are limited.
                 if error.errno != NOT_NEWER:
                     raise
                 not_newer_rounds += 1
@@ -202,7 +189,6 @@ class Store:
                 lookup, compare = False, True
 
     def _wait_sql(self, record: Record) -> str:
-        """Return a query that blocks until the transaction that inserts this event has committed or rolled back."""
         return WAIT_FOR_INSERT.sql({**self.scope, "event_id": record.event_id}).decode()
 
     async def _find_stored(self, records: Sequence[Record], deadline: float) -> dict[str, Verdict]:
@@ -218,7 +204,7 @@ class Store:
             lambda tx: tx.fetch_last(SELECT_MANY, parameters), budget_s=self._seconds_left(deadline)
         )
         if rows:
-            # Expect more duplicates: one later group for each event of this one begins with a lookup.
+            # Expect more duplicates.
             self._groups_to_look_up = min(len(records), LOOKAHEAD_GROUPS)
         return {
             event_id: _DUPLICATE[bool(applied)]
@@ -232,9 +218,7 @@ class Store:
     ) -> dict[str, Verdict]:
         """Run the statements of the transaction, and return the verdict of each event.
 
-        The order is: insert the events into the inbox, update the views, call the handler, and run `admit`. If an event
-        is already in the inbox, the INSERT violates the primary key, which `report_duplicate` turns into the exception
-        DuplicateKey. So the handler never gets a duplicate.
+        An event that is already in the inbox raises DuplicateKey before the handler is called.
 
         With `compare`, the views are locked and read before they are written. Without it, this fails with NOT_NEWER if
         an event is not newer than its view, or if the handler would get an event of a task that has already succeeded.
@@ -253,12 +237,10 @@ class Store:
                 transaction, records, SELECT_VERSIONS, self.scope
             )
         if not_newer or succeeded_tasks:
-            # Expect more such events: one later group for each event of this one, except the first, begins with
-            # `compare`. So a group of a single event does not switch that on.
+            # Expect more such events, unless this group has only one.
             self._groups_to_compare = max(self._groups_to_compare, min(len(records) - 1, LOOKAHEAD_GROUPS))
         newer = sorted((record for record in records if record.event_id not in not_newer), key=attrgetter("task_id"))
 
-        # Also compare with the views under the receiver's earlier names.
         handled_earlier: dict[str, Verdict] = {}
         if newer and earlier_names:
             earlier_scope = {"names": earlier_names, "queue_id": self.scope["queue_id"]}
@@ -277,7 +259,7 @@ class Store:
             writes.append(ADVANCE_MANY.of(views))
         events = [record.event for record in newer if record.event_id not in handled_earlier]
         for_handler = [event for event in events if event.task_id not in succeeded_tasks]
-        # One round trip. `report_duplicate` applies to the first statement, which is the INSERT unless that was sent.
+        # `report_duplicate` applies to the first statement, which is the INSERT unless that was sent.
         await transaction.together(
             *((write, {}) for write in writes),
             report_duplicate=not reads_views,
@@ -291,10 +273,6 @@ class Store:
         return not_newer | handled_earlier | {event.event_id: _APPLIED for event in events}
 
     async def _call_handler(self, calls: HandlerCalls, transaction: Transaction, events: Sequence[Event]) -> None:
-        """Call the handler, and let `conclude` write the rows that follow from the results, as a chain's next steps.
-
-        Raises _Conflicts if the handler has no function for an event's type of task.
-        """
         # The types are checked this late because a duplicate or stale event needs no function, and must not fail for
         # lack of one. They are checked before the first call, because the rollback would undo that call's work.
         unknown = {event.event_id: error for event in events if (error := unknown_type_failure(self.on_result, event))}
@@ -363,7 +341,7 @@ def _verdict_if_not_newer(event: Event, version: int, last_event_id: str) -> Ver
     if version > event.task_version:
         return _STALE
     if last_event_id != event.event_id:
-        # Only the view's current version can conflict. An event with an older version is always stale.
+        # Only the view's current version can conflict.
         return VersionConflict(event.event_id, event.task_id, event.task_version)
     # This very event has updated the view before. Its INSERT has found no duplicate, because its row in the inbox was
     # deleted, or is stored under an earlier name of the consumer. This transaction writes that row again.

@@ -1,7 +1,7 @@
 """Write refused events to the quarantine in a background task.
 
-Refusing an event must not depend on this write. So the code that handles a delivery only queues the event and goes on.
-A failed write is logged, and is tried again if Orbit delivers the event again and it is refused again.
+Refusing an event must not depend on this write. A failed write is logged, and is tried again if Orbit delivers the
+event again and it is refused again.
 """
 
 from __future__ import annotations
@@ -25,13 +25,9 @@ if TYPE_CHECKING:
 
 MAX_QUEUED_EVENTS: Final = 1000
 MAX_QUEUED_CHARACTERS: Final = 16 * 1024 * 1024
-"""The most characters that all queued events may have together.
-
-Both limits are generous, because all events that Orbit has in flight to a subscription can fail at once.
-"""
+"""Both limits are generous, because all events that Orbit has in flight to a subscription can fail at once."""
 
 SHUTDOWN_WAIT_S: Final = 0.5
-"""How long a shutdown waits for the queued events to be written."""
 
 PAUSE_S: Final = 10.0
 """How long writes pause when the table is full, and how long a warning is not repeated.
@@ -40,7 +36,6 @@ Thousands of events can fail together.
 """
 
 KeepRefusedEvent: TypeAlias = "Callable[[str, Event | UnparsedEvent, Outcome, Exception], None]"
-"""The type of `QuarantineWriter.keep`."""
 
 _log: Final = get_logger(__name__)
 
@@ -69,7 +64,6 @@ class QuarantineWriter:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Write queued events while the context is open. At its exit, wait briefly for the remaining ones."""
         task = asyncio.create_task(self._write_queued(), name="receiver-quarantine")
         try:
             yield
@@ -108,7 +102,6 @@ class QuarantineWriter:
                 self._queue.task_done()
 
     def _count_failure(self, refused: RefusedEvent, reason: str) -> None:
-        """Count an event that was not written, and log each reason at most once in `PAUSE_S`."""
         self.failed += 1
         if (now := time.monotonic()) >= self._next_warning_at.get(reason, 0.0):
             self._next_warning_at[reason] = now + PAUSE_S

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 QUARANTINED_OUTCOMES: Final = frozenset(
     {Outcome.EVENT_CONFLICT, Outcome.VERSION_CONFLICT, Outcome.INVALID, Outcome.HANDLER_FAILED}
 )
-"""The outcomes that put an event into the quarantine. An unavailable database is no refusal."""
+"""An unavailable database is no refusal."""
 
 DETAIL_LENGTH: Final = 500
 GIVEN_UP_SUFFIX: Final = "the task has given up"
@@ -48,12 +48,10 @@ class UnparsedEvent:
 class RefusedEvent:
     """A refused event. `text` is the canonical text of the event as it arrived.
 
-    `event_id` and `task_id` are None if the event has no valid ones. After an event conflict, `recorded_sha256` is the
-    digest of the stored event with the same id. After a version conflict it is None, and `Quarantine.keep` reads the
-    digest from the database.
+    After an event conflict, `recorded_sha256` is the digest of the stored event with the same id.
 
-    `detail` explains the refusal. `message` is the text of the exception that the body of a Celery task has raised. It
-    can contain the user's data, so it is never logged.
+    `message` is the text of the exception that the body of a Celery task has raised. It can contain the user's data, so
+    it is never logged.
     """
 
     delivery_id: str
@@ -70,7 +68,6 @@ class RefusedEvent:
 
     @classmethod
     def from_error(cls, delivery_id: str, event: Event | UnparsedEvent, reason: Outcome, error: Exception) -> Self:
-        """Describe an event that `error` has kept from being stored."""
         if isinstance(event, UnparsedEvent):
             text, sha256 = event.text, hashlib.sha256(event.text.encode()).hexdigest()
             event_id, task_id, key, handler = read_identifiers(text)
@@ -99,7 +96,6 @@ class RefusedEvent:
 
 
 def split_detail(stored: str) -> tuple[str, str | None]:
-    """Return the detail and the message in a `stored_detail`."""
     detail, _, message = stored.partition("\n")
     return detail, message or None
 
@@ -111,15 +107,12 @@ def delivery_cause(reason: Outcome, detail: str) -> str:
     """
     if reason is not Outcome.HANDLER_FAILED:
         return reason.value
-    # If the quarantine lacks the row of a failed delivery, `receiver.repair.results.add_missing_rows` makes it later.
-    # Its `detail` is then Orbit's whole cause, which already begins with the outcome.
+    # A row that was added later has Orbit's whole cause as `detail`, which already begins with the outcome.
     signature = detail.removeprefix(f"{reason}: ")
     return f"{reason}: {signature.partition(': ')[0]}"
 
 
 class _CeleryMessage(msgspec.Struct):
-    """The one member of a stored Celery message that shows whether it is encrypted."""
-
     encrypted: object = None
 
 
@@ -148,7 +141,6 @@ def explain_refusal(error: Exception) -> str:
 
 
 def differing_members(first_text: str, second_text: str) -> list[str]:
-    """Return the names of the top-level JSON members in which the texts of two events differ."""
     first, second = _decode_members(first_text), _decode_members(second_text)
     return sorted(name for name in first.keys() | second.keys() if first.get(name) != second.get(name))
 

@@ -2,10 +2,7 @@
 
 Each entry belongs to one delivery. It is *open* while it waits for an operator, *stored* once its event is in the
 inbox, or *discarded*. No column says "stored": an entry counts as stored when the inbox has its event with the same
-digest. `receiver.records.quarantine` has the details and the SQL.
-
-A retry goes through these methods: `request_retry` marks the entry, a worker finds it with `requested_retries`, and
-claims it with `take_request`. The request ends with `end_request`, or with `keep` if the event is refused again.
+digest.
 """
 
 from __future__ import annotations
@@ -80,12 +77,10 @@ class QuarantineEntry(NamedTuple):
 
     @property
     def has_given_up(self) -> bool:
-        """Whether the event is for the body of an `exactly_once` task that has failed and will not be retried."""
         return self.detail.endswith(GIVEN_UP_SUFFIX)
 
     @property
     def cause(self) -> str:
-        """The cause of the last refusal, in the form that Orbit records for a delivery."""
         return delivery_cause(self.reason, self.detail)
 
 
@@ -102,10 +97,7 @@ class Quarantine:
         self._fetch = self._rows.fetch
 
     async def keep(self, refused: RefusedEvent, *, even_if_full: bool = False) -> None:
-        """Add an event, or count it if the same delivery was refused before. Raises QuarantineFull.
-
-        With `even_if_full`, the limit of MAX_EVENTS rows does not apply.
-        """
+        """Add an event, or count it if the same delivery was refused before. Raises QuarantineFull."""
         row_key = {**self._scope, "delivery_id": refused.delivery_id}
 
         async def work(tx: Transaction) -> None:
@@ -136,7 +128,6 @@ class Quarantine:
         await self.lane.run(work, budget_s=CALL_S)
 
     async def _find_conflicting_event(self, tx: Transaction, refused: RefusedEvent) -> tuple[str | None, str | None]:
-        """Return the id and the digest of the stored event with which the refused one conflicts, or None for both."""
         if refused.reason is Outcome.VERSION_CONFLICT:
             row = await tx.fetch_one(view_sql.LAST_EVENTS, {**self._scope, "task_ids": [refused.task_id]})
             event_id, sha256 = row or (None, None)
@@ -165,11 +156,10 @@ class Quarantine:
         return [_entry_from_row(row) for row in rows]
 
     async def discarded_event_ids(self) -> set[str]:
-        """Return the ids of the events that an operator has discarded. Without the table, there are none."""
         return {event_id for (event_id,) in await self._rows.fetch_if_migrated(quarantine.DISCARDED)}
 
     async def discarded_among(self, event_ids: Collection[str]) -> set[str]:
-        """Return those of the events that are discarded and not stored. Without the table, there are none."""
+        """Return those of the events that are discarded and not stored."""
         rows = await self._rows.fetch_if_migrated(quarantine.DISCARDED_AMONG, ids=list(event_ids))
         return {event_id for (event_id,) in rows}
 
@@ -203,7 +193,6 @@ class Quarantine:
         return {delivery_id: event.decode(errors="replace") for delivery_id, event in rows}
 
     async def read(self, delivery_id: str) -> tuple[QuarantineEntry, str] | None:
-        """Return an entry with the text of its event, or None if there is none."""
         rows = await self._fetch(quarantine.READ, delivery_id=delivery_id)
         if not rows:
             return None
@@ -211,14 +200,12 @@ class Quarantine:
         return _entry_from_row(entry_columns), text
 
     async def read_states(self, delivery_ids: Collection[str]) -> dict[str, QuarantineState]:
-        """Return the states of those deliveries that have an entry."""
         return {
             delivery_id: QuarantineState(state)
             for delivery_id, state in await self._fetch(quarantine.STATES, ids=list(delivery_ids))
         }
 
     async def open_delivery_ids(self, *, budget_s: float = CALL_S) -> set[str]:
-        """Return the deliveries whose events wait for an operator."""
         rows = await RowReader(self.lane, self._scope, budget_s).fetch(quarantine.OPEN_IDS)
         return {quarantine.QuarantinedIds(*row).delivery_id for row in rows}
 
@@ -281,11 +268,7 @@ class Quarantine:
 
 
 def _entry_from_row(row: Sequence[Any]) -> QuarantineEntry:
-    """Convert a row of a query that lists entries.
-
-    Its columns are the fields of an entry up to `recorded_sha256`. One more column has the start of the event's JSON,
-    from which the key and the handler are read.
-    """
+    """A row has the fields up to `recorded_sha256`, and then the start of the event's JSON."""
     *columns, event_start = row
     *_, key, handler = read_identifiers(event_start.rstrip(",") + "}")
     entry = QuarantineEntry._make((*columns, key, handler, None))

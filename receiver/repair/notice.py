@@ -2,7 +2,7 @@
 
 The task's event is discarded when its body has failed for the last time, or when an operator gives it up. The body then
 never commits, and Celery would never learn the task's outcome. So the discard also writes a *notice* into the outbox,
-an internal task that reports the failure. `receiver.celery` calls such a task an announcement.
+an internal task that reports the failure.
 """
 
 from __future__ import annotations
@@ -25,10 +25,7 @@ _log: Final = get_logger("receiver.quarantine.notice")  # users' filters know th
 
 
 def failure_notice_row(event: Event, outcome: Mapping[str, object] | None = None) -> dict[str, Any] | None:
-    """Return the notice as a row for the outbox, or None if the event is not for the body of a Celery task.
-
-    `outcome` describes the failure of a body that has given up. Without it, the failure is an operator's discard.
-    """
+    """Return the notice as a row for the outbox, or None if the event is not for the body of a Celery task."""
     if hand_backs.handed_back_versions(event) not in hand_backs.CELERY_BODIES:
         return None
     if find_spec("celery") is None:
@@ -46,5 +43,4 @@ def failure_notice_row(event: Event, outcome: Mapping[str, object] | None = None
 
 
 def notice_insert_statement(row: dict[str, Any]) -> Statement:
-    """Return the INSERT for a row from `failure_notice_row`. The row itself has the statement's parameters."""
     return pyformat_sql(insert_for(row))

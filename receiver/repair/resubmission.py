@@ -40,7 +40,7 @@ _REFUSAL: Final = "this is no result of an exactly_once task that the app now de
 
 
 def make_handler(app: App) -> OnResult:
-    """Return the result handler that submits the tasks. It refuses a result for which `is_ready` is false."""
+    """Return the result handler that submits the tasks."""
 
     async def resubmit(tx: Transaction, event: Event) -> None:
         if not is_ready(app, event):
@@ -81,7 +81,7 @@ async def _submit(tx: Transaction, event: Event, task: Task[Any, Any, Any], payl
         # With RESUBMITTED, the waiting tasks go on waiting. Without room for the label, step 2 cannot happen, and
         # UNFOLLOWED makes them count the key as missing.
         reason = successors.RESUBMITTED if has_room else successors.UNFOLLOWED
-        # This is the UPDATE of step 1. With `is_final` false, it skips a row that has the id of a newer task by now.
+        # With `is_final` false, this skips a row that has the id of a newer task by now.
         await tx.execute(
             build_companion_statement((POINT_TO_TASK_TEXT, {**identifiers, "reason": reason, "is_final": False}))
         )
@@ -101,7 +101,7 @@ async def find_ready_deliveries(app: App, quarantine: Quarantine) -> list[str]:
     Raises NotCommitted. Safe to cancel.
     """
     ready = []
-    # The quarantine can hold a few more than MAX_EVENTS, so the limit leaves room. The list has the last seen first.
+    # The quarantine can hold a few more than MAX_EVENTS, so the limit leaves room.
     for entry in reversed(await quarantine.list_open(2 * MAX_EVENTS)):
         with suppress(InvalidJSON, InvalidValue, KeyMissing, Damaged):
             entry_and_text = await quarantine.read(entry.delivery_id)

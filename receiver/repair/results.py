@@ -64,7 +64,6 @@ async def retry_results(
     not_granted = await _change_each(lambda delivery_id: _grant_one_more(client, expired[delivery_id]), list(expired))
     due = _delivery_ids_in(DeliveryState.PENDING, failed) | (expired.keys() - not_granted)
 
-    # Orbit will not send the other failed deliveries, so they need a request in the quarantine.
     not_due = [delivery for delivery in failed if delivery.delivery_id not in due]
     await add_missing_rows(client, subscription_id, quarantine, not_due)
     states = await quarantine.read_states(delivery_ids)
@@ -149,7 +148,7 @@ async def redeliver(
     """Have Orbit send failed deliveries again.
 
     Return how many were waiting, and how many had expired. Orbit retries waiting deliveries by cause, so all others
-    with the same cause become due too. Expired deliveries get `attempts` new attempts.
+    with the same cause become due too.
     """
     expired = [delivery.delivery_id for delivery in deliveries if delivery.state is DeliveryState.EXPIRED]
     causes = {
@@ -171,8 +170,7 @@ async def grant_attempts(client: OrbitClient, delivery_ids: Sequence[str], attem
 async def note_replayed(client: OrbitClient, subscription_id: str, stored: Sequence[str]) -> None:
     """Tell Orbit that these events from before the subscription are now stored.
 
-    `stored` has event ids. Such events come from a replay, and have no delivery that could be acknowledged. This call
-    makes Orbit record them as acknowledged, so that it is noticed if a restore of the receiver's database loses them.
+    They have no delivery. Orbit records them as acknowledged, so that it is noticed if a restore loses them.
     """
     for start in range(0, len(stored), READ_MAX):
         await client.note_replayed(subscription_id, stored[start : start + READ_MAX])
@@ -190,10 +188,7 @@ async def _grant_one_more(client: OrbitClient, delivery: DeliveryRecord) -> None
 async def _change_each(
     change: Callable[[str], Awaitable[object]], delivery_ids: Sequence[str], *, ignore: ErrorCode | None = None
 ) -> list[str]:
-    """Call `change` for each delivery, and return the ids that Orbit refuses because of their state.
-
-    The error code `ignore` counts as success.
-    """
+    """Call `change` for each delivery, and return the ids that Orbit refuses because of their state."""
     in_wrong_state = []
 
     async def change_one(delivery_id: str) -> None:
@@ -212,7 +207,6 @@ async def _change_each(
 
 
 def _is_counting_down(delivery: DeliveryRecord) -> bool:
-    """Whether the delivery only waits for a retry that the function of an `exactly_once` task has asked for."""
     return delivery.cause == RETRYING and delivery.state in {DeliveryState.PENDING, DeliveryState.LEASED}
 
 

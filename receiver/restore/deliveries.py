@@ -1,4 +1,4 @@
-"""Helpers that read a subscription's deliveries and events from Orbit, page by page."""
+"""Read a subscription's deliveries and events from Orbit. All functions raise OrbitError, and are safe to cancel."""
 
 from __future__ import annotations
 
@@ -21,10 +21,7 @@ MAX_IDS_PER_REQUEST: Final = 100
 
 
 async def list_tried_deliveries(client: OrbitClient, subscription_id: str) -> list[DeliveryRecord]:
-    """Return the deliveries that were sent at least once, and are neither acknowledged nor discarded.
-
-    Raises OrbitError. Safe to cancel.
-    """
+    """Return the deliveries that were sent at least once, and are neither acknowledged nor discarded."""
     deliveries: dict[str, DeliveryRecord] = {}
     # PENDING is read twice. Otherwise, a delivery that goes back from LEASED to PENDING between the first two lists
     # would be in neither.
@@ -42,14 +39,12 @@ async def list_tried_deliveries(client: OrbitClient, subscription_id: str) -> li
 
 
 async def discarded_in_orbit(client: OrbitClient, subscription_id: str, among: Collection[str]) -> set[str]:
-    """Return those of the deliveries that are DISCARDED. Raises OrbitError. Safe to cancel."""
     return await filter_by_state(client, subscription_id, DeliveryState.DISCARDED, among)
 
 
 async def filter_by_state(
     client: OrbitClient, subscription_id: str, state: DeliveryState, among: Collection[str]
 ) -> set[str]:
-    """Return those of the deliveries that are in this state. Raises OrbitError. Safe to cancel."""
     ids = list(among)
     deliveries: list[DeliveryRecord] = []
     try:
@@ -68,14 +63,14 @@ async def filter_by_state(
 async def list_deliveries_in_state(
     client: OrbitClient, subscription_id: str, state: DeliveryState
 ) -> list[DeliveryRecord]:
-    """Return all deliveries in a state, oldest first. Raises OrbitError. Safe to cancel."""
+    """Return all deliveries in a state, oldest first."""
     return [delivery async for page in delivery_pages(client, subscription_id, state) for delivery in page]
 
 
 async def delivery_pages(
     client: OrbitClient, subscription_id: str, state: DeliveryState | None = None
 ) -> AsyncIterator[list[DeliveryRecord]]:
-    """Yield all deliveries, or those in one state, oldest first. Raises OrbitError. Safe to cancel."""
+    """Yield all deliveries, or those in one state, oldest first."""
     after: str | None = None
     while True:
         page = await client.list_deliveries(subscription_id, state=state, after=after, limit=PAGE_SIZE)
@@ -86,7 +81,7 @@ async def delivery_pages(
 
 
 async def events_in_orbit(client: OrbitClient, subscription_id: str, event_ids: Sequence[str]) -> set[str]:
-    """Return those of these events that Orbit still has for the subscription. Raises OrbitError. Safe to cancel."""
+    """Return those of these events that Orbit still has for the subscription."""
     in_orbit: set[str] = set()
     while event_ids:
         texts = (await client.read_events(subscription_id, list(event_ids[:PAGE_SIZE]))).texts
@@ -97,7 +92,7 @@ async def events_in_orbit(client: OrbitClient, subscription_id: str, event_ids: 
 
 
 async def fetch_events(client: OrbitClient, subscription_id: str, event_ids: Sequence[str]) -> AsyncIterator[Event]:
-    """Read events from Orbit by id, skipping missing and invalid ones. Raises OrbitError. Safe to cancel."""
+    """Read events from Orbit by id, skipping missing and invalid ones."""
     while event_ids:
         texts = (await client.read_events(subscription_id, list(event_ids[:PAGE_SIZE]))).texts
         event_ids = event_ids[len(texts) :]

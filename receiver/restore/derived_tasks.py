@@ -51,7 +51,6 @@ if TYPE_CHECKING:
 BATCH_SIZE: Final = 50
 """The number of tasks that are compared at a time. Each has its two payloads in memory."""
 RETRY_FOR_S: Final = 30.0
-"""How long a request to Orbit is retried."""
 
 SUPERSEDED: Final = "a replay has sent this chord again, but its members belong to the first one"
 
@@ -104,7 +103,6 @@ async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, ke
         groups |= groups_only_in(request, bytes(known[key].payload))
     if groups:
         # Discard the doubled chords before `record`. After a crash between the two, the rows are then compared again.
-        # The database may lack the tables for chords.
         await if_migrated(lanes.run_again(partial(discard_chords, groups), budget_s=CALL_TIMEOUT_S))
 
     async def record(transaction: Transaction) -> None:

@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 class Exemptions(NamedTuple):
     """What the receiver's database knows about some events, under the receiver's current name and its earlier ones.
 
-    `stored` and `discarded` have event ids. `pruned_until` is the time up to which events were deleted from the inbox
-    on purpose. `removed_until` is the time up to which retention had deleted tasks in Orbit. It only explains an event
-    that neither side has. If Orbit still has an older event, that one is not exempt.
+    `pruned_until` is the time up to which events were deleted from the inbox on purpose. `removed_until` is the time up
+    to which retention had deleted tasks in Orbit. It only explains an event that neither side has. If Orbit still has
+    an older event, that one is not exempt.
     """
 
     stored: set[str]
@@ -53,8 +53,6 @@ async def read_exemptions(
     lanes: Lane | LanePool, scope: Mapping[str, str], earlier_names: Sequence[str], event_ids: Collection[str]
 ) -> Exemptions:
     """Find out which of these events are stored or discarded, and up to when tasks were pruned.
-
-    `earlier_names` are the names that the receiver had before a rename, whose rows count too.
 
     Raises NotCommitted if the database fails. Safe to cancel.
     """

@@ -11,14 +11,6 @@ Nothing in the database shows when a restore is over. An operator declares that,
 replay. Until then the process pauses, whatever happens to the row or the server. `receiver.restore.fence_state` has the
 rules for both the beginning and the end.
 
-An example, for a receiver with a handler:
-
-1. `advance` has raised the fence to 12:00. Then a dump from 09:00 begins to load, and puts its own row there.
-2. `require` reads 09:00, sets `restoring` in this process's memory, and raises `Refusal`. Its transaction rolls back.
-3. `advance` marks the row as `paused`, so that other processes pause too, and puts its time back up to 12:00.
-4. When the dump is loaded, the operator runs a replay. Its `resume` clears the mark, and raises the fence.
-5. The next `advance` finds the row unmarked and above 12:00. It forgets `restoring`, and the receiver stores again.
-
 If Orbit is embedded in the same database, the process ends instead of pausing, and the Orbit node of the next process
 waits for the restore.
 
@@ -86,8 +78,7 @@ class Fence:
     - With `halt`, which is for an embedded Orbit, that function is called, and ends the process. All transactions must
       then begin with `guard`.
     - Otherwise, with a handler, the receiver pauses.
-    - Without a handler, a restore endangers none of the user's rows. Nothing pauses, and only `went_back` is set, which
-      `receiver.restore.recovery` reads before an automatic replay.
+    - Without a handler, a restore endangers none of the user's rows. Nothing pauses, and only `went_back` is set.
     """
 
     def __init__(self, settings: ConsumeSettings, halt: Callable[[], NoReturn] | None = None) -> None:
@@ -102,7 +93,6 @@ class Fence:
 
     @property
     def went_back(self) -> bool:
-        """Whether a restore was noticed, and nobody has said yet that it is over."""
         return self._state is not None and self._state.restoring
 
     async def resume(self, lanes: Lane | LanePool) -> None:
@@ -181,8 +171,7 @@ class Fence:
     async def advance(self, lanes: LanePool) -> None:
         """Move the fence forward, or find out whether the restore is over.
 
-        With a handler, raise Refusal during a restore, and mark the row as paused. `status` and the other instances
-        read that mark.
+        With a handler, raise Refusal during a restore, and mark the row as paused, so that other processes pause too.
         """
         if (fence_state := self._state) is None:
             await self.resume(lanes)
@@ -191,7 +180,6 @@ class Fence:
             before = fence_state.seen
             reading, is_over = await lanes.run(partial(self._advance, fence_state), budget_s=CALL_TIMEOUT_S)
             # Note the new time only after the COMMIT. Before it, other transactions would find the fence too low.
-            # If the restore is over, begin a new state, unless another call has done that meanwhile.
             fence_state.note(before, reading)
             if is_over and reading is not None and self._state is fence_state:
                 self._state = FenceState(reading)
@@ -199,7 +187,7 @@ class Fence:
             raise Refusal(_RESTORING_REASON)
 
     def note_complete(self) -> None:
-        """Record that the loss check has found every acknowledged event. `check_loss` judges a later loss by that."""
+        """Record that the loss check has found every acknowledged event."""
         if self._state is not None:
             self._state.note_complete(time.monotonic())
 
@@ -252,11 +240,7 @@ class Fence:
 
     @contextmanager
     def _noting_errors(self, fence_state: FenceState) -> Iterator[None]:
-        """Record what a database error says about a restore.
-
-        If this fence can pause the receiver, an error about a table becomes a Refusal. With `halt`, the process ends
-        here if the block has noticed a restore.
-        """
+        """Record what a database error says about a restore."""
         try:
             yield
         except DatabaseError as error:
@@ -283,7 +267,6 @@ class Fence:
         return fence.parse_reading(await transaction.fetch(fence.READ, self._scope))
 
     async def _read_last_resume(self, transaction: Transaction) -> FenceReading | None:
-        """Return the reading of the fence that the last start or replay has stored, or None."""
         if await state.find_obstacle(transaction) is not None:
             return None
         try:

@@ -1,9 +1,8 @@
 """Decide from the readings of the fence whether a restore of the database has begun, and whether it is over. No I/O.
 
-`receiver.restore.fence` explains the mechanism. A start or a replay clears the mark `paused`, and stores its own
-reading of the fence, which is called `resumed` here.
+A start or a replay clears the mark `paused`, and stores its own reading of the fence, which is called `resumed` here.
 
-Nothing here clears `restoring`. When a restore is over, the caller replaces the whole `FenceState`.
+Nothing here clears `restoring`: after a restore, the whole `FenceState` is replaced.
 
 The loss check is a second witness, through `note_complete` and `note_loss`.
 
@@ -74,7 +73,7 @@ class FenceState:
             self.seen, self.access_denied = reading, False
 
     def note_complete(self, now_s: float) -> None:
-        """Record that the database has every acknowledged event. `now_s` is a monotonic time."""
+        """Record that the database has every acknowledged event."""
         # The server has restarted or failed over since the last complete check, so losses may still turn up for a
         # while.
         if self.last_complete is not None and self.last_complete.server_run != self.seen.server_run:

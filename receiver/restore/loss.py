@@ -44,9 +44,9 @@ class NodeTooOld(Exception):
 class _Progress(msgspec.Struct, frozen=True):
     """The stored progress of the check.
 
-    It is kept in the table `receiver_state`. If somebody restores only the inbox, the checkpoint stays, and would vouch
-    for rows that are gone. So `newest` names one inbox row as a witness, as "<time> <event id>". If that row is gone or
-    has another time, the check starts from the beginning.
+    If somebody restores only the inbox, the checkpoint stays, and would vouch for rows that are gone. So `newest` names
+    one inbox row as a witness, as "<time> <event id>". If that row is gone or has another time, the check starts from
+    the beginning.
 
     The witness is the newest row of the last page that had any. Times are not compared across pages, because the
     database's clock can step back.
@@ -98,18 +98,13 @@ class LossCheck:
                 continue
 
     async def find_exempt(self, event_ids: list[str]) -> set[str]:
-        """Return those of these events that are not lost, although the inbox lacks them under this receiver's name.
-
-        They are stored under an earlier name of the receiver, an operator has discarded them, or they were deleted for
-        their age.
-        """
+        """Return those of these events that are not lost, although the inbox lacks them under this receiver's name."""
         if not event_ids:
             return set()
         names = await read_names(self._lanes, self._scope, await self._client.get_subscription(self._subscription_id))
         exemptions = await read_exemptions(self._lanes, self._scope, names.others, event_ids)
         exempt = exemptions.stored | exemptions.discarded
-        # An absent event is also exempt if it occurred up to `pruned_until`. Only Orbit still knows its time, so the
-        # remaining events are fetched, unless nothing was ever pruned.
+        # Only Orbit still knows the time of an absent event, which tells whether it was pruned.
         rest = [event_id for event_id in event_ids if event_id not in exempt] if exemptions.pruned_until else []
         async for event in fetch_events(self._client, self._subscription_id, rest):
             if exemptions.reason_for(event.event_id, event.occurred_at):
@@ -150,12 +145,11 @@ class LossCheck:
     ) -> tuple[list[str], _Progress]:
         """Return the events of the page that the inbox lacks, and the progress.
 
-        With `save`, store the page's checkpoint if none is missing. Raises _CheckpointMoved.
+        With `save`, store the page's checkpoint if none is missing.
         """
 
         async def work(tx: Transaction) -> tuple[list[str], _Progress]:
             missing, newest = await self._find_absent(tx, page.event_ids)
-            # Lock the stored progress, and make sure that it is still the one from which this page was listed.
             if save and await self._load_progress(tx, lock=True) != progress:
                 raise _CheckpointMoved
             if missing:
@@ -172,7 +166,6 @@ class LossCheck:
         return await (self._lanes.run if save else self._lanes.read)(work, budget_s=CALL_S)
 
     async def _load_progress(self, tx: Transaction, *, lock: bool = False) -> _Progress:
-        """Read the stored progress. Start from the beginning if it is missing or unreadable, or its witness is gone."""
         try:
             progress = msgspec.json.decode(
                 await state.read(tx, self._scope, self._name, lock=lock) or "{}", type=_Progress
@@ -189,8 +182,7 @@ class LossCheck:
         if not event_ids:
             return [], ""
         # Ids begin with their time, so the range from the lowest to the highest has few others, and scanning it costs a
-        # third of looking each id up. The scan stops after `most` rows, in case it does have many others. The ids that
-        # it has not found are then looked up in a second query.
+        # third of looking each id up. The scan stops after `most` rows, in case it does have many others.
         between: dict[str, str | int] = {"first": min(event_ids), "last": max(event_ids), "most": 2 * len(event_ids)}
         ((stored_ids, newest),) = await tx.fetch(event_sql.SEEN_BETWEEN, {**self._scope, **between})
         if absent := set(event_ids).difference((stored_ids or "").split(",")):

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from receiver.records.outbox.rows import Outbox, OutboxEntry
 
 RECENT_ROWS: Final = 20_000
-"""`status` runs often, so it compares about this many rows. `verify --platform` compares all."""
+"""`status` runs often, so it compares about this many rows."""
 RECENT_ROWS_IF_BRIEF: Final = 10_000
 SPOT_CHECKS: Final = 100
 """A web page refreshes itself, so its brief check reads fewer rows, and asks Orbit about a sample of this size.
@@ -38,8 +38,6 @@ _TOO_SLOW: Final = "the comparison with Orbit takes too long; run: receiver veri
 
 
 class CannotReadTasks(Exception):
-    """The credential may not read tasks."""
-
     def __init__(self) -> None:
         super().__init__("tasks of the outbox have no result yet, and asking whether Orbit has them needs tasks:read")
 

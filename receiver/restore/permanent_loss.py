@@ -6,8 +6,6 @@ Orbit deletes old events, but keeps the ids of the newest acknowledged ones that
 events after the time of its backup. So if it has lost any deleted event, it has also lost these newest ones, and it is
 enough to look for them in the inbox.
 
-An event is no loss if it is absent on purpose; see the module `exemptions`.
-
 Orbit replaces the ids that it keeps as it deletes more. So an event that was once found missing is recorded in
 `receiver_state`, until it is stored or an operator dismisses it.
 """
@@ -42,8 +40,6 @@ MAX_RECORDED_IDS: Final = 500
 
 
 class _LossRecord(msgspec.Struct, frozen=True):
-    """The event ids in `receiver_state`: those that were found missing, and those that an operator has dismissed."""
-
     missing: tuple[str, ...] = ()
     dismissed: tuple[str, ...] = ()
 
@@ -96,7 +92,7 @@ class PermanentLosses:
 
         The inbox cannot be compared with Orbit for their events.
         """
-        # Only the page's `removed_until` is needed. Asking for a task id that does not exist keeps the page empty.
+        # Asking for a task id that does not exist keeps the page empty.
         page = await none_if_unsupported(self._client.list_replay(self._subscription_id, task_id="0" * 32))
         return None if page is None else page.removed_until or None
 
@@ -108,8 +104,8 @@ class PermanentLosses:
             entry.event_id: parse_time(entry.occurred_at, "occurred_at")
             for entry in (removed.entries if removed else ())
         }
-        # The events that were already recorded as missing are candidates too. They get None for their time, so that
-        # their age never excuses them below: a later prune must not hide a loss that is known.
+        # Events that were already recorded as missing get None for their time, so that their age never excuses them
+        # below: a later prune must not hide a loss that is known.
         occurred_at_of |= dict.fromkeys(record.missing)
         if not occurred_at_of:
             return record, [], []

@@ -49,12 +49,9 @@ class Recovery:
         """
         with self._pausing_on_refusal():
             await self.fence.advance(self.lanes)
-            # This refuses if the subscription now belongs to a receiver with another name, or if another instance has a
-            # handler and this one has none.
             await self.lanes.read(self.admission.check_notes, budget_s=CALL_TIMEOUT_S)
 
     async def check_loss(self) -> None:
-        """After a check has found events missing, pause the receiver if the fence says that a restore is the cause."""
         with self._pausing_on_refusal():
             await self.fence.check_loss(self.lanes)
 
@@ -76,7 +73,7 @@ class Recovery:
                 todo = "if it is over, run `receiver rebuild-view`, and then `receiver replay --missing`"
                 _log.warning("replay waits for a restore", todo=todo)
                 return
-            await self.fence.resume(self.lanes)  # declares the restore over, also for the other instances
+            await self.fence.resume(self.lanes)
         async with open_replay(self.client, self.settings, self.admission) as replay:
             await replay.run(ReplaySelection(), await replay.page(ReplaySelection()), dry_run=False)
 

@@ -71,8 +71,6 @@ _log: Final = get_logger(__name__)
 
 
 class ReplaySelection(NamedTuple):
-    """Which events are wanted. By default, all that were acknowledged."""
-
     source: ReplaySource = ReplaySource.ACKNOWLEDGED
     since: datetime | None = None
     task_id: str | None = None
@@ -82,9 +80,7 @@ class ReplaySelection(NamedTuple):
 class ReplayCounts:
     """What a replay has found and done. `missing` counts the events that were to be stored.
 
-    - `applied` events became their task's newest state, and `stale` ones were stored although a newer one was known.
-    - `duplicate` ones were already stored, `pruned` ones were deleted from the inbox on purpose, and `discarded` ones
-      were given up in the quarantine. `refused` ones could not be stored.
+    - `pruned` events were deleted from the inbox on purpose, and `discarded` ones were given up in the quarantine.
     - `gone` counts those that Orbit deleted or discarded during the replay. Orbit's retention has deleted tasks that
       finished up to `removed_until`.
     - Of the tasks that the handler has submitted again, `held_tasks` wait for an operator, and `changed_tasks` had
@@ -106,8 +102,6 @@ class ReplayCounts:
 
 
 class _ListedEvent(NamedTuple):
-    """An event, together with the entry by which Orbit has listed it."""
-
     entry: ReplayEntry
     event: Event
 
@@ -144,10 +138,6 @@ class ReplayHandler(Handler):
         return calls
 
     def _is_replay_of(self, events: Sequence[Event]) -> bool:
-        """Whether the handler has had any of these events before.
-
-        The base class asks before it releases the tasks that wait for these results, which may have run already.
-        """
         return any(event.event_id in self._acknowledged for event in events)
 
     async def invoke(
@@ -155,9 +145,8 @@ class ReplayHandler(Handler):
     ) -> None:
         """Call the function. If it has had this result before, the tasks that it submits without a key are held back.
 
-        Their keys are derived from the event, and Orbit may have run the same work already. `REPLAYED_TASK` keeps the
-        outbox from sending their rows. After the replay, `compare_derived_tasks` looks for each in Orbit. A task with
-        an explicit key is sent as usual.
+        Their keys are derived from the event, and Orbit may have run the same work already. A task with an explicit key
+        is sent as usual.
         """
         token = REPLAYED_TASK.set(events[0].task_id if events[0].event_id in self._acknowledged else None)
         try:
@@ -190,8 +179,6 @@ async def open_replay(client: OrbitClient, settings: ConsumeSettings, admission:
 
 class Replay:
     """Replays events of one subscription. A refused event goes into the quarantine, and the replay goes on.
-
-    `earlier_names` are former names of this receiver, under which an event also counts as stored.
 
     The methods raise ReplayRefused, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
     """
@@ -243,9 +230,9 @@ class Replay:
             and selection.source is ReplaySource.EARLIER
             and await why_unusable(self._side_lanes) is not None
         ):
-            # The table `receiver_state` is missing or forbidden. `receiver prune --tasks` records there how far it has
-            # deleted. It spares events that Orbit can still deliver, but earlier events have no delivery, so it may
-            # delete them while Orbit still has them. Without that record, the next replay would store them again.
+            # `receiver prune --tasks` records in `receiver_state` how far it has deleted. It spares events that Orbit
+            # can still deliver, but earlier events have no delivery, so it may delete them while Orbit still has them.
+            # Without that record, the next replay would store them again.
             raise ReplayRefused(
                 "results from before the subscription need the table receiver_state: run `receiver migrate`, and let"
                 " the account use it. `receiver replay --missing` works without it"
@@ -305,7 +292,6 @@ class Replay:
             after = page.next
 
     async def _find_missing(self, entries: list[ReplayEntry]) -> list[ReplayEntry]:
-        """Return the entries whose events must be stored, and count the others by the reason why they need not be."""
         exemptions = await self._read_exemptions([entry.event_id for entry in entries])
         missing = []
         for entry in entries:
@@ -344,8 +330,7 @@ class Replay:
             except (InvalidJSON, InvalidValue) as error:
                 await self._refuse(entry, UnparsedEvent(text), Outcome.INVALID, error)
         if self._handler is None:
-            # Unrelated tasks can be stored in parallel, in *waves* that follow each other. The groups [a1, a2] and [b1]
-            # give the waves [a1, b1] and [a2].
+            # Unrelated tasks can be stored in parallel, in *waves* that follow each other.
             groups = _group_by_original_task(events)
             waves = [[listed for listed in wave if listed is not None] for wave in zip_longest(*groups)]
         else:
@@ -417,7 +402,7 @@ def _order_versions(events: list[_ListedEvent]) -> list[_ListedEvent]:
     """Keep the order of the list, but let the events of one task take their places in the order of their versions.
 
     Orbit can list a task's version 2 before its version 1, if version 1 occurred before the subscription was created
-    and was only recorded later; see `Replay.note_earlier`. So [a2, b1, a1] becomes [a1, b1, a2].
+    and was only recorded later; see `Replay.note_earlier`.
     """
     of_task: defaultdict[str, deque[_ListedEvent]] = defaultdict(deque)
     for listed in sorted(events, key=lambda listed: listed.event.task_version):

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from receiver.restore.loss import LossCheck
 
 EVERY_S: Final = 10.0
-"""The time between two checks."""
 EMBEDDED_EVERY_S: Final = 60.0
 """The time between two checks if Orbit is embedded in the receiver's database.
 
@@ -37,7 +36,7 @@ _log: Final = get_logger(__name__)
 class LossWatch:
     """Repeats the loss check. Each repetition is a *round*, in which it calls these functions:
 
-    - `before` runs first. It can end the round by raising an exception, as when a restore forbids storing.
+    - `before` runs first, and can end the round by raising an exception.
     - `on_complete` runs if the check has compared all acknowledged events, and none is missing. A check can also stop
       before the newest ones, which it leaves to the next round. Then neither this nor `on_loss` runs.
     - `on_loss` runs if some are missing.
@@ -68,7 +67,6 @@ class LossWatch:
         self._repair = repair
         self._first_check_done = asyncio.Event()
         self._may_start = asyncio.Event()
-        """Set when the first round has ended, or when its repair has called the callback."""
         self._has_state_table = False
         self._task: asyncio.Task[None] | None = None
         self._repair_attempts = 0
@@ -81,8 +79,7 @@ class LossWatch:
         """Check now, and then periodically until `close`.
 
         The receiver takes no deliveries until this returns, so that its handler gets replayed results before newer
-        ones. Wait at most START_S for the first check. If that ends in time and starts a repair, also wait, without a
-        limit, until the repair has ended or has called its callback.
+        ones. If the first check ends within START_S and starts a repair, this also waits for that, without a limit.
         """
         self._task = asyncio.create_task(self._run(), name="receiver-loss")
         with suppress(TimeoutError):
@@ -140,8 +137,7 @@ class LossWatch:
             # there.
             await self._on_loss()
         # Finding the events that are lost for good costs a request, and they only exist if the database has gone back,
-        # by a restore or a failover. So ask only in the first round (`self.missing` is None), while or just after
-        # events are missing or lost, and if the check's stored progress has moved back.
+        # by a restore or a failover. So ask only in the first round, or after a sign of that.
         if missing or self.missing != 0 or self.lost_for_good or self._check.went_back:
             lost_for_good = len(await self._check.permanent_losses.record(missing))
             if lost_for_good and not self.lost_for_good:

@@ -54,10 +54,7 @@ _READ_PARTS: Final = pyformat_sql(READ_PARTS)
 
 
 class IncompleteChord(NamedTuple):
-    """A chord whose members have not all finished.
-
-    `key` is that of the blocked outbox row that will send its callback.
-    """
+    """`key` is that of the blocked outbox row that will send the chord's callback."""
 
     group_id: str
     key: str | None
@@ -65,10 +62,7 @@ class IncompleteChord(NamedTuple):
 
 
 class MessageText(NamedTuple):
-    """The searchable `text` of a Celery message.
-
-    `is_whole` is false if a part of the message could not be decoded, for example because it is compressed with bzip2.
-    """
+    """`is_whole` is false if a part of the message could not be decoded, as with bzip2."""
 
     text: bytes
     is_whole: bool
@@ -173,7 +167,6 @@ async def read_message(rows: RowReader, request: bytes, decode: Callable[[Mappin
         if task.get("payload_version") != PAYLOAD_VERSION:
             return None
         message = task["payload"]
-        # A large message is only a reference, whose field `stored` has the digest of its rows in `receiver_bodies`.
         if "stored" in message and (parts := await rows.fetch(_READ_PARTS, sha256=str(message["stored"]["sha256"]))):
             message = json.loads(b"".join(part for (part,) in parts))
         return decode(message)

@@ -50,8 +50,7 @@ async def split_outbox_entries(rows: RowReader, entries: Sequence[OutboxEntry]) 
 async def can_still_run(client: OrbitClient, key: str) -> bool:
     """Whether Orbit has a task with this key that has not succeeded, and so may run or be retried. Safe to cancel.
 
-    A cleanup asks this before it deletes what such a run would need, such as the task's large message or the results
-    that it has waited for. Only Orbit knows, because an operator's retry there has no row of its own in the outbox.
+    Only Orbit knows, because an operator's retry there has no row of its own in the outbox.
     """
     page = await client.find_tasks(key)
     # If there is a further page, it is not read, and counts as having such a task.
@@ -73,6 +72,5 @@ class Cleanup:
         self._outbox = Outbox(lane, self._queue_id)
 
     async def _repeat(self, delete: Callable[[Transaction], Awaitable[int]]) -> None:
-        """Run `delete` in one transaction after another, until it reports that it has deleted no row."""
         while await run_paced(self._commit(delete)):
             pass

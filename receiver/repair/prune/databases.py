@@ -50,7 +50,7 @@ async def remove_messages_in(alias: str, period: timedelta, *, dry_run: bool = F
 
 
 def describe_database(alias: str) -> str:
-    """Return what a message calls a database. The empty alias stands for the receiver's."""
+    """The empty alias stands for the receiver's database."""
     return f"DATABASES[{alias!r}]" if alias else "the receiver's database"
 
 

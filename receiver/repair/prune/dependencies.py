@@ -4,7 +4,7 @@ There are two reasons to keep a task's outbox row, events and view:
 
 - Another task was submitted with `after=`, and waits for this one. It reads this task's result from these rows. They
   stay for as long as its join exists. This is not transitive, so an endless chain of tasks only keeps its last links.
-- The task, or a retry of it, has receipts. The module `receipts` deletes those first.
+- The task, or a retry of it, has receipts.
 
 The sender of a waiting task only writes a blocked outbox row, which lists the keys of its `after=`. A receiver moves
 those keys into a join later.
@@ -51,7 +51,7 @@ class Dependencies:
         # A key is first only named by an outbox row, and later becomes the member of a join. Reading in the same
         # order cannot miss a key that moves meanwhile.
         needed = await self._keys_named_by_new_rows(wanted, self._queue_id)
-        needed |= await self._keys_named_by_new_rows(wanted, NO_QUEUE)  # rows whose sender has named no queue
+        needed |= await self._keys_named_by_new_rows(wanted, NO_QUEUE)
         members = await self._rows.fetch_if_migrated(lookups.MEMBERS_OF_AFTER, ids=sorted(wanted))
         needed.update(key for (key,) in members)
         needed.update(await keys_with_receipts(self._rows, wanted))
@@ -79,8 +79,7 @@ class Dependencies:
     async def find_blocking_failures(self, most: int) -> list[str]:
         """Return up to `most` keys of failed tasks that keep another task from starting.
 
-        Retention asks Orbit to keep these tasks, so that an operator can still retry them. Those that have blocked a
-        task for the longest time come first, because Orbit would delete them first.
+        Those that have blocked a task for the longest time come first, because Orbit would delete them first.
         """
         keys: dict[str, None] = {}  # an ordered set
         fetch = partial(self._rows.fetch_if_migrated, lookups.HELD_BY_FAILURE, most=most)

@@ -59,7 +59,7 @@ async def remove_expired(lane: Lane | LanePool, commit: Commit) -> None:
 
 
 async def _process_batch(rows: list[tuple[str, str]], tx: Transaction) -> list[tuple[str, str]]:
-    """Call `_delete_or_postpone` for these pairs of a part and a result id, and return all pieces to delete.
+    """Return the pieces to delete.
 
     A batch can mix parts, because each chord has its own part, and one COMMIT for each would be wasteful.
     """
@@ -104,7 +104,7 @@ async def _find_needed(tx: Transaction, ids: list[str], part: str) -> dict[str, 
     if _is_outcome(part):
         return {result_id: CHORD_RECHECK_S for (result_id,) in await tx.fetch(lookups.MEMBERS_OF_CHORDS, {"ids": ids})}
     return {
-        # The rows are pieces. Each stays while the content of another row with its id refers to it.
+        # The rows are pieces.
         result_id: PROGRESS_RECHECK_S if is_progress else UNUSED_PIECES_S
         for result_id, content, is_progress in await tx.fetch(statements.REFERENCES, {"ids": ids})
         if part in referenced_parts(content)
@@ -112,7 +112,6 @@ async def _find_needed(tx: Transaction, ids: list[str], part: str) -> dict[str, 
 
 
 async def _delete_piece(result_id: str, part: str, tx: Transaction) -> None:
-    """Delete a piece, unless another transaction has locked it."""
     primary_key = {"id": result_id, "part": part}
     if await tx.fetch(statements.LOCK_PIECE, primary_key):
         await tx.execute(statements.DELETE, primary_key)

@@ -32,8 +32,7 @@ class Horizon(NamedTuple):
     """What Orbit can still deliver to the client's subscriptions.
 
     `receiver prune` stops at `pending`, the time of the oldest PENDING delivery, and also skips the event ids in
-    `leased_or_expired`. `receiver prune --tasks` stops at `oldest`, the time of the oldest delivery in any state. Each
-    time is None if there is no such delivery.
+    `leased_or_expired`. `receiver prune --tasks` stops at `oldest`, the time of the oldest delivery in any state.
     """
 
     pending: datetime | None

@@ -58,8 +58,7 @@ class JoinCleanup(Cleanup):
             if not cutoffs.is_due(join.view_state, join.view_at):
                 return False
         # An operator may still retry a task that has not succeeded, and the retry needs the members' results. A missing
-        # outbox row does not rule that out, because `receiver prune` deletes the rows of failed tasks too. So ask
-        # Orbit.
+        # outbox row does not rule that out, because `receiver prune` deletes the rows of failed tasks too.
         return join.view_state == SUCCEEDED or join.key is None or not await can_still_run(self._client, join.key)
 
     async def remove_broken_chords(self, before: datetime) -> None:

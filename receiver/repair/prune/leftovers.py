@@ -38,8 +38,6 @@ class LeftoverCleanup(Cleanup):
     async def remove_bodies(self, before: datetime) -> None:
         """Remove the messages from before this time whose tasks have left the outbox, and cannot run again."""
         async for body in self._bodies_between(LONG_AGO, before):
-            # If an operator retries a task in Orbit, the new task refers to the same body, but has no row in the
-            # outbox. So also ask Orbit whether a task with this key can still run.
             if not body.in_outbox and not await can_still_run(self._client, body.key):
                 await self._remove_body(body)
 
@@ -72,8 +70,7 @@ class LeftoverCleanup(Cleanup):
     async def remove_revocations(self, before: datetime) -> None:
         """Delete the revocations from before this time that cannot apply to any unfinished task.
 
-        A revocation can apply to a task that was sent up to `REVOCATION_REACH` after it. Age alone cannot decide,
-        because a task can wait for years.
+        Age alone cannot decide, because a task can wait for years.
         """
         # A revocation with NO_QUEUE names no queue of Orbit. If this database also serves other queues, it could be
         # meant for one of their tasks, which are not checked below. So it is only deleted if ours is the only queue.

@@ -79,14 +79,12 @@ class OldMessages:
         return await self._rows.now() - self._period
 
     async def _end_of_page(self, after: datetime, before: datetime, *, most: int) -> datetime | None:
-        """Return the time of the last of the next `most` messages in this period, or None if there are none."""
         rows = await self._rows.fetch(old_messages.END_OF_PAGE, after=after, before=before, most=most)
         end: datetime | None = rows[0][0]
         return end
 
 
 async def _delete_batch(since: datetime, before: datetime, tx: Transaction) -> list[datetime]:
-    """Delete the next batch of messages received between `since` and `before`. Return their times, in order."""
     rows = await tx.fetch(old_messages.LOCK, {"since": since, "before": before, "most": BATCH_SIZE})
     await execute_each(tx, old_messages.DELETE, rows)
     return [received_at for _, _, received_at in rows]

@@ -91,10 +91,7 @@ class Pruner:
         await asyncio.gather(self._lane.close(), self._state_lane.close())
 
     async def cutoff(self, older_than: timedelta, horizon: datetime | None) -> datetime:
-        """Return the cutoff: the database's time minus `older_than`, or `horizon` if that is earlier. Both are UTC.
-
-        Events from `horizon` on must stay, because Orbit can still deliver them; see the module `horizon`.
-        """
+        """Return the database's time minus `older_than`, or `horizon` if that is earlier. Both are UTC."""
         cutoff = await self._rows.now() - older_than
         return cutoff if horizon is None else min(cutoff, horizon.replace(tzinfo=None))
 
@@ -162,11 +159,6 @@ class Pruner:
     async def _old_event_batches(
         self, before: datetime, without: Collection[str], *, whole_tasks: bool
     ) -> AsyncIterator[list[str]]:
-        """Yield the ids of old events, except those in `without`, in batches for one transaction each.
-
-        Normally, these are the events that still have a result. For `whole_tasks`, they are all old events, except
-        those that are still needed, as by a task that waits for them with `after`.
-        """
         async for rows in self._rows.pages(event_sql.PRUNABLE_PAGE, PAGE_SIZE, before=before, all=whole_tasks):
             # The query returns every event, and gives a size only to those that can be pruned.
             sizes = {event_id: size for event_id, size in rows if size is not None and event_id not in without}

@@ -71,9 +71,7 @@ class _Run(NamedTuple):
 def may_write_receipts() -> bool:
     """Whether the application uses `once` or `first_time`, judged by whether this process has imported their modules.
 
-    In a task, `once` writes receipts, and so does `first_time` without a `source`. The receiver never imports these
-    modules by itself, so only the application's code can have done that. If it has, and the account may not read the
-    receipts, the retention job deletes no task's rows.
+    The receiver never imports these modules by itself, so only the application's code can have done that.
     """
     return "receiver.receipts.decorator" in sys.modules or "receiver.dedup.function" in sys.modules
 
@@ -83,7 +81,7 @@ async def keys_with_receipts(rows: RowReader, keys: Collection[str]) -> dict[str
 
     Raises NotCommitted. Safe to cancel.
     """
-    if not keys or not await rows.fetch_if_migrated(histories.ANY):  # the queue has no receipts at all
+    if not keys or not await rows.fetch_if_migrated(histories.ANY):
         return {}
     history_of = {key: key for key in keys} | await histories.find_lineages(
         rows, [key for key in keys if is_derived(key)]
@@ -183,7 +181,6 @@ class ReceiptCleanup(Cleanup):
         return self._successors[thorough]
 
     async def _derived_keys(self, *, thorough: bool) -> AsyncIterator[list[str]]:
-        """Yield pages of the derived keys in the outbox: all with `thorough`, or else those of old or unsent rows."""
         if thorough:
             async for rows in self._rows.pages(histories.KEYS_LIKE, PAGE_SIZE, pattern=f"{DERIVED_PREFIX}%"):
                 yield [key for (key,) in rows]
@@ -256,8 +253,7 @@ class ReceiptCleanup(Cleanup):
     async def _removed_until(self) -> datetime:
         """Return the time up to which Orbit's retention has deleted tasks.
 
-        Any subscription reports it, and `PermanentLosses` is only used here to ask one. The client's `get_removal`
-        would need a permission that `receiver prune` does not have. LONG_AGO means that no subscription reports a time.
+        The client's `get_removal` would need a permission that `receiver prune` does not have, so ask a subscription.
         """
         for subscription in (await self._client.list_subscriptions()).subscriptions:
             if until := await PermanentLosses(

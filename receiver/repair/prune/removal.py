@@ -1,7 +1,5 @@
 """Decide which rows of old tasks can be deleted together, so that the remaining rows stay consistent. No I/O.
 
-A task can have several events, such as a request for a review and then its end.
-
 `receiver verify` compares the inbox with the views, so at every moment, a view must have its last event and the right
 count of applied events. An older event is therefore deleted first, and if it was applied, the count is reduced by one.
 The last event is deleted together with the view.
@@ -17,7 +15,7 @@ if TYPE_CHECKING:
 
 BATCH_SIZE: Final = 100
 BATCH_BYTES: Final = 1024 * 1024
-"""A transaction prunes at most BATCH_SIZE items and BATCH_BYTES of text. A larger item gets its own transaction."""
+"""An item that is larger than this gets its own transaction."""
 
 T = TypeVar("T")
 
@@ -41,8 +39,6 @@ class Cutoffs(NamedTuple):
 
 
 class OldEvent(NamedTuple):
-    """An event that is old enough to be deleted."""
-
     event_id: str
     task_id: str
     applied: bool
@@ -81,7 +77,7 @@ def split_into_batches(sizes: Iterable[tuple[T, int]]) -> Iterator[list[T]]:
 def sort_originals_first(task_ids: Iterable[str], retry_of: Mapping[str, str]) -> list[str]:
     """Return the tasks in their given order, except that each retry comes after the tasks that it repeats.
 
-    A retry must not be deleted before its original. An original is in the result even if it is not in `task_ids`.
+    An original is in the result even if it is not in `task_ids`.
     """
     ordered: dict[str, None] = {}
     for task_id in task_ids:
@@ -105,7 +101,6 @@ def with_their_retries(staying: Collection[str], task_ids: Sequence[str], retry_
 
 
 def plan_removal(events: Iterable[OldEvent], views: Mapping[str, OldView]) -> Removal:
-    """Return which of these old events and their views can be deleted now."""
     removal = Removal([], [], {})
     last_events: list[OldEvent] = []
     for event in events:

@@ -28,8 +28,6 @@ _ACCOUNT: Final = Statement("SELECT DATABASE(), CURRENT_USER()")
 
 
 class UnmetRequirement(NamedTuple):
-    """Something that is missing, and what to do about it."""
-
     what: str
     todo: str
 
@@ -55,7 +53,7 @@ async def _unmet_in_orbit(client: OrbitClient) -> list[UnmetRequirement]:
     if lacking := [with_option(permission) for permission in _PERMISSIONS if permission not in granted.permissions]:
         todo = "make a new one with `orbit-admin credentials create`, and add these options"
         return [UnmetRequirement(f"the credential lacks {', '.join(lacking)}", todo)]
-    # The answer does not matter. A node that does not know this request cannot remove old tasks.
+    # A node that does not know this request cannot remove old tasks.
     return [_OLD_NODE] if await none_if_unsupported(client.get_removal(client.credentials.queue_id)) is None else []
 
 

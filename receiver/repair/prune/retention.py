@@ -52,15 +52,10 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 PASS_INTERVAL: Final = timedelta(minutes=5)
-"""The time between passes, unless the retention itself is shorter."""
 FIRST_PASS_WITHIN_S: Final = 5.0
 """The first pass comes soon, so that frequent restarts do not prevent it."""
 THOROUGH_EVERY_S: Final = 3600.0
-"""The time between thorough passes, which also do the expensive work.
-
-Such a pass asks Orbit again about the old events that earlier passes had to keep, and about the outbox rows that never
-got a result. It also searches the outbox for the tasks of incomplete chords.
-"""
+"""The time between thorough passes, which also do the expensive work."""
 
 T = TypeVar("T")
 
@@ -68,7 +63,7 @@ _log: Final = get_logger(__name__)
 
 
 async def _run_and_explain_failure(work: Awaitable[None]) -> str | None:
-    """Await `work`. Return None if it succeeds, or else the reason for its failure, in a form that is safe to log."""
+    """Return None if `work` succeeds, or else the reason for its failure, in a form that is safe to log."""
     try:
         await work
     except (DatabaseError, OrbitError, RepairRefused) as error:
@@ -103,8 +98,6 @@ class RetentionJob:
         self._loss_check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
         self._next_thorough_pass_at = 0.0
         self._kept_all_failures = True
-        """Whether all blocking failures have fitted into the last request; see `_keys_to_keep`. It avoids repeated
-        warnings."""
 
     async def run(self, retention: Retention | None) -> Never:
         if reason := describe_ambiguous_period(self._settings):
@@ -252,8 +245,8 @@ class RetentionJob:
     async def _keys_in_doubt(self, cutoffs: Cutoffs) -> tuple[str, ...]:
         """Return the keys of old rows that wait in the outbox.
 
-        The relay, which submits outbox rows to Orbit, may have submitted such a row and died before it could record
-        that. The row is then submitted again, and its task would run twice if Orbit had forgotten the key.
+        The relay may have submitted such a row and died before it could record that. The row is then submitted again,
+        and its task would run twice if Orbit had forgotten the key.
         """
         rows = await self._rows.fetch(outbox.WAITING_KEYS, before=cutoffs.finished, most=KEEP_MAX + 1)
         if len(rows) > KEEP_MAX:
@@ -261,7 +254,6 @@ class RetentionJob:
         return tuple(key.decode() for (key,) in rows if key.isascii())  # Orbit accepts no other key
 
     async def _remove_in_orbit(self, request: RemoveTasks) -> int:
-        """Have Orbit delete its old tasks page by page, and return how many."""
         count = 0
         while True:
             await self._lanes.read(self._check_fence, budget_s=state.CALL_TIMEOUT_S)

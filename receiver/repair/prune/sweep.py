@@ -88,17 +88,13 @@ class Sweep(Cleanup):
     async def remove_from_inbox(self, name: str, *, thorough: bool) -> None:
         """Delete the events, views and outbox rows of old tasks that are stored under this name of the receiver.
 
-        The inbox is read in two periods. If failed tasks are kept for 30 days and others for 7, these are "over 30 days
-        ago" and "30 to 7 days ago". Before `cutoffs.failed`, even failed tasks are due, so few events remain there, and
-        each pass reads them all.
+        The inbox is read in two periods. Before `cutoffs.failed`, even failed tasks are due, so few events remain
+        there, and each pass reads them all.
 
         Between the two cutoffs, the events of all failed tasks remain, which are too many to read each time. So the
         pass starts at a stored position: the first event that an earlier pass found due, but had to leave. This
         position can be weeks behind: each retry by Celery is a task of its own, and if the last one fails, the earlier
         ones are kept for as long as it is.
-
-        If the position is more than `LOOK_BACK` behind, only a `thorough` pass, which runs once an hour, starts there.
-        The others read only the events that have recently become due, and do not move the position.
         """
         scope, cutoffs = {**self._scope, "consumer_name": name}, self._cutoffs
         await self._remove_between(scope, LONG_AGO, cutoffs.failed)
@@ -209,8 +205,6 @@ class Sweep(Cleanup):
         outbox_rows = await outbox.lock_submitted(tx, self._queue_id, locked.keys, locked.removal.views)
         related = [*task_ids, *(retry_of[task_id] for task_id in task_ids if task_id in retry_of)]
         with_view = {task_id for task_id, *_ in await tx.fetch(view_sql.STATES, {**scope, "task_ids": related})}
-        # A task stays if its view cannot be deleted now, or if another transaction has locked its outbox row (`busy`).
-        # Its retries then stay too, because no retry is deleted before its original.
         not_removable = with_view.difference(locked.removal.views) | outbox_rows.busy
         staying = with_their_retries(not_removable, task_ids, retry_of)
         removal = locked.without(staying)
@@ -254,7 +248,6 @@ class Sweep(Cleanup):
     async def _remove_discarded(
         self, scope: Mapping[str, str], entries: Sequence[QuarantineEntry], tx: Transaction
     ) -> None:
-        """Delete these quarantine entries with their outbox rows, unless another transaction has locked such a row."""
         keys = [entry.key for entry in entries if entry.key]
         task_ids = [entry.task_id for entry in entries if entry.task_id]
         outbox_rows = await outbox.lock_submitted(tx, self._queue_id, keys, task_ids)
@@ -291,8 +284,7 @@ class Sweep(Cleanup):
         - `removed_until` is how far Orbit has deleted its tasks. An acknowledged event that the inbox lacks is normally
           reported as lost by a restore from a backup. One that is older than this time, and gone from Orbit, is not.
         - `pruned_until` makes a receiver with a handler refuse older events, because the inbox cannot recognise them as
-          duplicates any more. It can be the earlier time, because `settled_until` keeps it before any result that
-          Orbit has yet to deliver, such as one that waits for a fix of the handler. That result must still be accepted.
+          duplicates any more. It can be the earlier time; see `settled_until`.
         """
         # Before the first deletion, record the events that a restore has lost for good. Afterwards, they could not be
         # told from those that retention has removed.

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
 
 class _EventFields(msgspec.Struct):
-    """The fields of a stored event's JSON that pruning needs."""
-
     task_id: str
     occurred_at: str
     key: str | None = None
@@ -36,9 +34,9 @@ _event_decoder: Final = msgspec.json.Decoder(_EventFields)
 class EventInfo(NamedTuple):
     """What pruning knows about a stored event.
 
-    `retry_of` is the id of the task that this one retries. `resubmitted_key` is the key of an earlier task whose
-    refused result an operator has resubmitted as this task. `size` counts all bytes that are deleted with the event:
-    its own, those of its view, and those of its copies in the quarantine.
+    `resubmitted_key` is the key of an earlier task whose refused result an operator has resubmitted as this task.
+    `size` counts all bytes that are deleted with the event: its own, those of its view, and those of its copies in the
+    quarantine.
     """
 
     event_id: str
@@ -58,7 +56,7 @@ class LockedRemoval(NamedTuple):
     """The locked rows that can be deleted.
 
     `newest` is the `occurred_at` of the newest event among them. `keys` are the keys of the tasks whose views are among
-    them, and `task_of_event` maps event ids to task ids.
+    them.
     """
 
     removal: Removal

@@ -37,7 +37,6 @@ class SubjectIndex:
         )
 
     def close(self) -> None:
-        """Remove the file."""
         self._db.close()
 
     def add(self, event: Event, *, due: datetime | None) -> None:
@@ -79,10 +78,7 @@ class SubjectIndex:
         return int(self._db.execute(query, (after,)).fetchone()[0])
 
     def batch(self, after: str, max_subjects: int, characters_left: int) -> dict[str, dict[str, bool]]:
-        """Return the turns after `after`. Each has a dict that maps the ids of its events to whether they are due.
-
-        The batch ends after `max_subjects` turns, or when the texts of its events have used up `characters_left`.
-        """
+        """Return the turns after `after`. Each has a dict that maps the ids of its events to whether they are due."""
         query = "SELECT turn, subject FROM turns WHERE turn > ? ORDER BY turn LIMIT ?"
         batch = {}
         for turn, subject in self._db.execute(query, (after, max_subjects)).fetchall():
@@ -108,10 +104,7 @@ class SubjectIndex:
 
 
 def any_supersedes(new: Iterable[Event], called: Iterable[Event]) -> bool:
-    """Whether a `new` event supersedes one of `called`, the events that the user's function has already got.
-
-    It does if it has the same subject or task, or belongs to a manual retry of that task.
-    """
+    """Whether a `new` event supersedes one of `called`, the events that the user's function has already got."""
     names = {name for event in called for name in (_subject_of(event), event.task_id)}
     return any(not names.isdisjoint((_subject_of(event), event.task_id, event.retry_of)) for event in new)
 

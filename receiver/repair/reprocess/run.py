@@ -1,8 +1,8 @@
 """The transactions of `receiver reprocess`, which calls a user's function for the events that are already stored.
 
-The module `index` groups the events by subject. Each transaction locks the run's stored position, calls the function
-for the next subjects, and moves the position. So after an unconfirmed COMMIT, the next transaction simply continues at
-the right place, and several processes can share a run.
+Each transaction locks the run's stored position, calls the function for the next subjects, and moves the position. So
+after an unconfirmed COMMIT, the next transaction simply continues at the right place, and several processes can share a
+run.
 
 All events of a subject are processed in one transaction, so no reader sees the effect of an outdated result. A live
 receiver can store a newer event of the same subject at any time. But after the calls, this transaction holds the locks
@@ -68,10 +68,7 @@ class _Superseded(Exception):
 
 
 class _InboxRow(NamedTuple):
-    """A row of the inbox, which was stored at `accepted_at`.
-
-    `pruned` is true if the row still exists, but pruning has removed the task's result from it.
-    """
+    """`pruned` is true if the row still exists, but pruning has removed the task's result from it."""
 
     event: Event
     applied: bool
@@ -129,7 +126,7 @@ class ReprocessRun:
         self._position_scope = scope
         """The scope of the run's position. A run keeps the receiver's name under which it was begun."""
         self._scopes = [scope]
-        # `_started_at` is when this process joined the run. `_index_new_events` looks for rows from `_since` on.
+        # `_started_at` is when this process joined the run.
         self._started_at = self._since = datetime.max  # noqa: DTZ901 - set by `begin`, in UTC as all times of the inbox
         self._extra_margin = timedelta()
 
@@ -181,7 +178,6 @@ class ReprocessRun:
         return await self._with_retries(attempt)
 
     async def _advance(self, calls: HandlerCalls, tx: Transaction) -> Position:
-        """Process the next batch of subjects in `tx`, and store the new position. Raises _Superseded."""
         position = await self._lock_position(tx)
         if position.finished:
             return position
@@ -225,7 +221,6 @@ class ReprocessRun:
         return position
 
     async def _index_new_events(self, tx: Transaction, recent: Statement) -> list[Event]:
-        """Find the stored events that the index does not have yet, add them to it as not due, and return them."""
         rows = await tx.fetch(recent, {**self._scope, "since": self._since - self._extra_margin})
         event_ids, events = self._index.unknown(event_id for (event_id,) in rows), []
         for start in range(0, len(event_ids), _PAGE_SIZE):
@@ -292,8 +287,7 @@ def _events_to_process(history: Iterable[_InboxRow]) -> list[Event]:
 
 
 def _parse_row(event_id: str, text: str, sha256: str, applied: int, accepted_at: datetime) -> _InboxRow:
-    """Parse the columns of an inbox row. Raises RepairRefused if somebody has changed the event's text."""
-    body = classify_body(text, sha256)  # tells whether the text is intact, pruned or changed
+    body = classify_body(text, sha256)
     try:
         event = Event.parse(text.encode())
     except ValueError:

@@ -65,8 +65,6 @@ async def find_faults(
 
     Both tables are read once, and for each event its view. Only views that seem to be wrong are read again, with their
     events. Raises NotCommitted.
-
-    `counted` is the number of suspect tasks whose events are counted in one further pass over the inbox.
     """
     # Each view subtracts the events that it claims to have, and each stored event adds itself. What does not cancel out
     # points to a view that may be wrong.
@@ -105,15 +103,13 @@ async def are_tables_consistent(dsn: DSN, scope: Scope, allowance: Allowance | N
 async def _recheck_suspect_views(
     reader: TableReader, scope: Scope, event_counts: CountBalance, last_events: CountBalance, tasks_per_recount: int
 ) -> AsyncIterator[list[Fault]]:
-    """Check each view whose bucket is not balanced: is its last event stored, and is its count right?"""
-
     def is_suspect(view: View) -> bool:
         may_lack_last_event = not last_events.fits(view.task_id + view.last_event_id)
         # A view that counts one event needs no recount: `check_row` has reported any further applied event of it.
         may_be_miscounted = view.applied_events != 1 and not event_counts.fits(view.task_id)
         return may_lack_last_event or may_be_miscounted
 
-    pages = reader.view_pages(scope, again=True)  # `again` keeps these rows out of the reader's progress counts
+    pages = reader.view_pages(scope, again=True)
     while True:
         to_recount: dict[str, View] = {}
         while len(to_recount) < tasks_per_recount and (page := await anext(pages, None)):
@@ -145,7 +141,6 @@ async def _recheck_suspect_views(
 
 
 async def _without_pruned(reader: TableReader, scope: Scope, faults: list[Fault]) -> list[Fault]:
-    """Drop each VIEW_MISSING fault whose event is gone too, because a prune has removed both meanwhile."""
     missing = {fault.event_id for fault in faults if fault.problem is Problem.VIEW_MISSING and fault.event_id}
     pruned = missing - await reader.stored_event_ids(scope, missing)
     return [fault for fault in faults if fault.event_id not in pruned]

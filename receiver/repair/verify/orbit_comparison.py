@@ -29,11 +29,10 @@ _DETAILS: Final = {
     DeliveryState.ACKED: "the event was acknowledged, but the inbox does not have it; run: receiver replay --missing",
     DeliveryState.EXPIRED: "the delivery has no attempts left, and the inbox does not have the event",
 }
-"""The states in which a delivery's missing event is a problem, with the text for each. Orbit still sends PENDING and
-LEASED deliveries by itself, and DISCARDED ones are not wanted."""
+"""Orbit still sends PENDING and LEASED deliveries by itself, and DISCARDED ones are not wanted."""
 
 _EVENT_ID: Final = re.compile("[0-9a-f]{32}")
-"""The form of an event's id. A damaged view can have any other text, which a request to Orbit must not contain."""
+"""A damaged view can have any text as its event id, which a request to Orbit must not contain."""
 
 _TASK_LOST_DETAIL: Final = (
     "Orbit has confirmed this task, but does not have it, as after a restore; run: receiver outbox resubmit"
@@ -45,8 +44,8 @@ async def compare_inbox(
 ) -> AsyncIterator[list[Fault]]:
     """Find events that are not stored, then views that disagree with Orbit.
 
-    Events that an operator has discarded or pruned need not be stored. A page of deliveries is read before the inbox,
-    so an event that is stored meanwhile causes no fault. Raises OrbitError and NotCommitted.
+    A page of deliveries is read before the inbox, so an event that is stored meanwhile causes no fault. Raises
+    OrbitError and NotCommitted.
     """
     # This request only tests whether Orbit can list its old events.
     old_events_page = await none_if_unsupported(client.list_replay(subscription_id))
@@ -93,7 +92,6 @@ async def compare_outbox(
 async def _compare_views(
     client: OrbitClient, subscription_id: str, reader: TableReader, scope: Scope
 ) -> AsyncIterator[list[Fault]]:
-    """Compare each view with Orbit's copy of its last event."""
     # Orbit returns events by subscription. An earlier subscription may have filled the same tables, so an event that
     # ours does not have is looked up in the others.
     subscriptions = (await client.list_subscriptions()).subscriptions

@@ -1,7 +1,7 @@
 """Read the inbox and the views page by page, in the order of their keys and in a bounded amount of memory.
 
-Each page is a short SELECT without locks, so it delays no receiver. Large events are read one by one. For a view, MySQL
-returns only the digest of its result, which is enough to compare it with an event.
+Each page is a short SELECT without locks, so it delays no receiver. For a view, MySQL returns only the digest of its
+result, which is enough to compare it with an event.
 """
 
 from __future__ import annotations
@@ -66,7 +66,6 @@ class TableReader:
         return list(dict.fromkeys(Scope(*row) for row in rows))
 
     async def open_refusals(self, scope: Scope) -> list[QuarantinedIds]:
-        """Return the ids of the refused events that wait for an operator in the quarantine."""
         rows = await if_migrated(self._rows(scope).fetch(quarantine.OPEN_IDS), or_denied=False)
         return [QuarantinedIds(*row) for row in rows or ()]
 
@@ -101,7 +100,6 @@ class TableReader:
         return {row[0]: View(*row) for row in await self._rows(scope).fetch(view_sql.DIGESTS, task_ids=list(task_ids))}
 
     async def view_pages(self, scope: Scope, *, again: bool = False) -> AsyncIterator[list[View]]:
-        """Yield the views page by page. With `again`, the rows are not counted in `views_read` and `progress`."""
         if self._task_id is not None:
             yield list((await self.views_of(scope, [self._task_id])).values())
             return
@@ -125,7 +123,6 @@ class TableReader:
     async def keys_and_times(
         self, scope: Scope, event_ids: Collection[str]
     ) -> dict[str, tuple[str | None, str | None]]:
-        """Map the ids of stored events to two of their fields: the task's idempotency `key`, and `occurred_at`."""
         rows = await self._rows(scope).fetch(event_sql.KEYS_AND_TIMES, event_ids=list(event_ids))
         return {event_id: (key, occurred_at) for event_id, key, occurred_at in rows}
 

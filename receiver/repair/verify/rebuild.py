@@ -5,7 +5,7 @@ Faults that the inbox cannot repair are only counted.
 One page takes up to two transactions: one writes its views, and one corrects its counts. Like a receiver's transaction,
 they lock rows of the inbox before rows of the views, each in the order of their keys, so they do not deadlock with it.
 If a receiver has changed one of the rows since they were read, the transaction changes nothing. The next *pass* over
-the tables then reads them again. Passes repeat until one finds nothing to repair, at most MAX_PASSES times.
+the tables then reads them again.
 
 The inbox is not trusted blindly, and no row is deleted:
 
@@ -36,7 +36,6 @@ MAX_PASSES: Final = 10
 """A damaged table needs up to three passes: one for the views, one for their counts, and one that finds nothing."""
 
 CALL_S: Final = 30.0
-"""The time limit of one transaction."""
 
 
 class _RowChanged(Exception):
@@ -49,8 +48,7 @@ async def rebuild_views(
     """Rebuild the views of one receiver name and queue.
 
     Return the number of changes, the number of problems that the inbox cannot repair, and the ids of the tasks that
-    were skipped because of a conflicting or invalid event. With `include_refused`, none are skipped. A view that needs
-    two changes counts twice.
+    were skipped because of a conflicting or invalid event. A view that needs two changes counts twice.
 
     Raises NotCommitted and CommitUnconfirmed. Safe to repeat and to cancel.
     """
@@ -85,9 +83,8 @@ async def rebuild_views(
 async def _repair_page(lane: Lane, scope: Scope, faults: Sequence[Fault], *, is_first_pass: bool) -> int:
     """Write the newest event to each view that needs one, and correct wrong counts. Return the number of changes.
 
-    An event is marked as applied if it has updated its view when it arrived, and otherwise as stale. The first pass
-    only uses applied events, so that lost views come back as they were. Later passes also use a stale event that is
-    newer than its view, which is only possible if the view was wrong when the event arrived.
+    The first pass only uses applied events, so that lost views come back as they were. Later passes also use a stale
+    event that is newer than its view, which is only possible if the view was wrong when the event arrived.
     """
     events_to_write: dict[str, InboxRow] = {}
     miscounted: dict[str, Fault] = {}
@@ -129,8 +126,7 @@ async def _run_transaction(lane: Lane, work: Callable[[Transaction], Awaitable[i
 
 
 async def _write_views(transaction: Transaction, scope: Scope, events_to_write: dict[str, InboxRow]) -> int:
-    """Write each event to the view of its task. Return their number. Raises _RowChanged."""
-    key = scope._asdict()  # the receiver's name and queue, which every statement needs
+    key = scope._asdict()
     event_ids = [stored.event_id for stored in events_to_write.values()]
     if len(await transaction.fetch(event_sql.LOCK_SHARED, {**key, "event_ids": event_ids})) < len(event_ids):
         raise _RowChanged  # `receiver prune` has removed one together with its view
@@ -161,7 +157,6 @@ async def _write_views(transaction: Transaction, scope: Scope, events_to_write: 
 
 
 async def _correct_counts(transaction: Transaction, scope: Scope, miscounted: dict[str, Fault]) -> int:
-    """Set each view's count to `fault.counted`, and return the number of views. Raises _RowChanged."""
     views = await _lock_views(transaction, scope, sorted(miscounted))
     if any(views.get(task_id) != fault.view for task_id, fault in miscounted.items()):
         raise _RowChanged

@@ -70,7 +70,6 @@ _FINAL_STATES: Final = frozenset({"SUCCEEDED", "FAILED", "CANCELLED"})
 REPAIRABLE: Final = frozenset(
     {Problem.APPLIED_WRONG, Problem.VIEW_MISSING, Problem.VIEW_OLD, Problem.VIEW_WRONG, Problem.COUNT_WRONG}
 )
-"""The problems that `receiver rebuild-view` can repair from the inbox."""
 
 
 class Scope(NamedTuple):
@@ -79,8 +78,6 @@ class Scope(NamedTuple):
 
 
 class View(NamedTuple):
-    """A view, with the digest of its result instead of the result."""
-
     task_id: str
     task_version: int
     last_event_id: str
@@ -250,7 +247,6 @@ def _compare_with_view(stored: InboxRow, content: EventContent, view: View | Non
 
 
 def _check_earlier_event(content: EventContent, view: View) -> tuple[Problem, str] | None:
-    """Check an applied event that is older than its view."""
     # This event and the view's last one were both applied, so the count must be at least 2.
     if view.applied_events == 1:
         return Problem.COUNT_WRONG, "the view counts 1 event, but the inbox has more that were applied"
