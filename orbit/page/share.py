@@ -1,7 +1,7 @@
 """Give the pages a small share of the event loop's time, so that their visitors cannot hold up the process's work.
 
 A page that reads or changes many tasks takes its time in many short steps, between which the loop does other work. So
-`Share.run` measures each step, and lets the page rest before the next one when the share is used up.
+`TimeShare.run` measures each step, and lets the page rest before the next one when the share is used up.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ leave the next requests without an answer.
 
 T = TypeVar("T")
 
-_share: Final[ContextVar[Share | None]] = ContextVar("share", default=None)
+_share: Final[ContextVar[TimeShare | None]] = ContextVar("share", default=None)
 _may_rest: Final = ContextVar("may_rest", default=True)
 
 
-class Share:
+class TimeShare:
     """The time of the pages at one address. Use it in one event loop."""
 
     def __init__(self) -> None:
@@ -87,7 +87,7 @@ class Share:
 
 @contextmanager
 def following_tasks() -> Iterator[None]:
-    """In this context, a task that is created within `Share.run` stays in that share. Other tasks are not touched."""
+    """In this context, a task created within `TimeShare.run` stays in that share. Other tasks are not touched."""
     loop = asyncio.get_running_loop()
     before = loop.get_task_factory()
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 from jinja2 import ChoiceLoader, Environment, PackageLoader, StrictUndefined
 
 from orbit.page import words
-from orbit.page.share import Share
+from orbit.page.share import TimeShare
 from orbit.runtime.monitor import Page, answering
 
 if TYPE_CHECKING:
@@ -87,13 +87,13 @@ class Site:
         self,
         package: str,
         views: Mapping[str, View],
-        share: Share | None = None,
+        share: TimeShare | None = None,
         *,
         embedded: bool = False,
         behind_dashboard: bool = False,
     ) -> None:
         self._views = views
-        self._share = share or Share()
+        self._share = share or TimeShare()
         self._templates = templates_of(package)
         self._templates.globals |= {"embedded": embedded, "behind_dashboard": behind_dashboard}
         self._templates.globals |= {"root": "", "side": "results"}

@@ -14,7 +14,7 @@ from typing import Final
 SHARE: Final = 0.5
 
 
-class Load:
+class AdaptiveDelay:
     """The wait between two rounds of one job, which is at most `longest_s`. All times are in seconds of one clock."""
 
     def __init__(self, longest_s: float) -> None:

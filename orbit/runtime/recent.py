@@ -9,7 +9,7 @@ from typing import Generic, TypeVar
 T = TypeVar("T")
 
 
-class Recent(Generic[T]):
+class CachedValue(Generic[T]):
     """The answer of `ask`, at most `every_s` seconds old when it is given.
 
     Callers at the same time share one question. `ask` must limit its own time, and return its failures: what it raises

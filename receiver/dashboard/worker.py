@@ -1,7 +1,7 @@
 """Serve the dashboard from inside a worker, at the address of `receiver work --page`.
 
 The same server also has the receiver's diagnostic pages (`receiver.observe.page`), to which the dashboard links. All
-pages run on the worker's event loop, so a `Share` limits how much of its time they can take from the real work. It
+pages run on the worker's event loop, so a `TimeShare` limits how much of its time they can take from the real work. It
 measures a page's CPU time between two awaits, and pauses the page when the share is used up.
 
 `receiver.dashboard.site` has the dashboard's views, which do not depend on a server. For a request, `site.respond`
@@ -19,7 +19,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from orbit.page.access import CSRF_FIELD, user_of
-from orbit.page.share import Share, following_tasks, uninterrupted
+from orbit.page.share import TimeShare, following_tasks, uninterrupted
 from orbit.runtime.monitor import EXCHANGE_S, Page
 from orbit.sdk import OrbitClient
 from receiver.dashboard import site
@@ -51,11 +51,11 @@ async def serve_pages(
     access: Access, settings: ConsumeSettings, client: OrbitClient, monitor: Monitor
 ) -> AsyncIterator[Address]:
     """Serve the pages inside this context. Yields the address with its real port. Raises CannotListen."""
-    data, share = PageData(settings, client, monitor), Share()
+    data, share = PageData(settings, client, monitor), TimeShare()
     diagnostic_pages = ReceiverPages(data, client, behind_dashboard=True)
     dashboard = Dashboard(access, data, client, share, diagnostic_pages.links)
     try:
-        # Asyncio tasks that a page starts also count against the page's `Share`.
+        # Asyncio tasks that a page starts also count against the page's `TimeShare`.
         with following_tasks():
             async with diagnostic_pages.site(dashboard.views(), share).served(access) as bound:
                 yield bound
@@ -67,7 +67,7 @@ class Dashboard:
     """Translates the server's requests into `PageRequest`s, and renders the answers as whole HTML pages."""
 
     def __init__(
-        self, access: Access, data: PageData, client: OrbitClient, share: Share, diagnostic_links: Mapping[str, str]
+        self, access: Access, data: PageData, client: OrbitClient, share: TimeShare, diagnostic_links: Mapping[str, str]
     ) -> None:
         self._client = client
         self._access, self._data, self._share, self._diagnostic_links = access, data, share, diagnostic_links
@@ -112,7 +112,7 @@ class Dashboard:
         checks: dict[str, str | None] = {}
         try:
             async with asyncio.timeout(READ_TIMEOUT_S):
-                # The `Share` must not pause this page here, because /readyz may be waiting for the same database check.
+                # The `TimeShare` must not pause here, because /readyz may be waiting for the same database check.
                 async with uninterrupted():
                     checks = await self._data.monitor.checks()
                 async with (

@@ -1,7 +1,7 @@
 """The monitoring endpoints of a running receiver: `/metrics` for Prometheus, and the probes `/livez` and `/readyz`.
 
 `receiver.consume.run` creates one `Monitor` and gives it the parts that it reports on. Values from the database are
-cached in `Recent` objects, so frequent scrapes add no load.
+kept in `CachedValue` objects, so frequent scrapes add no load.
 
 docs/reference/metrics.md explains each check. The manual's list of metrics is generated from the help texts.
 
@@ -22,7 +22,7 @@ from orbit.mysql.errors import BUDGET_SPENT, DatabaseError
 from orbit.runtime import metrics
 from orbit.runtime.advice import as_typed
 from orbit.runtime.monitor import alive, health
-from orbit.runtime.recent import Recent
+from orbit.runtime.recent import CachedValue
 from receiver.flows.reading import FlowOverview, FlowReader
 from receiver.inbox.outcome import Outcome
 from receiver.observe.beat import BeatStore, is_scheduler_working
@@ -113,16 +113,16 @@ class Monitor:
         self._mistakes = mistakes
         self.loss = loss
         self._draining = draining
-        self._database_problem = Recent(self._check_database, every_s=DATABASE_CHECK_INTERVAL_S)
-        self._quarantine_count = Recent(self._count_quarantined, every_s=COUNT_INTERVAL_S)
-        self.waiting = Recent(count_waiting, every_s=COUNT_INTERVAL_S)
+        self._database_problem = CachedValue(self._check_database, every_s=DATABASE_CHECK_INTERVAL_S)
+        self._quarantine_count = CachedValue(self._count_quarantined, every_s=COUNT_INTERVAL_S)
+        self.waiting = CachedValue(count_waiting, every_s=COUNT_INTERVAL_S)
         """The due tasks by queue name, or None if they are not known."""
         self.relay = relay
         self._extra_checks: dict[str, Callable[[], str | None]] = {}
         self.restart_reason: Callable[[], str | None] = lambda: None
         """Returns why the process needs a restart, or None. `receiver work` sets this, to report a stalled worker."""
-        self._outbox_state = Recent(self._read_outbox_state, every_s=COUNT_INTERVAL_S)
-        self._beat_lease = Recent(self._read_lease, every_s=COUNT_INTERVAL_S)
+        self._outbox_state = CachedValue(self._read_outbox_state, every_s=COUNT_INTERVAL_S)
+        self._beat_lease = CachedValue(self._read_lease, every_s=COUNT_INTERVAL_S)
 
     @property
     def pages(self) -> Pages:

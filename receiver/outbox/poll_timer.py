@@ -25,7 +25,7 @@ Two situations make the pauses longer:
   `has_just_written`.
 - *Backlog*. While tasks wait for the worker of this process, a new task would only wait in Orbit too, so it is cheaper
   to send more rows at a time. Each pause then has a minimum length, which grows with the time that the backlog has
-  lasted (`Load` computes it). No COMMIT shortens it, because an Orbit in the same database commits all the time.
+  lasted (see `AdaptiveDelay`). No COMMIT shortens it, because an Orbit in the same database commits all the time.
   An idle worker in another process need not wait for these pauses: a leader that finds rows and cannot start a task
   resigns, so that the idle worker's relay can lead.
 """
@@ -38,7 +38,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from orbit.runtime.load import Load
+from orbit.runtime.load import AdaptiveDelay
 from orbit.runtime.throttle import GROUP_S
 
 if TYPE_CHECKING:
@@ -74,7 +74,7 @@ class PollTimer:
     def __init__(self) -> None:
         self.has_backlog: Callable[[], bool] = lambda: False
         self.is_standby = False
-        self._load = Load(BACKLOG_PAUSE_S)
+        self._load_delay = AdaptiveDelay(BACKLOG_PAUSE_S)
         self._found_at = self._written_at = 0.0
         self._changed = asyncio.Event()
         """Wakes a pause, so that it computes its length again."""
@@ -161,11 +161,11 @@ class PollTimer:
     async def _wait_during_backlog(self, started_at: float) -> None:
         """The worker is in another thread, so this polls it."""
         while loaded := self.has_backlog():
-            remaining_s = started_at + self._load.wait_s - time.monotonic()
+            remaining_s = started_at + self._load_delay.wait_s - time.monotonic()
             if remaining_s <= 0:
                 break
             await asyncio.sleep(min(remaining_s, _BACKLOG_CHECK_S))
-        self._load.note(time.monotonic(), loaded=loaded)
+        self._load_delay.note(time.monotonic(), loaded=loaded)
 
     def _debounce_s(self, started_at: float) -> float:
         """Return how long the watch stays held after a poll. All commits during that time then cause a single poll."""

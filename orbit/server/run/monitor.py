@@ -13,7 +13,7 @@ from orbit.protocol.worker import frames as worker_frames
 from orbit.runtime import metrics
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import monitoring
-from orbit.runtime.recent import Recent
+from orbit.runtime.recent import CachedValue
 from orbit.server.records.depths import read_depths
 from orbit.server.services.retention import TABLES
 
@@ -63,7 +63,7 @@ class Monitor:
     def __init__(self, platform: Platform, sweeper: Sweeper) -> None:
         self._platform = platform
         self._sweeper = sweeper
-        self._depths = Recent(self._ask, every_s=ASK_EVERY_S)
+        self._depths = CachedValue(self._ask, every_s=ASK_EVERY_S)
 
     async def close(self) -> None:
         """End a question to the database that is under way."""

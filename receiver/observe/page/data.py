@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.pool import LanePool
 from orbit.page.share import uninterrupted
-from orbit.runtime.recent import Recent
+from orbit.runtime.recent import CachedValue
 from orbit.sdk import OrbitError
 from receiver.flows.reading import FlowReader
 from receiver.observe.backlog import Backlog, read_backlog
@@ -124,10 +124,10 @@ class PageData:
         self._counts_by_period: dict[datetime, int] = {}
         self._open_periods: set[datetime] = set()  # periods that could still get events when they were counted
         self._recount_at = 0.0
-        # `Recent` caches a function's result, and calls it again at most every `every_s` seconds.
-        self._snapshot = Recent(self._read_snapshot, every_s=DATABASE_EVERY_S)
-        self._backlog = Recent(self._read_backlog, every_s=ORBIT_EVERY_S)
-        self.reviews = Recent(lambda: count_reviews(client, QUERY_TIMEOUT_S), every_s=ORBIT_EVERY_S)
+        # `CachedValue` caches a function's result, and calls it again at most every `every_s` seconds.
+        self._snapshot = CachedValue(self._read_snapshot, every_s=DATABASE_EVERY_S)
+        self._backlog = CachedValue(self._read_backlog, every_s=ORBIT_EVERY_S)
+        self.reviews = CachedValue(lambda: count_reviews(client, QUERY_TIMEOUT_S), every_s=ORBIT_EVERY_S)
 
     async def close(self) -> None:
         """Cancel the running queries and requests, and close the connections."""

@@ -65,7 +65,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
 
     from orbit.page.access import Access
-    from orbit.page.share import Share
+    from orbit.page.share import TimeShare
     from orbit.page.site import View
     from orbit.protocol.http.celery import CeleryHistory
     from orbit.runtime.monitor import Address, Request
@@ -118,7 +118,7 @@ class ReceiverPages:
         node_links = {} if self._node is None else {"tasks/orbit": "Inside Orbit"}
         return {"results": "The results that this worker stores", **node_links}
 
-    def site(self, dashboard: Mapping[str, View] | None = None, share: Share | None = None) -> Site:
+    def site(self, dashboard: Mapping[str, View] | None = None, share: TimeShare | None = None) -> Site:
         """Return the site with these pages and those of a `dashboard`. `share` limits their time on the event loop."""
         views: dict[str, View] = {
             "/results" if self._behind_dashboard else "/": self.overview,

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from orbit.page.share import Share, following_tasks, rest_until, uninterrupted
+from orbit.page.share import TimeShare, following_tasks, rest_until, uninterrupted
 from tests.support.timeouts import turns
 
 pytestmark = pytest.mark.lowest
@@ -47,7 +47,7 @@ async def test_the_tasks_of_a_page_are_in_its_share(monkeypatch):
 
     begun = time.monotonic()
     with following_tasks():
-        assert await Share().run(page()) == [10, 10, 10]
+        assert await TimeShare().run(page()) == [10, 10, 10]
     assert time.monotonic() - begun > 0.25
     assert asyncio.get_running_loop().get_task_factory() is None
 
@@ -57,7 +57,7 @@ def tiny(monkeypatch):
     """A share in which a step of 2 ms is followed by a rest of many minutes."""
     monkeypatch.setattr("orbit.page.share.BURST_S", 0.001)
     monkeypatch.setattr("orbit.page.share.SHARE", 1e-6)
-    return Share()
+    return TimeShare()
 
 
 async def test_a_page_that_rests_keeps_its_time_limit_and_holds_up_no_other_task(tiny):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from orbit.runtime.load import SHARE, Load
+from orbit.runtime.load import SHARE, AdaptiveDelay
 
 
 @pytest.mark.parametrize(
@@ -17,7 +17,7 @@ from orbit.runtime.load import SHARE, Load
     ],
 )
 def test_the_wait_after_some_rounds(rounds, wait_s):
-    load = Load(longest_s=10)
+    delay = AdaptiveDelay(longest_s=10)
     for now, loaded in rounds.items():
-        load.note(now, loaded=loaded)
-    assert load.wait_s == pytest.approx(wait_s)
+        delay.note(now, loaded=loaded)
+    assert delay.wait_s == pytest.approx(wait_s)

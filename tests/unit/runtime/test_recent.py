@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from orbit.runtime.recent import Recent
+from orbit.runtime.recent import CachedValue
 
 
 async def test_callers_share_a_question_and_its_answer_for_a_while() -> None:
@@ -17,7 +17,7 @@ async def test_callers_share_a_question_and_its_answer_for_a_while() -> None:
         await go.wait()
         return asked
 
-    recent = Recent(ask, every_s=3600)
+    recent = CachedValue(ask, every_s=3600)
     callers = [asyncio.create_task(recent.get()) for _ in range(5)]
     await asyncio.sleep(0)
     callers[0].cancel()
@@ -36,12 +36,12 @@ async def test_a_new_question_follows_when_the_answer_is_old() -> None:
         asked += 1
         return asked
 
-    recent = Recent(ask, every_s=0)
+    recent = CachedValue(ask, every_s=0)
     assert [await recent.get(), await recent.get()] == [1, 2]
 
 
 async def test_closing_ends_a_question_under_way() -> None:
-    recent = Recent(asyncio.Event().wait, every_s=0)
+    recent = CachedValue(asyncio.Event().wait, every_s=0)
     caller = asyncio.create_task(recent.get())
     await asyncio.sleep(0)
     async with asyncio.timeout(10):

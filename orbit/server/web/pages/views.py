@@ -21,7 +21,7 @@ from orbit.protocol.http.causes import readable
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import format_time, parse_id, parse_key, parse_time
 from orbit.protocol.worker import frames as worker_frames
-from orbit.runtime.recent import Recent
+from orbit.runtime.recent import CachedValue
 from orbit.server.decide.queue_names import paused_in
 from orbit.server.records import browse, causes, celery, uncommitted
 from orbit.server.records.depths import MOST
@@ -108,7 +108,7 @@ class Pages:
         self._platform = platform
         self._lanes = lanes
         self._depths = depths
-        self._figures = Recent(self._read_figures, every_s=FIGURES_EVERY_S)
+        self._figures = CachedValue(self._read_figures, every_s=FIGURES_EVERY_S)
 
     async def close(self) -> None:
         """End a question to the database that is under way."""

@@ -33,7 +33,7 @@ from orbit.protocol.events.frames import Ack, Capacity, Release, Renew, Welcome
 from orbit.protocol.events.leases import DeliverySet, SetAck
 from orbit.protocol.events.verdicts import Disposition, Refusals, Verdicts
 from orbit.runtime.lease_clock import now
-from orbit.runtime.load import Load
+from orbit.runtime.load import AdaptiveDelay
 from orbit.runtime.logs import get_logger
 from orbit.server.decide.claim import retry_room
 from orbit.server.handoff import Waiter
@@ -96,7 +96,7 @@ class Consumer:
         self._replaced = Watch()
         """Notified when the consumer has lost this connection, and has another one."""
         self._free_slot = Watch()
-        self._load = Load(UNDER_LOAD_S)
+        self._load_delay = AdaptiveDelay(UNDER_LOAD_S)
         # What the last claim has left: whether there are probably more deliveries, and free places in the window.
         self._more = False
         self._window_left = 0
@@ -198,10 +198,10 @@ class Consumer:
         A free slot ends the wait, because the next task may depend on one of these results.
         """
         busy = self._platform.handoff.workers_busy(self._greeted.queue_id)
-        self._load.note(now(), loaded=busy and not self._free_slot.notified)
+        self._load_delay.note(now(), loaded=busy and not self._free_slot.notified)
         self._free_slot.arm()
-        if self._load.wait_s:
-            await self._free_slot.wait(self._load.wait_s)
+        if self._load_delay.wait_s:
+            await self._free_slot.wait(self._load_delay.wait_s)
 
     def _may_get_one(self) -> bool:
         return self._credit() > 0 and not self._silent()
