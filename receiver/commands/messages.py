@@ -17,10 +17,16 @@ from receiver.settings import DSN_VARIABLE, load_dsn, warn_of_weak_tls
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
 
+_NOT_RECORDED: Final = (
+    "no such message is recorded: check the spelling and case of the source and the key;"
+    " if they are right, it was never committed, or it has been pruned"
+)
 _AFTER_REMOVAL: Final = (
+    "If its failed task is still kept, press Retry on the dashboard instead of having the message resent.\n"
     "Without its key, the next copy of this message counts as new, so any work that was already done is repeated.\n"
-    "A Celery task runs again, even with the same id and with once, unless that id is still revoked."
-    " Do not retry the earlier task as well.\n"
+    "A Celery task runs again, even with the same id and with once. Do not retry the earlier task as well.\n"
+    "If that task was cancelled, its id can stay revoked for three hours (CELERY_WORKER_REVOKE_EXPIRES),"
+    " and a resend in that time is dropped.\n"
     "An App task with the same key does not run again while the earlier one is kept. Retry that one instead."
 )
 
@@ -38,7 +44,7 @@ def show_message(key: str, *, source: str | None, as_json: bool) -> None:
     if search.gaps:
         fail("; ".join(search.gaps), EXIT_FAILURE)
     if not search.found:
-        fail("no such message is recorded: it was never committed, or it has been pruned", EXIT_FAILURE)
+        fail(_NOT_RECORDED, EXIT_FAILURE)
 
 
 async def _search(dsn: DSN, lookups: list[Lookup]) -> MessageSearch:

@@ -6,6 +6,7 @@ request     what a web server passes to the pages: the request, and the connecti
 site        routes a request to its view, renders it, and turns an outage into a message
 pages       the views that only read
 arrivals    pairs the messages of `first_time` with their tasks
+resends     finds the tasks whose message has come again, so that a bulk retry leaves them out
 arguments   reads a Celery task's whole arguments, unless its sender hides them
 decisions   the views behind the buttons: a confirmation, then the change and its progress
 changes     applies an action to some tasks

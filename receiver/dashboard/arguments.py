@@ -85,10 +85,18 @@ def _is_default_repr(shown: str, arguments: str) -> bool:
     from celery.utils.saferepr import saferepr
     from kombu.utils.json import loads
 
-    value = loads(arguments)
-    forms = (value, tuple(value)) if isinstance(value, list) else (value,)
-    return any(saferepr(form, AMQP.argsrepr_maxsize, levels) == shown for levels in _REPR_LEVELS for form in forms)
+    # A sender's own `__type__` and `__value__` look like kombu's, which then decodes them to something else, or fails.
+    values = [json.loads(arguments)]
+    with suppress(Exception):
+        values.append(loads(arguments))
+    forms = [*values, *(tuple(value) for value in values if isinstance(value, list))]
+    reprs = (saferepr(form, AMQP.argsrepr_maxsize, levels) for levels in _REPR_LEVELS for form in forms)
+    return shown in map(_escape_surrogates, reprs)
 
 
 def _indent(text: str) -> str:
-    return json.dumps(json.loads(text), indent=2, ensure_ascii=False).encode(errors="backslashreplace").decode()
+    return _escape_surrogates(json.dumps(json.loads(text), indent=2, ensure_ascii=False))
+
+
+def _escape_surrogates(text: str) -> str:
+    return text.encode(errors="backslashreplace").decode()

@@ -20,6 +20,7 @@ such as a redirect. The forms of `change_tasks` have these fields, besides the c
     total               the number of tasks on the confirmation page, if it could count them all
     back, of            the page to return to
     confirmed           says that the operator has confirmed the action
+    resent, unchecked   say that the page has warned of a resent message, or of messages that could not be searched
     outcome, value      for resolve, the declared outcome and its value, with a `note`
     from                the cursors at which a bulk change continues
     changed, stopping   how many tasks it has affected so far
@@ -53,6 +54,8 @@ from receiver.dashboard.fields import (
     parse_text,
     pick_conditions,
 )
+from receiver.dashboard.request import Unavailable
+from receiver.dashboard.resends import ResendCheck
 from receiver.explanations import explain_error
 from receiver.observe.tasks.history import is_ref
 from receiver.observe.tasks.lists import read_page
@@ -111,21 +114,26 @@ async def _confirmation_page(
     reader: TaskReader, action: Action, refs: Sequence[str], fields: Mapping[str, str], form_error: str = ""
 ) -> Content:
     """Show which tasks the action would change, and what effects they may have had, with a form to confirm it."""
-    conditions = pick_conditions(fields)
+    conditions, resends = pick_conditions(fields), ResendCheck(reader, action)
+    selection: dict[str, str] = {}
     if refs:
         selected, is_complete = await reader.tasks_by_refs(refs), True
-        selection = {task.ref: task.status.state.value for task in selected if action in task.status.actions}
+        await resends.check(selected)
     else:
         task_filter = parse_filter(fields, reader.now)
         task_filter = replace(task_filter, until=min(task_filter.until or reader.now, reader.now))
-        selected, is_complete = await _collect_tasks(reader, task_filter)
+        selected, is_complete = await _collect_tasks(reader, task_filter, resends)
         # Absolute times, so that the filter selects the same tasks however long the change takes.
         times = {
             "first": task_filter.since and format_time(task_filter.since),
             "last": format_time(task_filter.until or reader.now),
         }
         selection = {"all": "on", **{name: at for name, at in times.items() if at}}
-    tasks = [task for task in selected if action in task.status.actions]
+    # A task whose message has come again can only be retried by itself.
+    excluded = set() if len(refs) == 1 else resends.refs
+    tasks = [task for task in selected if action in task.status.actions and task.ref not in excluded]
+    if refs:
+        selection = {task.ref: task.status.state.value for task in tasks}
     # `back` names the page to return to. The page of a task that waits for other tasks also has buttons for those
     # others. `of` then names the waiting task, so that the operator returns to its page.
     hidden_fields = {
@@ -134,6 +142,8 @@ async def _confirmation_page(
         "do": action,
         "back": fields.get("back", ""),
         "of": fields.get("of", ""),
+        "resent": "on" if resends.refs - excluded else "",
+        "unchecked": "on" if resends.gaps else "",
     }
     if is_complete:
         hidden_fields["total"] = str(len(tasks))
@@ -143,7 +153,10 @@ async def _confirmation_page(
         "count": len(tasks),
         "is_complete": is_complete,
         # The tasks that were not found, or whose state does not allow the action.
-        "left_out": max(len(refs), len(selected)) - len(tasks),
+        "left_out": max(len(refs), len(selected)) - len(tasks) - len(excluded),
+        "resent_count": len(excluded),
+        "resent_tasks": [task for task in selected if task.ref in excluded][:MAX_TASKS_SHOWN],
+        "gaps": sorted(resends.gaps),
         # For a task whose result is not stored, the action applies to that result, so the page explains it differently.
         "has_results": any(task.status.place is Location.RESULT for task in tasks),
         "has_others": any(task.status.place is not Location.RESULT for task in tasks),
@@ -157,11 +170,12 @@ async def _confirmation_page(
     return Content("confirm.html", values, HTTPStatus.BAD_REQUEST if form_error else HTTPStatus.OK)
 
 
-async def _collect_tasks(reader: TaskReader, task_filter: TaskFilter) -> tuple[list[Task], bool]:
+async def _collect_tasks(reader: TaskReader, task_filter: TaskFilter, resends: ResendCheck) -> tuple[list[Task], bool]:
     """Return the tasks that are found in time, and whether these are all."""
     deadline, tasks, cursors = time.monotonic() + REQUEST_BUDGET_S, [], None
     while cursors is None or (cursors and time.monotonic() < deadline):
         page = await read_page(reader, task_filter, FOUND_MAX, cursors, within_s=deadline - time.monotonic())
+        await resends.check(page.tasks)
         tasks += page.tasks
         cursors = page.next
     return tasks, not cursors
@@ -233,6 +247,8 @@ async def _apply_and_record(
 
     The changes are also logged here, because Orbit's audit log only has those that were made in Orbit.
     """
+    if "resent" not in request.fields:
+        tasks = await _without_resent(reader, decision.action, tasks, request.fields)
     changed: list[Task] = []
     try:
         await apply_decision(reader, decision, tasks, changed)
@@ -244,6 +260,17 @@ async def _apply_and_record(
             ids = " ".join(task.id for task in changed)
             _log.info("tasks changed by a person", action=action, by=request.user, ids=ids)
     return Counter("stopping" if task.status.state is DisplayState.RUNNING else "changed" for task in changed)
+
+
+async def _without_resent(
+    reader: TaskReader, action: Action, tasks: Sequence[Task], fields: Mapping[str, str]
+) -> list[Task]:
+    """Leave out the tasks whose message has come again. Raises Unavailable if that can no longer be checked."""
+    resends = ResendCheck(reader, action)
+    await resends.check(tasks)
+    if resends.gaps and "unchecked" not in fields:
+        raise Unavailable(f"The retry has stopped, because {'; '.join(sorted(resends.gaps))}.")
+    return [task for task in tasks if task.ref not in resends.refs]
 
 
 def _back_link(fields: Mapping[str, str], refs: Sequence[str], **extra_fields: object) -> str:

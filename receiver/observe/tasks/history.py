@@ -107,7 +107,7 @@ async def find_last_sent(reader: TaskReader, task_id: str) -> Task | None:
     if known is None:
         return unsent or await _find_in_flows(reader, task_id)
     # An id can be sent again. But a row also stays in the outbox for a moment after Orbit has got its task.
-    if unsent and unsent.status.state is not DisplayState.CANCELLED and _key_of(unsent.facts) != _key_of(known.facts):
+    if unsent and unsent.status.state is not DisplayState.CANCELLED and key_of(unsent.facts) != key_of(known.facts):
         return unsent
     return await _follow_to_last_run(reader, known)
 
@@ -277,7 +277,7 @@ async def read_history(reader: TaskReader, task: Task) -> TaskHistory:
     )
 
 
-def _key_of(facts: TaskFacts) -> str | None:
+def key_of(facts: TaskFacts) -> str | None:
     """Return a task's idempotency key, from the first place that knows the task."""
     if facts.run:
         return facts.run.task.key or None
@@ -289,7 +289,7 @@ def _key_of(facts: TaskFacts) -> str | None:
 
 async def _count_receipts(reader: TaskReader, task: Task) -> int:
     """Count the task's committed calls of `once`, up to one more than MAX_RECEIPTS_COUNTED."""
-    if not (key := _key_of(task.facts)):
+    if not (key := key_of(task.facts)):
         return 0
     rows = RowReader(reader.lanes, reader.settings.scope, QUERY_TIMEOUT_S)
     # A Celery task that is retried or sent again gets a generated (derived) key of its own. But its receipts are stored

@@ -42,7 +42,8 @@ async def test_prune_removes_only_that_message(dsns):
     dry, real, again = await run(dsns.admin, f"{PRUNE} --dry-run", PRUNE, PRUNE)
     assert (dry.out, real.out) == ("would_remove_messages=1\n", "removed_messages=1\n")
     assert (dry.code, real.code, again.code) == (0, 0, 1)
-    assert "counts as new" in real.said[0]
+    assert "press Retry" in real.said[0]
+    assert "counts as new" in real.said[1]
     assert await admin.sql(dsns.admin, f"{KEYS} ORDER BY source") == [("other",), ("old",)]
 
 

@@ -13,6 +13,7 @@ from receiver import first_time
 from receiver.celery import joining
 from receiver.dashboard import arrivals
 from tests.support.database.admin import sql
+from tests.support.processes.waiting import eventually
 from tests.support.receiver.celery_apps.failing_jobs import charge, echo
 from tests.support.receiver.fixtures.dashboard import desk  # noqa: F401 - a fixture
 from tests.support.receiver.fixtures.manual_examples import engine_of
@@ -63,6 +64,7 @@ async def test_a_key_without_a_task_names_its_command(desk, ran, key):
     await deliver(desk, "my bank", key)
     page = await search(desk, key)
     assert "<img" not in page.html
+    assert page.link("the failed tasks") == "list?state=failed"
     assert not await deliver(desk, "my bank", key)
     _, *words = shlex.split(block_after(page, "A resend is skipped"))
     assert (await ran.one(*words, variables=desk.variables)).out == "removed_messages=1\n"
@@ -100,3 +102,13 @@ async def test_a_failed_event_is_shown_whole_unless_hidden(desk, monkeypatch):
         assert "as JSON" not in (await desk.open(f"task?id={task_id}&documents=on")).text
     page = await desk.open((await search(desk, "large")).link("Show its whole"))
     assert json.loads(block_after(page, "as JSON")) == [large]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("value", ["\ud83d", {"__type__": "order", "__value__": 1}], ids=["surrogate", "reserved"])
+async def test_unusual_json_is_shown_whole(desk, value):
+    event = EVENT | {"value": value}
+    await desk.send(unusual=echo.s(event).set(countdown=3600))
+    async with desk.working():
+        await eventually(lambda: desk.task("unusual"), lambda task: task and task.facts.run)
+    assert json.loads(block_after(await search(desk, "unusual"), "as JSON")) == [event]

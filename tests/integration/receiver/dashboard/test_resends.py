@@ -13,7 +13,7 @@ from tests.support.receiver.fixtures.dashboard import desk  # noqa: F401 - a fix
 
 # ruff: noqa: F811 - the fixture
 
-pytestmark = pytest.mark.long
+RETRY_ALL = "change?do=retry&all=on&state=failed"
 
 
 async def prune(desk, ran, key):
@@ -21,6 +21,7 @@ async def prune(desk, ran, key):
     assert (answer.code, answer.out) == (0, "removed_messages=1\n")
 
 
+@pytest.mark.long
 async def test_a_celery_task_runs_again_with_the_same_id(desk, ran):
     events = {"good": load.s("good"), "bad": load.s("bad", then="fail")}
     for key, signature in events.items():
@@ -39,6 +40,7 @@ async def test_a_celery_task_runs_again_with_the_same_id(desk, ran):
     assert await desk.notes() == ["bad", "bad", "good", "good"]
 
 
+@pytest.mark.long
 async def test_a_removed_task_runs_again(desk, ran):
     desk.variables["RECEIVER_RETENTION"] = "1s"
     await deliver(desk, "bank", "old", load.s("old", then="fail"))
@@ -54,6 +56,7 @@ async def test_a_removed_task_runs_again(desk, ran):
     assert await desk.notes() == ["old", "old"]
 
 
+@pytest.mark.long
 async def test_a_kept_app_task_is_not_sent_again(desk, ran):
     async def states():
         return await sql(desk.dsn, "SELECT state FROM receiver_outbox")
@@ -68,3 +71,53 @@ async def test_a_kept_app_task_is_not_sent_again(desk, ran):
     await desk.commit(book.statement("app", key="bank:app"))
     assert await states() == [(RowState.SUBMITTED,)]
     assert 'class="state succeeded"' in (await search(desk, "app")).html
+
+
+async def fail_events(desk, *keys):
+    for key in keys:
+        await deliver(desk, "bank", key, load.s(key, then="fail"))
+    async with working(desk):
+        await desk.until(**{f"bank:{key}": "failed" for key in keys})
+    return [await desk.task(f"bank:{key}") for key in keys]
+
+
+async def test_a_resent_task_is_only_retried_by_itself(desk, ran):
+    resent, other = await fail_events(desk, "resent", "other")
+    await prune(desk, ran, "resent")
+    await deliver(desk, "bank", "resent", load.s("resent"))
+    for href in (RETRY_ALL, f"change?do=retry&{resent.ref}=on&{other.ref}=on"):
+        question = await desk.open(href)
+        assert "Retry 1 task?" in question.text
+        assert "Left out: 1 task whose message came again" in question.text
+    await desk.press(RETRY_ALL)
+    assert await desk.listed(state="failed") == ["bank:resent"]
+    question = await desk.open(f"change?do=retry&{resent.ref}=on")
+    assert "once does not cover that" in question.text
+    assert "except for writes" not in question.text
+    assert "1 task was retried" in (await desk.open(question.action, question.form)).text
+
+
+@pytest.mark.long
+async def test_a_reused_id_is_no_resend(desk):
+    await fail_events(desk, "reused")
+    await desk.send(**{"bank:reused": load.s("again")})
+    assert "1 task was retried" in (await desk.press(RETRY_ALL)).text
+
+
+@pytest.mark.long
+async def test_an_arrival_before_the_failure_needs_a_second_task(desk):
+    (task,) = await fail_events(desk, "own")
+    await sql(desk.dsn, "UPDATE receiver_messages SET received_at = %s", task.status.at.replace(tzinfo=None))
+    assert "came again" not in (await desk.open(RETRY_ALL)).text
+    await desk.send(**{"bank:own": load.s("again")})
+    assert "came again" in (await desk.open(RETRY_ALL)).text
+
+
+@pytest.mark.long
+async def test_an_unchecked_retry_needs_a_warning(desk):
+    await fail_events(desk, "unknown")
+    question = await desk.open(RETRY_ALL)
+    await sql(desk.dsn, "ALTER TABLE receiver_messages RENAME COLUMN message_key TO other")
+    assert "The retry has stopped" in (await desk.open(question.action, question.form)).text
+    assert "could not be searched" in (await desk.open(RETRY_ALL)).text
+    assert "1 task was retried" in (await desk.press(RETRY_ALL)).text
