@@ -165,7 +165,7 @@ def test_a_key_that_is_used_twice_is_an_error_also_if_the_first_call_was_skipped
         once(write, **key)("a")
         if crashes:
             crash_first()
-        with pytest.raises(RuntimeError, match="its own"):
+        with pytest.raises(RuntimeError, match="its own" if key else "second call without a key"):
             once(write, **key)("b")
 
     in_task(twice)

@@ -11,6 +11,7 @@ from functools import wraps
 import pytest
 
 from receiver import App, first_time, once
+from receiver.records import receipts
 from receiver.testing import run_tasks_sync
 from tests.support.receiver.fixtures.once_sessions import Sessions, Word, crash_first, shop, shop_dsn  # noqa: F401
 
@@ -225,3 +226,14 @@ def test_a_function_that_a_deploy_has_renamed_before_a_retry_keeps_its_receipt(s
 
     with sessions.opened():
         assert (shop.finish(work.delay()), shop.words()) == ("save_order", "a")
+
+
+def test_the_notes_of_functions_are_read_without_the_tasks_other_steps(shop):
+    sessions = Sessions("maker", shop.dsn)
+    shop.in_task(sessions, lambda: [sessions.once(open_wallet, key=key, content="rows") for key in range(50)])
+    with shop.engine.connect() as connection:
+        row = connection.exec_driver_sql("SELECT task_key, queue_id FROM receiver_receipts").mappings().first()
+        step = receipts.step_of("celery 0", "")
+        values = {**row, "step": step, "notes": receipts.keyless_notes_pattern(step)}
+        plan = connection.exec_driver_sql(f"EXPLAIN FORMAT=TRADITIONAL {receipts.KEYLESS_NOTES}", values).one()
+    assert (plan.type, plan.key, plan.rows) == ("range", "PRIMARY", 2)
