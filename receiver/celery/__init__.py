@@ -58,9 +58,7 @@ from typing import TYPE_CHECKING
 from orbit.runtime.exports import lazy_exports
 from receiver.celery.running import eager_hook as _eager_hook
 
-# Patch Celery's `Task.apply`, so that an eager call, as in tests, awaits an async task. This must happen at import,
-# because `apply` loads neither our transport nor our backend before it calls the task. Every `import receiver` runs
-# this line. It does not import Celery: if that is not loaded yet, an import hook applies the patch later.
+# Patch Celery's `Task.apply` for eager calls; `running.eager_hook` says why this must happen at import.
 _eager_hook.install()
 
 __all__ = ["Backend", "Transport", "app_of", "joining", "on_failure", "on_success"]

@@ -22,7 +22,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 TRANSPORT: Final = "receiver.celery:Transport"
 RESULT_FUNCTIONS: Final[list[tuple[Any, bool, Callable[..., Any]]]] = []
-"""What the decorators have registered, as (task, whether it is for a success, function). The worker reads this later.
+"""What the decorators have registered, as (task, whether it is for a success, function).
 
 It holds the task and not its name. A `shared_task` is a lazy proxy, and reading its name would evaluate it while the
 application is still being imported.
@@ -46,7 +46,6 @@ def _register_result_function(task: Any, is_for_success: bool, function: F) -> F
 
 
 def celery_apps() -> list[Any]:
-    """Return the Celery apps of this process that use our transport."""
     return [celery for celery in list(_get_active_apps()) if uses_our_transport(celery)]
 
 

@@ -45,8 +45,9 @@ from receiver.records.results import rows as results
 from receiver.records.results.rows import stored_id
 
 _MAX_OPEN_CHORDS: Final = 1000
-"""How many chords can be in the middle of being sent. Nested chords are open at the same time, and one whose sender
-has raised an exception is never closed, so the oldest are dropped."""
+"""Nested chords are open at the same time, and one whose sender has raised an exception is never closed, so the oldest
+are dropped.
+"""
 _RAISED_FIELD: Final = "raised"
 """The field of `meta` that keeps the task's own exception if a hook has replaced `result` with something else."""
 _IMPORTED_TOO_LATE: Final = (
@@ -74,10 +75,9 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         self._open_chords: dict[str, Callable[[int], None]] = LRUCache(_MAX_OPEN_CHORDS)
         """By the id of its group, the function that writes the size of each chord that is being sent."""
         errbacks.intercept_inline_errbacks(self)
-        bulk.install()  # lets a GroupResult read its members' states in batches
+        bulk.install()
 
     def as_uri(self, include_password: bool = False) -> str:
-        """Return the text for banners and logs."""
         return "receiver.celery:Backend"
 
     def mark_as_done(self, task_id: str, result: Any, request: Any = None, *arguments: Any, **options: Any) -> None:
@@ -107,8 +107,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
     ) -> None:
         """Like `mark_as_done`, for a failure.
 
-        The tracer sends a task's next steps before it stores the success, and can still fail the task then. So a
-        failure (`failed=True` below) drops the states and steps that were collected so far, except in two cases:
+        A failure drops the states and steps that were collected so far (see `note_end`), except in two cases:
 
         - The caller passes no `request`, as in `backend.mark_as_failure(task_id, error)`. Celery then only stores the
           state, and neither calls errbacks nor fails the task's chain or chord, so the collected steps stay too.
@@ -127,7 +126,6 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         members.fail_unreached_steps(self.app, getattr(request, "chain", None))
 
     def mark_as_retry(self, task_id: str, *arguments: Any, **options: Any) -> Any:
-        """Like `mark_as_done`, for a retry."""
         _note_task_ended(task_id)
         return super().mark_as_retry(task_id, *arguments, **options)
 
@@ -160,7 +158,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
             # an outcome other than RETRY was stored since the run began.
             age_s = running_collector.age_s if running_collector else None
             statements = results.write_state(row.id, row.state, row.content, row.expires_s, age_s)
-            own_connection.commit(None, statements)  # None means that no task is sent with them
+            own_connection.commit(None, statements)
         elif row.id not in collector.states or collector.states[row.id].state != states.SUCCESS:
             collector.states[row.id] = row
         return result
@@ -168,7 +166,6 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
     def _build_state(
         self, task_id: str, result: object, state: str, traceback: str | None, request: Any
     ) -> BackendState:
-        """Serialize a state. An exception that is too large is truncated, and such a value raises EncodeError."""
         meta = self._get_result_meta(result, state, traceback, request) | {"task_id": task_id}
         if getattr(request, "chord", None):
             meta["root_id"] = getattr(request, "root_id", None)  # the chord's body inherits it from a member
@@ -189,10 +186,9 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
                 f"the value of task {task_id} has {size} bytes, but at most {MAX_MESSAGE_BYTES} are allowed; store the"
                 " data elsewhere, and return its key"
             )
-        # A state with the flag `secondhand` never replaces a stored success. Two kinds of state get it:
-        # - One that does not come from its task's own run, such as the report of a crash or a cancellation.
-        # - Anything but a success from an operator's retry (`is_retry`). That is a new task in Orbit with the same
-        #   Celery id. While it runs, an operator can mark the original task as succeeded, and that must stand.
+        # A state with the flag `secondhand` never replaces a stored success. It is for one that does not come from its
+        # task's own run, and for anything but a success from an operator's retry. While that retry runs, an operator
+        # can mark the original task as succeeded, and that must stand.
         is_own_state = collector is not None and not collector.secondhand and task_id == collector.celery_id
         is_unsuccessful_retry = collector is not None and collector.is_retry and state != states.SUCCESS
         secondhand = not is_own_state or is_unsuccessful_retry
@@ -245,7 +241,6 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
         return [None if content is None else _unpack_content(content) for content in contents_by_key]
 
     def get(self, key: bytes) -> bytes | str | None:
-        """Like `mget`, for one key."""
         return self.mget([key])[0]
 
     def wait_for(
@@ -334,7 +329,7 @@ class Backend(BaseKeyValueStoreBackend, BaseBackend):  # type: ignore[misc]  # -
 
         With another transport, as in tests, Celery polls with its task `chord_unlock` instead.
         """
-        if self.app in celery_apps():  # the apps that use our transport
+        if self.app in celery_apps():
             group_id, header = header_result_args[:2]
             self._open_chords[group_id] = chords.begin_chord(self.app, group_id, header, body)
         else:

@@ -31,7 +31,6 @@ def dsn_from_settings(celery: Any) -> str | None:
     if not url or is_django_app_configured():
         return None
     is_hashable = url.__hash__ is not None
-    # The cache needs a hashable argument, so any other value goes to the function below the cache, `__wrapped__`.
     return _url_to_dsn(url) if is_hashable else _url_to_dsn.__wrapped__(url)
 
 
@@ -39,7 +38,6 @@ def dsn_from_settings(celery: Any) -> str | None:
 def _url_to_dsn(url: object) -> str:
     from receiver.config.url import dsn_of_url  # a sender without the setting needs no SQLAlchemy
 
-    # An error message about this DSN can then name Celery's setting as its source.
     dsns_from_celery.add(dsn := dsn_of_url(url))
     return dsn
 
@@ -91,7 +89,6 @@ def environment_for_app(celery: Any) -> dict[str, str]:
 
 
 def _dsn_of_process() -> str | None:
-    """Return the DSN that the Celery apps agree on, or None if none has one. Raises SettingsError."""
     if len(dsns := _dsns_of_apps()) > 1:
         _collect_garbage_once(frozenset(dsns))
         dsns = _dsns_of_apps()
@@ -118,7 +115,6 @@ def _dsns_of_apps() -> dict[str, str]:
 
 
 def _import_name_of(celery: Any) -> str:
-    """Return `module:name` of a Celery app, or a placeholder for one that a factory has made."""
     for module_name, module in list(sys.modules.items()):
         # The exact type, because reading a lazy module would import it.
         if type(module) is type(sys) and not module_name.startswith(("__", "celery.")):

@@ -23,8 +23,6 @@ _APP_MODULE: Final = "celery.app.base"
 
 
 class CeleryExtension(Extension["App"]):
-    """Does nothing for an App unless its attribute `celery` has a Celery app."""
-
     def app_for(self, found: object) -> App | None:
         if _APP_MODULE not in sys.modules or not isinstance(found, sys.modules[_APP_MODULE].Celery):
             return None
@@ -54,7 +52,6 @@ class CeleryExtension(Extension["App"]):
             )
 
     def add_tasks(self, app: App) -> None:
-        """Add the tasks, queues and `on_success` or `on_failure` functions that Celery has got since the last call."""
         if app.celery is not None:
             from receiver.celery.worker.tasks import registrar_for
 
@@ -85,11 +82,7 @@ class CeleryExtension(Extension["App"]):
         return {name: option_of(task) for name, task in app.celery.tasks.items()}
 
     def only_sends_task(self, callback: object) -> bool:
-        """Whether a callback of Django's `on_commit` does nothing but send a task that would join an open transaction.
-
-        That is the callback which Celery's `delay_on_commit` registers, if the task is transactional. `@once` calls
-        such a callback before its COMMIT instead of after it, so that the task commits with the function's rows.
-        """
+        """Whether a callback of Django's `on_commit` only sends a task that would join an open transaction."""
         if "celery" not in sys.modules:
             return False
         from receiver.celery.sending.transactional import is_transactional_send

@@ -1,9 +1,4 @@
-"""Convert the exception of a Celery task into the forms in which it is stored, each with a bounded size.
-
-- `failure_details` is for Orbit, whose dashboard groups failures by their cause.
-- `serialize_exception` is for a result backend.
-- `failure_outcome` is for the announcement of a body that has failed for good.
-"""
+"""Convert the exception of a Celery task into the forms in which it is stored, each with a bounded size."""
 
 from __future__ import annotations
 
@@ -30,13 +25,12 @@ _MAX_ARGUMENTS: Final = 20
 _task_functions: Final[set[CodeType]] = set()
 """The code of the tasks' functions, and of the methods that a task's class defines itself."""
 _run_methods: Final[set[CodeType]] = set()
-"""The method `run` of each task, which can be inherited."""
 
 
 class Discarded(Exception):
     """An operator has given up an `exactly_once` task, by discarding the result with which its body was to commit.
 
-    The body has not committed. The task's failure hooks get this exception.
+    The body has not committed.
     """
 
 
@@ -130,7 +124,6 @@ def failure_outcome(error: Exception) -> dict[str, object]:
 
 
 def restore_exception(end: Mapping[str, str], task: Any) -> Exception:
-    """Return the exception that `failure_outcome` has stored."""
     described = json.loads(end["error"])
     error: Exception = task.backend.exception_to_python(described["exception"])
     if described["traceback"]:

@@ -3,13 +3,6 @@
 It writes each task into the outbox, and carries remote control commands and their replies. It is no general broker.
 Whatever else kombu offers, such as consuming or purging a queue, raises NotOffered at once, because the caller would
 otherwise wait for an answer that never comes.
-
-For a remote control command, kombu makes these calls on the channel:
-
-1. `basic_publish` to a fanout exchange whose name ends in `.pidbox`.
-2. If the caller wants replies, `basic_consume` on a reply queue.
-3. `_get`, again and again, which returns the next reply or raises Empty.
-4. `after_reply_message_received`, which ends the collection.
 """
 
 from __future__ import annotations
@@ -36,7 +29,6 @@ if TYPE_CHECKING:
     from receiver.celery.control.client import Replies
 
 _MAILBOX_SUFFIX: Final = ".pidbox"
-"""How kombu ends the names of remote control's exchanges and queues."""
 
 _CANNOT_CONSUME: Final = (
     "nothing can consume from the outbox: run `receiver work` instead of `celery worker`, watch tasks on the dashboard"
@@ -53,12 +45,9 @@ pools.grow_on_demand()
 
 
 class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
-    """Writes each task's message into the outbox, in the thread of the caller."""
-
     _replies: Replies | None = None
 
     def basic_publish(self, message: Message, exchange: str, routing_key: str, **_: object) -> None:
-        """Write a remote command, or a task for each queue that the message is routed to."""
         celery = find_sending_app(message)
         is_broadcast = self.typeof(exchange).type == "fanout"
         self._inplace_augment_message(message, exchange, routing_key)
@@ -94,8 +83,6 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         first_sent_fields = first_sent.fields_for_new_message(message["headers"], step_id_of(message))
         for queue in sorted(queues):
             writing.publish(celery, message | {"queue": queue, **first_sent_fields})
-        # If this process is a separate `celery beat`, a worker with `--beat` may have the same schedule entry. The task
-        # would then be sent twice, which deserves a warning.
         if outages.is_in_beat():
             from receiver.celery.beat import separate
 
@@ -124,7 +111,6 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         return counting.count_waiting_tasks(queue)
 
     def basic_consume(self, queue: str, *arguments: object, **options: object) -> None:
-        """Begin to collect the replies to a remote command. Any other queue raises NotOffered."""
         from receiver.celery.control import client
 
         self._replies = client.take_replies() if queue.endswith(_MAILBOX_SUFFIX) else None
@@ -141,7 +127,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]  # - kombu ships no types
         return reply
 
     def after_reply_message_received(self, queue: str) -> None:
-        """Stop collecting replies. kombu also calls this after an error."""
+        """kombu also calls this after an error."""
         for exchange, routing_key, arguments in list(self.state.queue_bindings(queue)):
             self.queue_unbind(queue, exchange, routing_key, arguments)
         if self._replies is not None:
@@ -170,4 +156,3 @@ class Transport(virtual.Transport):  # type: ignore[misc]
     implements = Features(virtual.Transport.implements)
     default_connection_params: Final[dict[str, object]] = {}  # or kombu would warn of a missing host
     polling_interval = 0.05
-    """The seconds between two polls for the replies to a remote command."""

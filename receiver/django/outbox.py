@@ -1,19 +1,7 @@
 """Submit a task if, and only if, Django's transaction commits.
 
-This is the transactional outbox for Django. A task is inserted as a row of `receiver_outbox` on Django's own
-connection. The *relay*, a loop in each running receiver, later submits it to Orbit, the task server.
-
-Only `submit` is public. The other functions serve tasks that are defined with our own `App`, with Celery or with
-`django.tasks`. In them, `row` has the values of the task's INSERT, and `before` has statements that must run first in
-the same transaction, such as those that store a large message. `row` is None if the caller only has such statements,
-and no task.
-
-A task's `key` is its idempotency key. The parameter and the column `handler` have the task's name. They do not mean a
-*result handler*, which is the user's function that runs in the transaction that stores a task's result.
-
-Some projects have a database for each tenant, and switch one connection between them with `USE`. The setting
-RECEIVER_SHARED_OUTBOX says whether all tasks then go into the outbox of the configured database, or each tenant has its
-own outbox; see `receiver.outbox.tenants`.
+Only `submit` is public. In the other functions, `row` has the values of the task's INSERT, and `before` has statements
+that must run first in the same transaction. `row` is None if the caller only has such statements, and no task.
 """
 
 from __future__ import annotations
@@ -48,14 +36,13 @@ __all__ = ["submit"]
 
 _HANDLER_PARAMETER: Final = "%(handler)s"
 _HANDLER_IF_SAME_DATABASE: Final = f"IF(LOWER(DATABASE()) = LOWER(%(database)s), {_HANDLER_PARAMETER}, NULL)"
-"""Replaces the task's name in the INSERT, to detect without another query that the connection has changed to
-another database, such as a tenant's. The value is then NULL, which the column refuses.
+"""Replaces the task's name in the INSERT, to detect without another query that the connection has changed to another
+database, such as a tenant's. The value is then NULL, which the column refuses.
 
-`tenants.is_wrong_database_error` recognises that error. LOWER is needed because some servers store the names of
-databases in lower case.
+LOWER is needed because some servers store the names of databases in lower case.
 """
-# The advice for a missing table. It needs --skip-checks, because Django's checks import urls.py before migrating. If
-# that import sends a task, it would fail on the missing table again.
+# This needs --skip-checks, because Django's checks import urls.py before migrating. If that import sends a task, it
+# would fail on the missing table again.
 _MIGRATE_COMMAND: Final = "`python manage.py migrate receiver --skip-checks`"
 
 
@@ -100,11 +87,9 @@ def write(row: dict[str, Any] | None, before: Sequence[CompanionWrite] = ()) -> 
 
 
 def insert(row: dict[str, Any] | None, connection: Any, before: Sequence[CompanionWrite] = ()) -> None:
-    """Execute `before`, and the INSERT of a row if there is one, on a connection of Django."""
     if row is None:
         execute(before, connection)
         return
-    # The task's option `after` has the keys of tasks that it is to wait for. Those must be in the outbox already.
     if keys := after.required_keys(row):
         with connection.cursor() as cursor:
             cursor.execute(_qualify_if_shared(query_for_keys(keys, row["queue_id"]), connection), ())
@@ -130,7 +115,6 @@ def insert(row: dict[str, Any] | None, connection: Any, before: Sequence[Compani
 
 
 def execute(writes: Sequence[CompanionWrite], connection: Any) -> None:
-    """Execute statements on a connection of Django, and add advice to their errors."""
     _require_mysql(connection)
     try:
         with connection.cursor() as cursor:
@@ -143,7 +127,6 @@ def execute(writes: Sequence[CompanionWrite], connection: Any) -> None:
 
 
 def _qualify_if_shared(sql: str, connection: Any) -> str:
-    """If all databases share one outbox, add its database to the table names, as the connection may use a tenant's."""
     if not _is_outbox_shared():
         return sql
     if not (database := configured_database_name(connection)):

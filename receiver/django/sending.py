@@ -1,11 +1,6 @@
 """Write a task of Celery or `django.tasks` into the outbox table, from synchronous code in a Django project.
 
-If Django has an open transaction, the task becomes part of it. Otherwise, it is committed at once. These parameters
-recur:
-
-- `row` has the values of the task's INSERT. It is None if there is no task, and only `before` is to be written.
-- `before` has statements that must run first in the same transaction, such as those that store a large message.
-- `error_class` is the exception that the calling framework expects when a task cannot be sent.
+`error_class` is the exception that the calling framework expects when a task cannot be sent.
 
 For a task outside of a transaction, this module never opens the application's connection. The task could be sent while
 Django loads. A web server that forks afterwards would then give the open connection to all its workers, and they would
@@ -38,8 +33,8 @@ _CONNECTION_ERRORS: Final = (InterfaceError, OperationalError)
 class DjangoConnections(OwnConnections):
     """A pool of autocommit connections apart from the application's, made with Django's settings and backend.
 
-    The base class has the pool and `commit`, and calls the private methods here. Instances with the same `database`
-    share their idle connections. So one is created for each call, and has the current settings.
+    Instances with the same `database` share their idle connections. So one is created for each call, and has the
+    current settings.
     """
 
     error = Error
@@ -68,7 +63,7 @@ class DjangoConnections(OwnConnections):
         outbox.insert(row, connection, before)
 
     def _run(self, function: Callable[[], T]) -> T:
-        """Call a function that runs SQL. Django refuses SQL in an event loop, so there it gets a thread of its own."""
+        """Django refuses SQL in an event loop, so there the function gets a thread of its own."""
         if not _is_in_event_loop():
             return function()
         with ThreadPoolExecutor(1) as thread:
@@ -89,7 +84,7 @@ def send(row: dict[str, Any] | None, error_class: type[Exception], before: Seque
 def commit(row: dict[str, Any] | None, before: Sequence[CompanionWrite] = ()) -> None:
     """Commit a task for a caller that has no transaction. Raises Django's errors, after which it may be committed."""
     connection = connections[database_alias()]
-    # Use the application's connection if it is already open. Several statements need a transaction of our own.
+    # Several statements need a transaction of our own.
     if connection.connection is not None and not before:
         try:
             outbox.insert(row, connection)
@@ -136,7 +131,6 @@ def _send_from_event_loop(
 
 
 def _is_in_event_loop() -> bool:
-    """Return whether this thread runs an event loop. Django refuses SQL there."""
     try:
         asyncio.get_running_loop()
     except RuntimeError:
@@ -154,7 +148,6 @@ def _is_stock_backend(connection: Any) -> bool:
 
 
 def _connect_with_timeouts(connection: Any) -> None:
-    """Open the connection with our timeouts, or with the application's if those are shorter."""
     options = connection.settings_dict["OPTIONS"]
     own_timeouts = {
         "connect_timeout": LOCK_TIMEOUT_S,

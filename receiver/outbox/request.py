@@ -1,13 +1,10 @@
 """Build a task's row for the outbox from its arguments, and decode the request in a stored row again.
 
-The outbox is the table into which an application commits its tasks, and the *relay* submits them from there to Orbit.
 The column `request` holds the JSON that the relay submits, without the queue's id. For a task with the option `after`,
-a second JSON document follows in the same column, with the keys of the tasks to wait for. `key` always means a task's
-idempotency key, and `handler` is Orbit's word for a task's name. A *result function* is the application's code that
-processes a task's result, and can submit further tasks.
+a second JSON document follows in the same column, with the keys of the tasks to wait for.
 
-Every sender builds its row here. The task is validated as Orbit would validate it, so that a mistake is raised in the
-application's own call, and not later in the relay. `build_revocation` does the same for the row that cancels a task.
+The task is validated as Orbit would validate it, so that a mistake is raised in the application's own call, and not
+later in the relay.
 """
 
 from __future__ import annotations
@@ -54,7 +51,6 @@ _PLACEHOLDER_QUEUE: Final = "0" * 32
 _DEFAULT_OPTIONS: Final = MappingProxyType(
     {name: default for name, default in (task_of.__kwdefaults__ or {}).items() if name != "limits"}
 )
-"""The defaults of the SDK's `task_of`, which builds a request from a task's options."""
 _OPTION_BY_TIME_LIMIT: Final = MappingProxyType(
     {"task_timeout_ms": "timeout_s", "retry.attempt_timeout_ms": "attempt_timeout_s"}
 )
@@ -84,8 +80,6 @@ class Options(TypedDict, total=False):
 
 
 class _ComparedFields(msgspec.Struct):
-    """The fields of a request that `with_payload_comparison` needs."""
-
     payload: msgspec.Raw
     handler_version: str = ""
     labels: dict[str, str] | None = None
@@ -110,7 +104,6 @@ def build_row(
     try:
         parse_key(key, "key")
         queue_id = resolve_queue_id(queue_id, configured_queue)
-        # Read the JSON back in two forms for validation: `document` has plain JSON values, and `request` typed fields.
         text = _encode_task(task_of(_PLACEHOLDER_QUEUE, handler, payload, **task_options))
         document: Any = strict.parse(text, max_bytes=len(text))
         request = convert(text, SubmitTask)
@@ -133,9 +126,7 @@ def build_row(
         # As hexadecimal digits, no character set of the application's connection can change it.
         "request_hex": text.hex(),
         "request_bytes": len(text),
-        # The INSERT compares this digest with that of a row that has the same key, to tell whether it is the same task.
         "request_sha256": submission.digest(request, document["payload"]),
-        # By this much the row is backdated. The relay sends the oldest rows first, so this expresses priority.
         "head_start_s": head_start_s(request, datetime.now(UTC).replace(tzinfo=None)),
         "trace": None if trace is None else trace.text,
     }
@@ -143,54 +134,41 @@ def build_row(
         # In releases up to 0.4.0, the default timeout was an hour even if an attempt needed more, so the same call gave
         # another digest. With this second digest, the INSERT recognises a row of such a release as the same task.
         row["earlier_sha256"] = submission.digest(earlier, document["payload"])
-    # A task with `after` is written as blocked, so that no relay sends it before those other tasks have finished.
     return as_blocked_row(row, after) if (after := parse_after(key, after_option, any_end)) else row
 
 
 def with_payload_comparison(row: dict[str, Any], key: str) -> dict[str, Any]:
     """Extend a row of `build_row`, so that its INSERT compares only the payload with a row that has the same key.
 
-    If the outbox already has the key, the INSERT fails unless both rows are the same task. Normally, their options must
-    be equal too. This function leaves them out, because a new release of the application may change a task's options.
-    `receiver.records.outbox.inserts` chooses its SQL by the parameters that are added here, in three cases:
-
-    - A `DerivedKey` was computed from the result whose result function submits the task. That function may be called
-      again and submit another payload, such as one with a new timestamp, so any payload counts as the same.
-    - An encrypted payload differs each time, so the digests of its arguments in a label are compared.
-    - Any other payload is compared by the digest of its JSON.
+    `receiver.records.outbox.inserts` says what counts as the same task, and why.
     """
     if isinstance(key, DerivedKey):
         if (replayed_task_id := REPLAYED_TASK.get()) is not None:
-            # A *replay* is calling the result function again, for results that a restore from a backup has lost. Their
-            # order can differ from the first time. If the last of two payments sends a bonus, the other payment may
-            # send it now, under a new key, and it would run twice. So the row is written as refused, which no relay
-            # sends, and its `reason` tells the replay to look the key up in Orbit. A blocked row keeps its state.
+            # A replay can bring results in another order than the first time. If the last of two payments sends a
+            # bonus, the other payment may send it now, under a new key, and it would run twice. So the row is written
+            # as refused, which no relay sends, and its `reason` tells the replay to look the key up in Orbit. A blocked
+            # row keeps its state.
             row = row | {
                 "state": row.get("state", RowState.REFUSED.value),
                 "reason": unchecked_reason(replayed_task_id),
             }
         return row | _comparison_parameters(b"", b"")  # the empty prefix matches every stored payload
-    # Split the column into the request and the keys of `after`, if it has any.
     hex_length = 2 * row["request_bytes"]
     request, after_hex = bytes.fromhex(row["request_hex"][:hex_length]), row["request_hex"][hex_length:]
     task = _decode_compared(request)
-    # An encrypted task has a `handler_version` of the form `encrypted-KEY_ID.VERSION`, so that only workers with that
-    # encryption key get it. For any other task, `key_id_in` returns None.
     if key_id_in(task.handler_version) and (digests := (task.labels or {}).get(DIGEST_LABEL)):
         return row | {"digests_hex": digests.encode().hex()}
     as_written = bytes(task.payload)
     # The payload is stored with its JSON fields sorted, so that equal payloads have equal texts. Release 0.4.0 has
     # stored them in their original order, so the INSERT accepts either form.
     canonical = strict.canonical(strict.parse(as_written, max_bytes=len(as_written)))
-    # BEFORE_PAYLOAD is the text `,"payload":`, so this replaces only the value of that field.
     request = request.replace(BEFORE_PAYLOAD + as_written, BEFORE_PAYLOAD + canonical, 1)
     stored = {"request_hex": request.hex() + after_hex, "request_bytes": len(request)}
-    # AFTER_PAYLOAD is the text that follows the payload. With it, a payload cannot match the beginning of a longer one.
+    # With AFTER_PAYLOAD, a payload cannot match the beginning of a longer one.
     return row | stored | _comparison_parameters(canonical + AFTER_PAYLOAD, as_written + AFTER_PAYLOAD)
 
 
 def _comparison_parameters(canonical: bytes, as_written: bytes) -> dict[str, Any]:
-    """Return the length and the digests by which the INSERT recognises this payload in a stored request."""
     values = len(canonical), hashlib.sha256(canonical).hexdigest(), hashlib.sha256(as_written).hexdigest()
     return dict(zip(PAYLOAD_PARAMETERS, values, strict=True))
 
@@ -206,14 +184,12 @@ def build_revocation(key: str, queue_id: str | None, configured_queue: str | Non
 
 
 def check_option_names(options: Mapping[str, object], known: Mapping[str, object]) -> None:
-    """Raise TypeError for an option that is not known."""
     if unknown := options.keys() - known.keys():
         raise TypeError(f"a task has no option {min(unknown)!r}; the options are {', '.join(sorted(known))}")
 
 
 def decode_request(request: str | bytes, queue_id: str) -> SubmitTask:
     """Decode the column `request`. Raises InvalidJSON or msgspec.ValidationError if somebody has damaged it."""
-    # Undo what `build_row` has done: drop the keys of `after`, and put the queue's id back in place of the first "{".
     stored = without_keys(request.encode() if isinstance(request, str) else request)
     text = _json_prefix(queue_id or _PLACEHOLDER_QUEUE).encode() + stored[1:]
     strict.parse(text, max_bytes=len(text))  # as in `build_row`; msgspec alone has no limit for nesting
@@ -221,20 +197,18 @@ def decode_request(request: str | bytes, queue_id: str) -> SubmitTask:
 
 
 def _encode_task(task: SubmitTask) -> bytes:
-    """Encode a task as JSON. A value that cannot be encoded becomes null, so that validation can name its field."""
+    """A value that cannot be encoded becomes null, so that validation can name its field."""
     return msgspec.json.encode(task, enc_hook=lambda _: None)
 
 
 def _json_prefix(queue_id: str) -> str:
-    """Return the beginning of a request's JSON, up to and including the queue's id."""
     return f'{{"queue_id":"{queue_id}",'
 
 
 def resolve_queue_id(queue_id: str | None, configured: str | None) -> str:
     """Return the id of the queue that the caller means, or NO_QUEUE.
 
-    The first of these counts: the option `queue_id`, the queue of the result whose result function is running, the
-    environment variable, and `configured`, which comes from Django's settings.
+    `configured` comes from Django's settings.
     """
     if queue_id is not None:
         return typed_id(str(queue_id), "queue_id")

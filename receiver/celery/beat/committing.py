@@ -3,8 +3,8 @@
 Celery's `tick` decides what is due. It calls `reserve`, which advances the entry in memory, and then `apply_entry`,
 which sends the task and only logs an exception. So the transaction surrounds `apply_entry`.
 
-Whenever the entries in memory may differ from the database, `turn.end` exits the child process, and MySQL rolls back
-an open transaction. The next turn has a new child, which reads what has committed. So no run is sent twice.
+Whenever the entries in memory may differ from the database, `turn.end` exits the child process, and MySQL rolls back an
+open transaction. The next turn has a new child, which reads what has committed. So no run is sent twice.
 
 An *obstacle* is a text that says why an entry cannot run: its schedule is invalid, or another transaction has locked
 its row. It is stored in the entry's row in `receiver_beat`, where `receiver status` and the dashboard find it.
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from receiver.records.beat.entries import BeatWriter, EntryRow
 
 RECHECK_S: Final = 1.0
-"""How soon the scheduler checks again an entry whose row another transaction has locked."""
 
 _HEAP_PRIORITY: Final = 5
 """The priority that Celery gives to every entry in its heap of upcoming runs."""
@@ -47,7 +46,6 @@ class Turn(Protocol):
 
     scope: Mapping[str, str]
     token: str
-    """The random id of this turn. The lease has it for as long as this worker is the leader."""
 
     def on_tick(self, pause_s: float) -> None:
         """Note that the scheduler has finished a tick, and begins the next one in `pause_s` seconds."""
@@ -57,8 +55,6 @@ class Turn(Protocol):
 
 
 class DueRun(NamedTuple):
-    """A run that is about to be sent: the entry's run count before it, and Celery's entry as it is afterwards."""
-
     runs_before: int
     entry_after: Any
 
@@ -75,13 +71,11 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
     _postponed_event: Any = None
     """The top of Celery's heap, if `is_due` has found an obstacle for it in this tick."""
     _is_sending = False
-    """Whether `_commit_reserved` is calling its `send`, so that the transaction of a run is already open."""
     _send_error: BaseException | None = None
     """Why the run's task was not sent. `apply_async` keeps this, because Celery's `apply_entry` swallows the error."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._obstacles: dict[str, str | None] = {}
-        """The `error` that is stored in `receiver_beat` for each entry, by the entry's id."""
         super().__init__(*arguments, **options)
 
     def _is_entry_row_locked(self, _entry: Any) -> bool:
@@ -89,7 +83,6 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         return False
 
     def _transaction_of(self, run: DueRun) -> AbstractContextManager[BeatWriter]:
-        """Return a context manager for the transaction that commits a run."""
         raise NotImplementedError
 
     def _save_run(self, writer: BeatWriter, run: DueRun) -> EntryRow:
@@ -101,12 +94,10 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         raise NotImplementedError
 
     def tick(self, *arguments: Any, **options: Any) -> Any:
-        """Send at most one due run, and return the seconds until the next call."""
         pause_s = super().tick(*arguments, **options)
         postponed, self._postponed_event = self._postponed_event, None
         if postponed is not None and self._heap and self._heap[0] is postponed:
-            # Before 5.7, Celery leaves an entry that is not due at the top of its heap, where it hides all others. So
-            # move it RECHECK_S into the future. If that brings another entry to the top, tick again at once.
+            # Before 5.7, Celery leaves an entry that is not due at the top of its heap, where it hides all others.
             heapq.heapreplace(self._heap, postponed._replace(time=self._when(postponed.entry, RECHECK_S)))
             pause_s = min(pause_s, RECHECK_S) if self._heap[0].entry is postponed.entry else 0
         self.turn.on_tick(max(pause_s or 0, 0))
@@ -116,11 +107,11 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         """Like Celery's, but postpone an entry that cannot run, and store why. Celery would only log an exception."""
         obstacle = None
         try:
-            state = super().is_due(entry)  # a pair: whether it is due, and the seconds until it is checked again
+            state = super().is_due(entry)
             if state[0] and self._is_entry_row_locked(entry):
                 obstacle, state = entries.LOCKED_ERROR, schedstate(is_due=False, next=RECHECK_S)
         except Exception as error:  # noqa: BLE001 - the application's schedule can do anything
-            if is_transient(error):  # an outage, a lock wait timeout or a deadlock, which is not the entry's fault
+            if is_transient(error):
                 self.turn.end(f"the database has not said whether an entry is due: {class_name(error)}")
             obstacle, state = entries.invalid_schedule_error(error), schedstate(is_due=False, next=self.max_interval)
         if obstacle is not None and self._heap:
@@ -129,7 +120,6 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         return state
 
     def _store_obstacle(self, name: str, obstacle: str | None) -> None:
-        """Store and log why an entry cannot run, if that has changed. None clears the stored reason."""
         if obstacle == self._obstacles.get(entries.entry_id_of(name)):
             return
         try:
@@ -186,7 +176,6 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
         try:
             return super().apply_async(entry, producer=producer, advance=advance, **options)
         except Exception as error:
-            # Celery wraps the real error in a SchedulingError.
             self._send_error = (error.__context__ or error) if isinstance(error, SchedulingError) else error
             raise
 
@@ -204,7 +193,6 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
             with self._checking_lease(self._transaction_of(run)) as writer:
                 with self._sending(), writing.capture_writes() as task_writes:
                     result = send()
-                # `companion_writes` are further statements that must run before the INSERT of that row.
                 for row, companion_writes in task_writes:
                     writer.write_task(row, companion_writes)
                 self._record_run(writer, run)
@@ -246,9 +234,6 @@ class CommittingScheduler(Scheduler):  # type: ignore[misc]  # - Celery ships no
                 self.turn.end()
 
     def _require_run_count(self, run: DueRun, stored_count: int | None) -> None:
-        """End the turn if the entry in memory is out of date: after a restore, or if another scheduler has run it.
-
-        The subclasses call this in the transaction of each run, with the count in the entry's locked row.
-        """
+        """End the turn if the entry in memory is out of date: after a restore, or if another scheduler has run it."""
         if stored_count != run.runs_before:
             self.turn.end()

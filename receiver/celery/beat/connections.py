@@ -36,7 +36,6 @@ _LOCK_TIMEOUT_S: Final = IDLE_TIMEOUT_S + 2
 """How long a statement waits for a lock: long enough for MySQL to close the connection of a frozen child that has it.
 """
 _ANSWER_TIMEOUT_S: Final = _LOCK_TIMEOUT_S + 2
-"""How long the driver waits for MySQL's answer, which can take as long as the wait for a lock."""
 _DATABASE_ERRORS: Final = ("DatabaseError", "InterfaceError")
 """The names that PEP 249 gives to the exceptions of every driver, and that Django has too."""
 

@@ -62,8 +62,6 @@ class _DjangoWriter:
 def is_locked(queryset: Any) -> bool:
     """Whether another transaction has locked the single row of a QuerySet. This does not wait.
 
-    SKIP LOCKED hides a locked row, so the row is locked if only the plain query finds it.
-
     A lock that is taken just after this check still blocks the scheduler. A watchdog then kills the scheduler's process
     because its tick takes too long, and the next process sees that lock.
     """
@@ -82,7 +80,6 @@ class NonBlockingEntry:
     _default_now: Any
 
     def is_due(self) -> Any:
-        """Like `ModelEntry.is_due`, but postpone a finished entry while saving it would have to wait."""
         model = self.model
         has_expired = model.expires is not None and self._default_now() >= model.expires
         is_finished = has_expired or (model.one_off and model.total_run_count > 0)
@@ -92,10 +89,7 @@ class NonBlockingEntry:
 
 
 class DjangoTableScheduler(CommittingScheduler):
-    """The mixin for `django_celery_beat.schedulers.DatabaseScheduler` and its subclasses.
-
-    The public methods override those of `DatabaseScheduler`, which is "the base class" in the comments below.
-    """
+    """The mixin for `django_celery_beat.schedulers.DatabaseScheduler` and its subclasses."""
 
     keep_removed_s = 0
     """The row of a removed entry in `receiver_beat` can go at once, because here it is only a copy."""
@@ -148,7 +142,6 @@ class DjangoTableScheduler(CommittingScheduler):
             super().setup_schedule()
 
     def update_from_dict(self, mapping: Mapping[str, Any]) -> None:
-        """Write these entries into the table. Leave one to a later tick if writing it would have to wait."""
         writable = {name: fields for name, fields in mapping.items() if self._can_save(name)}
         self._postponed_entries = {
             name: fields for name, fields in {**self._postponed_entries, **mapping}.items() if name not in writable
@@ -171,7 +164,6 @@ class DjangoTableScheduler(CommittingScheduler):
             post_save.disconnect(restore, sender=self.Model)
 
     def _restore_date_changed(self, never_run: Mapping[object, Any], instance: Any, **_: object) -> None:
-        """Undo the new `date_changed` of a saved entry, unless its schedule has changed."""
         original = never_run.get(instance.pk)
         if original and all(
             getattr(original, key, None) == getattr(instance, key, None) for key in _SCHEDULE_FOREIGN_KEYS
@@ -200,8 +192,7 @@ class DjangoTableScheduler(CommittingScheduler):
         if self._is_sending:
             return
         loaded = self._schedule or {}
-        # `_dirty` is the base class's set of the entries that have run since the last `sync`. It is emptied before the
-        # base class's method is called, so that this does not save them itself.
+        # `_dirty` is emptied first, so that the base class does not save these entries itself.
         models = [loaded[name].model for name in sorted(self._dirty) if name in loaded]
         self._dirty.clear()
         super().sync()
@@ -270,5 +261,5 @@ def _make_row(model: Any) -> EntryRow:
         schedule = model.schedule
     except Exception:  # noqa: BLE001 - the scheduler itself deals with an entry that has no valid schedule
         schedule = None
-    counts_from = model.last_run_at or model.date_changed  # the time from which the next run is calculated
+    counts_from = model.last_run_at or model.date_changed
     return entries.make_row(model.name, model.task, schedule, counts_from, model.total_run_count)

@@ -57,7 +57,6 @@ class BeatTableScheduler(CommittingScheduler):
         return row
 
     def _load_rows(self, stored: Mapping[str, EntryRow]) -> Iterator[EntryRow]:
-        """Give each entry its stored last run and run count, and yield its row."""
         known_rows = stored or _read_schedule_file(getattr(self, "schedule_filename", None))
         for entry in self.schedule.values():
             if (row := known_rows.get(entries.entry_id_of(entry.name))) is not None:

@@ -4,9 +4,7 @@ The children come from a fork server of their own, like the children that run ta
 kills the child when a tick takes too long, even while the worker is frozen, and when the worker has died. Killing is
 the usual way to stop the child too, because it has nothing to save.
 
-The worker and the child exchange pickled messages over the socket `links.jobs`. The deadlines are in `Times`, which is
-memory that both share with the fork server. Whether the child sends `TurnEnded` and exits, or is killed, the fork
-server then sends the worker an `Exit`.
+The deadlines are in `Times`, which is memory that the worker and the child share with the fork server.
 """
 
 from __future__ import annotations
@@ -38,10 +36,8 @@ if TYPE_CHECKING:
 START_TIMEOUT_S: Final = 60
 """The time that the child has for loading the entries, for Celery's signal `beat_init`, and for its first tick."""
 TICK_TIMEOUT_S: Final = 20
-"""The time that it has for each further tick, which sends at most one run."""
 
 _SLOT: Final = 0
-"""The fork server numbers its children, and this one has only one at a time."""
 _KILL_GRACE_S: Final = 1
 """A child that is late is first interrupted, so that it can report where it is stuck, and killed this much later."""
 _KILL_RETRY_S: Final = 0.1
@@ -74,7 +70,6 @@ class SchedulerProcess:
         self._server = server
         self._server_reader, self._child_reader = Reader(server.link), Reader(links.jobs)
         self.has_caught_up = False
-        """Whether the scheduler has sent all due runs at least once."""
         self._reported_end: TurnEnded | None = None
         self._exit: Exit | None = None
 
@@ -107,7 +102,7 @@ class SchedulerProcess:
             # The fork server kills a child whose deadline is in the past. A tick of the child can overwrite this
             # deadline before the server has seen it, so it is set again until the child is gone.
             self._server.times.set(_SLOT, kill_at=0)
-            self._server.look()  # makes the server read the deadlines now
+            self._server.look()
             await self.wait_for_end(_KILL_RETRY_S)
 
     async def _wait_for_exit(self) -> None:
@@ -146,8 +141,6 @@ def _set_deadline(times: Times, seconds: float) -> None:
 
 
 class _Turn:
-    """The child's implementation of `committing.Turn`."""
-
     def __init__(self, links: Links, times: Times) -> None:
         self._link, self._times = links.jobs, times
         self._has_reported_caught_up = False
@@ -163,14 +156,13 @@ class _Turn:
             self._link.sendall(frame(_CaughtUp()))
 
     def end(self, failure: str | None = None) -> NoReturn:
-        """Tell the worker why, and exit at once. MySQL rolls an open transaction back when its connection closes."""
+        """Tell the worker why, and exit at once."""
         with suppress(OSError):
             self._link.sendall(frame(TurnEnded(failure)))
         flush_streams()
         os._exit(0)
 
     def on_timeout(self, _signal_number: int, current_frame: FrameType | None) -> NoReturn:
-        """Handle the fork server's interrupt signal: end the turn, and name the line at which the scheduler is."""
         lines = [
             f"{stack_frame.f_code.co_filename}:{line_number}"
             for stack_frame, line_number in traceback.walk_stack(current_frame)
@@ -179,7 +171,6 @@ class _Turn:
 
 
 def _run_scheduler(celery: Any, scheduler: type[CommittingScheduler], links: Links, times: Times, _slot: int) -> None:
-    """The main function of the child."""
     scheduler.turn = turn = _Turn(links, times)
     signal.signal(INTERRUPT, turn.on_timeout)
     celery.set_default()

@@ -70,8 +70,7 @@ def refuse_revealing_names(celery: Any) -> None:
         is_named_after_call = str(name).startswith(f"{task}(") or (str(task).startswith("celery.") and "(" in str(name))
         if is_named_after_call and any(arguments):
             option = (entry.get("options") or {}).get(ENCRYPTED)
-            # The arguments may hold signatures of encrypted tasks, which makes them secret too. `needs_encryption`
-            # takes a function that returns them, and `arguments.copy` serves as that.
+            # The arguments may hold signatures of encrypted tasks, which makes them secret too.
             if encrypted.needs_encryption(celery, task, option, arguments.copy):
                 raise InvalidConfiguration(
                     f"the name of the periodic task {display_name(name)} has its arguments, which are to be encrypted;"
@@ -80,7 +79,6 @@ def refuse_revealing_names(celery: Any) -> None:
 
 
 def _mixin_for(scheduler: Any) -> type[CommittingScheduler]:
-    """Return the mixin that makes this scheduler commit each run. Raises InvalidConfiguration if there is none."""
     if scheduler is Scheduler or issubclass(scheduler, PersistentScheduler):
         return BeatTableScheduler
     if _DJANGO_BEAT_MODULE not in sys.modules or not issubclass(

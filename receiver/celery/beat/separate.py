@@ -37,7 +37,6 @@ _CLEANUP_TASK: Final = "celery.backend_cleanup"
 _standard_log: Final = getLogger("receiver.celery")  # beat has the application's logging, not ours
 _next_check_at = 0.0
 _worker_by_entry: dict[tuple[str, str], str] = {}
-"""The worker that sends an entry, by the entry's id and task."""
 
 
 def warn_about_duplicate_entry() -> None:
@@ -70,10 +69,7 @@ def _entry_being_sent() -> Any:
 
 
 def _read_worker_by_entry() -> dict[tuple[str, str], str]:
-    """Return the name of the worker that runs the scheduler, by the id and task of each of its entries.
-
-    Each queue of Orbit has its own lease. If several are held, the name is a text such as "a or b".
-    """
+    """Each queue of Orbit has its own lease, so the worker's name can be a text such as "a or b"."""
     name = unless_blank(os.environ, "RECEIVER_NAME") or receiver_name()
     leases = (
         parse_lease(*row)

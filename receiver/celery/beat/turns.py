@@ -1,8 +1,4 @@
-"""Leader election for `receiver work --beat`, so that only one worker at a time runs Celery's scheduler.
-
-The child commits each run in a transaction that also checks the lease, so a leader that has lost its turn without
-noticing sends nothing.
-"""
+"""Leader election for `receiver work --beat`, so that only one worker at a time runs Celery's scheduler."""
 
 from __future__ import annotations
 
@@ -34,7 +30,7 @@ if TYPE_CHECKING:
 POLL_INTERVAL_S: Final = 2.0
 RENEW_INTERVAL_S: Final = LEASE_S / 3
 PAUSE_AFTER_FAILURE_S: Final = 2 * POLL_INTERVAL_S
-"""The pause after a failed turn. It is longer than the poll interval, so that another worker gets the next turn."""
+"""This is longer than the poll interval, so that another worker gets the next turn."""
 QUERY_TIMEOUT_S: Final = 4.0
 
 _log: Final = get_logger(__name__)
@@ -75,7 +71,7 @@ class BeatRunner:
             try:
                 yield
             finally:
-                shutdown.drain.set()  # this ends `run_until_drain`
+                shutdown.drain.set()
                 try:
                     await election_task
                 finally:
@@ -90,15 +86,14 @@ class _LeaderElection:
         self._lanes, self._writer = lanes, writer
         self._allowance = settings.allowance
         self._token = uuid4().hex
-        """The id of the current turn, or else of the next one."""
         self._may_have_lease = False
-        """Whether the lease is ours, or may be because a COMMIT got no answer. `_release` then gives it up."""
+        """Whether the lease is ours, or may be because a COMMIT got no answer."""
         self._has_warned = False
 
     async def run_until_drain(self, shutdown: Shutdown) -> None:
         failure = None
         try:
-            await shutdown.unless(self._run())  # cancels the loop when the drain begins
+            await shutdown.unless(self._run())
         except (EOFError, OSError):
             failure = "the process that starts the scheduler has died"
             _log.error("worker cannot run the scheduler any more", reason=failure, todo="restart this worker")
@@ -110,8 +105,7 @@ class _LeaderElection:
                 await asyncio.sleep(POLL_INTERVAL_S)
                 continue
             _log.info("scheduler in charge", scheduler=self._candidate.scheduler)
-            # The allowance limits how many idle connections the worker keeps. Allow one more during the turn, or each
-            # renewal would have to log in again.
+            # Keep one more idle connection during the turn, or each renewal would have to log in again.
             with self._allowance.keeping_one_more():
                 failure = await self._run_scheduler()
             if failure is None:
@@ -122,12 +116,11 @@ class _LeaderElection:
             await asyncio.sleep(PAUSE_AFTER_FAILURE_S if failure else POLL_INTERVAL_S)
 
     async def _try_acquire(self) -> bool:
-        """Try to acquire the lease, and return whether a turn has begun. While another worker has it, only read."""
         try:
             current_lease = await self._lanes.read(partial(read_lease, scope=self._scope), budget_s=QUERY_TIMEOUT_S)
             # It is available if nobody holds it, or if this token does, because our last COMMIT got no answer.
             if lease.is_available(current_lease, self._token):
-                self._may_have_lease = True  # also if the COMMIT gets no answer
+                self._may_have_lease = True
                 acquire = partial(lease.acquire, scope=self._scope, token=self._token, candidate=self._candidate)
                 self._may_have_lease = await self._writer.run(acquire, budget_s=QUERY_TIMEOUT_S)
             else:
@@ -156,8 +149,6 @@ class _LeaderElection:
         """Renew the lease, and return False if it is known to be lost.
 
         After a database error, the child goes on, because each of its transactions checks the lease too.
-
-        `has_caught_up` clears the failure of an earlier turn, which is stored with the lease.
         """
         renew = partial(lease.renew, scope=self._scope, token=self._token, has_caught_up=has_caught_up)
         try:

@@ -1,7 +1,4 @@
-"""The sending side of Celery's remote control: publish a command, and collect the workers' replies.
-
-A command without a ticket wants no replies.
-"""
+"""The sending side of Celery's remote control: publish a command, and collect the workers' replies."""
 
 from __future__ import annotations
 

@@ -5,8 +5,6 @@ The count has two parts: the outbox rows that are not relayed yet, and the tasks
 A process that only sends tasks has no credentials for Orbit, so it asks a worker by remote control. If none answers, it
 counts the outbox rows whose tasks have no result yet. Without a worker, none of those is running.
 
-`queue_name` is the name of a Celery queue. `queue_id` is the id of the one queue in Orbit that has all of those.
-
 Orbit does not know Celery's queues. It counts due tasks by their *kind*, or capability: a handler, a handler version
 and a payload version.
 """
@@ -39,9 +37,9 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings
 
 COUNT_COMMAND: Final = "outbox_count_waiting"
-"""The name of the remote control command, which the sender also gives as the command's destination. Our workers treat
-that destination as "all workers". A worker of 0.6.0, which lacks the command, takes it for the name of another worker,
-and so ignores the command instead of logging an error.
+"""The sender also gives this name as the command's destination, which our workers treat as "all workers". A worker of
+0.6.0, which lacks the command, takes it for the name of another worker, and so ignores the command instead of logging
+an error.
 """
 REPLY_TIMEOUT_S: Final = 2.0
 _POLL_INTERVAL_S: Final = 0.1
@@ -52,7 +50,7 @@ class NotCounted(OperationalError, OSError):  # type: ignore[misc]  # - kombu sh
 
 
 def count_waiting_tasks(queue_name: str) -> int:
-    """Return the number of waiting tasks. Any process can call this. It blocks, and raises NotCounted."""
+    """Return the number of waiting tasks. It blocks, and raises NotCounted."""
     try:
         worker_count = _ask_worker(queue_name)
         return _count_without_worker(queue_name) if worker_count is None else worker_count
@@ -72,9 +70,7 @@ def count_in_worker(app: App, settings: ConsumeSettings, queue_name: str) -> int
 
 
 def _task_kinds_in_queue(app: App, queue_name: str) -> set[tuple[str, str, str]]:
-    # Two sorts of call are not sent under their task's own name, but under a name that all tasks share: those that name
-    # another queue than their task's route, and those with a large message. The handler version then encodes the queue,
-    # as in "queue.mail". These kinds are computed here, because the App lacks them for a queue that it does not know.
+    # The kinds of the shared handlers are computed here, because the App lacks them for a queue that it does not know.
     shared_handlers = (OTHER_QUEUE_HANDLER, LARGE_HANDLER)
     kinds = {(handler, version_for_queue(queue_name), PAYLOAD_VERSION) for handler in shared_handlers}
     for capability, handler_queue in app.queues_by_capability().items():
@@ -110,11 +106,10 @@ async def _count_in_orbit(settings: ConsumeSettings) -> DueTasks:
 
 
 def _ask_worker(queue_name: str) -> int | None:
-    """Return the count from the first worker that replies, or None if there is no such reply."""
     celery = next((app for app in celery_apps() if app.conf.worker_enable_remote_control), None)
     if celery is None:
         return None
-    # Remote control goes through a table. NotOffered means that it is missing, or that the account may not use it.
+    # NotOffered means that the table of remote control is missing, or that the account may not use it.
     with suppress(NotOffered):
         for reply in celery.control.broadcast(
             COUNT_COMMAND, {"queue": queue_name}, [COUNT_COMMAND], reply=True, timeout=REPLY_TIMEOUT_S
@@ -124,7 +119,6 @@ def _ask_worker(queue_name: str) -> int | None:
 
 
 def _count_without_worker(queue_name: str) -> int:
-    """Count from the database alone: the submitted rows that have no stored result, plus the unsubmitted ones."""
     queue_id = _queue_id()
     # Results are stored under a receiver's name, so list all names. `[""]` avoids an invalid, empty IN list.
     names = [consumer_name for consumer_name, _ in _fetch(SCOPES.text)] or [""]
@@ -133,7 +127,7 @@ def _count_without_worker(queue_name: str) -> int:
 
 
 def _queue_id() -> str:
-    """Return the id of Orbit's queue. A sender need not configure it if only one queue uses the database."""
+    """A sender need not configure Orbit's queue if only one queue uses the database."""
     if (configured := configured_queue()) != NO_QUEUE:
         return configured
     queue_ids = [str(queue_id) for (queue_id,) in _fetch(RECEIVED_QUEUES.sql().decode())]
@@ -143,7 +137,6 @@ def _queue_id() -> str:
 
 
 def _count_rows(query: str, queue_name: str, queue_id: str, **parameters: object) -> int:
-    """Run a COUNT query for the outbox rows of this Orbit queue and for those that name none, and add them up."""
     # As hexadecimal digits, no character set of the application's connection can change the name.
     name_hex = queue_name.encode().hex()
     return sum(
@@ -153,5 +146,4 @@ def _count_rows(query: str, queue_name: str, queue_id: str, **parameters: object
 
 
 def _fetch(query: str, **values: object) -> list[tuple[Any, ...]]:
-    """Query on a connection that this process keeps for sending tasks. A failure raises kombu's OperationalError."""
     return get_pool().fetch(query, values, OperationalError)

@@ -51,9 +51,9 @@ _AMBIGUOUS_QUEUE: Final = (
 
 
 def write_command(exchange: str, message: Message) -> None:
-    """Commit a command. It overwrites an expired row if there is one, and adds a row otherwise.
+    """Commit a command.
 
-    Rows expire after a minute. Reusing them keeps the table small, although a sender never deletes one.
+    Reusing expired rows keeps the table small, although a sender never deletes one.
 
     Raises NotOffered if the table or a privilege is missing or the queue is ambiguous. Raises kombu's OperationalError
     for other failures, after which the command may have committed.
@@ -61,11 +61,10 @@ def write_command(exchange: str, message: Message) -> None:
     queue_id = configured_queue()
     row = table.new_row_parameters(queue_id, exchange, serialize_message(message))
     with _own_cursor(autocommit=False) as cursor:
-        # A sender may only leave out the Orbit queue if the receivers of just one queue use this database.
         if queue_id == NO_QUEUE and cursor.execute(RECEIVED_QUEUES.sql()) > 1:
             raise NotOffered(_AMBIGUOUS_QUEUE)
         if cursor.execute(table.LOCK_EXPIRED.sql()):
-            (slot,) = cursor.fetchone()  # the expired row's primary key
+            (slot,) = cursor.fetchone()
             cursor.execute(table.OVERWRITE.sql(row | {"slot": slot}))
         else:
             cursor.execute(table.ADD.sql(row))

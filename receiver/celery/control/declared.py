@@ -19,7 +19,7 @@ class Declared(queue_declare_ok_t):  # type: ignore[misc]  # - kombu ships no ty
     _count: Callable[[str], int]
 
     def __new__(cls, queue: str, count: Callable[[str], int]) -> Self:
-        """`count` is called with the queue's name on first use. Whatever needs the number raises its errors."""
+        """Whatever needs the number raises the errors of `count`."""
         declared: Self = super().__new__(cls, queue, None, 0)
         declared._count = count
         return declared

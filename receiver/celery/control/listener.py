@@ -1,10 +1,6 @@
 """The worker's side of Celery's remote control: poll the table `receiver_control` for commands, and write the replies.
 
-Every row is addressed to a *mailbox*. For a command, that is the name of Celery's control exchange. For a reply, it is
-the command's ticket. Reading does not remove a row. It expires after a minute, and can then be overwritten.
-
-Commands are executed one at a time, in a separate thread. Polls use the receiver's pool, and replies use a lane of
-their own. Both count towards the receiver's connection limit, the `allowance`.
+Commands are executed one at a time, in a separate thread.
 """
 
 from __future__ import annotations
@@ -36,7 +32,6 @@ if TYPE_CHECKING:
 POLL_INTERVAL_S: Final = 0.35
 """This makes fewer than three statements a second, and leaves most of Celery's default timeout of 1 s for the reply."""
 UNAVAILABLE_PAUSE_S: Final = 2.0
-"""The pause between polls while the table is missing or the database is unavailable."""
 QUERY_TIMEOUT_S: Final = 5.0
 
 _log: Final = get_logger(__name__)
@@ -46,7 +41,7 @@ class Listener:
     """Executes each command at most once, and none that was written before this object was made.
 
     So neither a restart nor a restored backup repeats a `shutdown`. `stalled` returns why the worker is unhealthy, or
-    None. While it returns a reason, no command is answered, not even a ping. `shut_down` begins a graceful shutdown.
+    None. While it returns a reason, no command is answered, not even a ping.
     """
 
     def __init__(
@@ -68,7 +63,7 @@ class Listener:
         self._stalled = stalled
         self._shut_down = shut_down
         self._started_at = time.monotonic()
-        # When each command was read, by its id. Rows stay in the table until they expire, so each poll excludes these.
+        # Rows stay in the table until they expire, so each poll excludes the commands that were read.
         self._seen_at: dict[str, float] = {}
         self._has_warned = False
 
@@ -78,7 +73,7 @@ class Listener:
         async with self._writer:
             polling = asyncio.create_task(self._run(), name="receiver-control")
             try:
-                # The allowance closes idle connections. Let it keep one more, or each reply would have to log in again.
+                # Keep one more idle connection, or each reply would have to log in again.
                 with self._allowance.keeping_one_more():
                     yield
             finally:
@@ -111,7 +106,6 @@ class Listener:
             finally:
                 if self._node.wants_shutdown:  # only now, because the shutdown could cancel the reply
                     self._shut_down()
-        # After a full page, more commands may be waiting.
         return 0 if len(rows) == table.PAGE_SIZE else POLL_INTERVAL_S
 
     def _forget_expired(self) -> None:
@@ -141,14 +135,13 @@ class Listener:
 
 
 async def _write_row(row: dict[str, Parameter], transaction: Transaction) -> None:
-    """Overwrite an expired row if there is one, so that nothing needs a DELETE."""
     if expired := await transaction.fetch_one(table.LOCK_EXPIRED):
-        (slot,) = expired  # the row's primary key
+        (slot,) = expired
         await transaction.execute(table.OVERWRITE, row | {"slot": slot})
     else:
         await transaction.execute(table.ADD, row)
 
 
 def _describe_error(error: Exception) -> str:
-    """Describe an error for the log. Only a DatabaseError's text is safe, as others can have a command's arguments."""
+    """Only a DatabaseError's text is safe to log, as others can have a command's arguments."""
     return str(error) if isinstance(error, DatabaseError) else f"{class_name(error)} at {line_of(error)}"

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
 
 
 class Reply(NamedTuple):
-    """The stored text of a reply, and the ticket of the command that it answers."""
-
     ticket: str
     text: str
 
@@ -37,8 +35,7 @@ class Reply(NamedTuple):
 class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
     """One worker in kombu's mailbox (pidbox). It executes one command at a time.
 
-    `list_running` returns the message, the process id and the start time of each running task. `count_waiting` returns
-    the number of tasks that wait in a queue.
+    `list_running` returns the message, the process id and the start time of each running task.
     """
 
     def __init__(
@@ -53,7 +50,6 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         self._list_running = list_running
         self._count_waiting = count_waiting
         self._reply: Reply | None = None
-        # Set by the command `shutdown`. The listener acts on it after it has written the reply.
         self.wants_shutdown = False
 
     def execute(self, text: str) -> Reply | None:
@@ -65,10 +61,7 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         return self._reply
 
     def handle_message(self, body: dict[str, Any], message: Any = None) -> object:
-        """Run a command if it is addressed to this worker.
-
-        kombu takes a command without a destination as addressed to all workers; see `counting.COUNT_COMMAND`.
-        """
+        """kombu takes a command without a destination as addressed to all workers; see `counting.COUNT_COMMAND`."""
         if body.get("destination") == [counting.COUNT_COMMAND]:
             body = body | {"destination": None}
         return super().handle_message(body, message)
@@ -77,7 +70,6 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         """Return what the command's handler returns. kombu turns an exception into a reply."""
         check_command_supported(method)
         if method in revoking.COMMANDS:
-            # With our transport, `revoke` writes a row in the caller's process, and needs no worker.
             return nok("a revocation is written by its sender")
         if peers.is_peer_query(method, arguments):
             return peers.build_reply(self._celery, has_backend=backend.is_used_by(self._celery))
@@ -114,7 +106,6 @@ class ControlNode(pidbox.Node):  # type: ignore[misc]  # - kombu ships no types
         self._reply = Reply(ticket, text)
 
     def _describe_active_tasks(self, *, safe: bool) -> list[dict[str, Any]]:
-        """Return the reply to `inspect active`."""
         return [
             self._describe_task(message, pid, started_at, safe=safe)
             for message, pid, started_at in self._list_running()

@@ -1,8 +1,7 @@
 """Find running workers that would run this application's tasks without our result backend.
 
-A worker with that backend checks this when it starts; see `worker.preflight`. Orbit does not say who its workers are,
-so they are asked by Celery's remote control. Only a running worker answers, so one that was killed is not counted. But
-silence proves nothing: a worker may be slow, or have remote control turned off.
+Orbit does not say who its workers are, so they are asked by Celery's remote control. Only a running worker answers, so
+one that was killed is not counted. But silence proves nothing: a worker may be slow, or have remote control turned off.
 
 The query is Celery's command `registered` with a further argument. A worker of release 0.6.0 ignores that argument and
 replies with a list of its tasks, while a later one replies with a dict. So one reply says both what a worker runs and
@@ -43,12 +42,11 @@ def is_peer_query(method: str, arguments: Mapping[str, Any]) -> bool:
 
 
 def build_reply(celery: Any, *, has_backend: bool) -> dict[str, object]:
-    """Return a worker's reply to the query of `find_incompatible_workers`."""
     return {"tasks": sorted(_application_task_names(celery)), "has_backend": has_backend}
 
 
 def parse_replies(replies: Iterable[Mapping[str, object]], tasks: Collection[str]) -> IncompatibleWorkers:
-    """Return the incompatible workers. One that has none of these `tasks` belongs to another application. No I/O."""
+    """A worker that has none of these `tasks` belongs to another application."""
     old, with_other_backend = set(), set()
     for reply in replies:
         for worker, answer in reply.items():

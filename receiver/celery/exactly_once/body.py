@@ -8,14 +8,10 @@ This takes up to three stages:
 3. Hooks and signals must wait for that commit. So the transaction also sends an announcement. It is left out if nothing
    needs it, which the stored result calls `quiet`.
 
-A *map* is Celery's built-in task `celery.map` or `celery.starmap`, which calls another task for each item of a list. If
-that task has `exactly_once`, all those calls are one body.
+If a map calls a task with `exactly_once`, all those calls are one body.
 
-After a success, `run_body` has two cases:
-
-- The worker and this process both have our result backend. The outcome commits with the body, and the announcement
-  only runs hooks and signals.
-- One of them has another backend. The announcement then also stores the state and sends the next steps.
+If the worker or this process has another result backend, the announcement also stores the state and sends the next
+steps.
 """
 
 from __future__ import annotations
@@ -82,10 +78,7 @@ def run_body(
 ) -> None:
     """Call the body in the receiver's transaction `tx`, and write its outcome and its announcement there.
 
-    If the body fails, this raises what `translate_exception` makes of its exception: `Retrying` to have the result
-    delivered again, `GivingUp` to fail the task for good, or else the exception itself.
-
-    In a replay, `attempt` is 0. There is no delivery to repeat or to give up then, so the first two are not raised.
+    If the body fails, this raises what `translate_exception` makes of its exception.
     """
     run, attempt = _BodyRun(task, message), attempt_of(event.event_id)
     if (called_task := find_exactly_once_task(celery, message)) is None:
@@ -118,12 +111,11 @@ def run_body(
 
 
 def _write_outcome_in_transaction(tx: SyncTransaction, event: Event, collector: OutcomeCollector) -> None:
-    """Have the collected states and next steps written before the body's transaction commits."""
     from receiver.flows.commit_hook import add_outcome  # a process that only defines tasks need not load these
     from receiver.handler.transaction import call_of
 
     outcome, prior_writes = packing.pack_without_limit(collector)
-    for writes in prior_writes:  # statements that store large values and messages, to which the outcome only refers
+    for writes in prior_writes:
         writing.write_row(None, writes)
     if not collector.is_empty:
         add_outcome(call_of(tx).dbapi.transaction, event, outcome)
@@ -154,8 +146,6 @@ class _BodyRun(TracedRun):
             else partial(task, **extra_kwargs)
         )
 
-        # The tracer calls this in place of the task. It always raises `_BodyFinished`, which is no `Exception`, so that
-        # the tracer handles neither a success nor a failure.
         def body(*args: object, **kwargs: object) -> NoReturn:
             try:
                 task.before_start(*self._tracer_arguments[:3])  # the task's id, args and kwargs
@@ -177,8 +167,8 @@ class _BodyRun(TracedRun):
             raise _BodyFinished(value, None)
 
         began = time.monotonic()
-        # `self.retry()` sends a new message and then raises Retry. `defer_successors` holds that message back, and
-        # drops it when the exception leaves this block. The retry is made by delivering the same result again instead.
+        # `defer_successors` drops the message that `self.retry()` sends, because the same result is delivered again
+        # instead.
         with (
             self._propagating_first_sent(),
             defer_successors(self._request_dict),
@@ -247,10 +237,7 @@ def _refuse_coroutines(returned: Any) -> None:
 
 
 def _run_map(map_task: Any, function: Callable[..., object], /, *, task: object, it: Any) -> list[object]:
-    """Do the work of `celery.map` or `celery.starmap`, whose own code could not pass `tx`.
-
-    `task` and `it` are Celery's names for the keyword arguments in such a message, and `it` has the items.
-    """
+    """Do the work of `celery.map` or `celery.starmap`, whose own code could not pass `tx`."""
     if map_task.name == "celery.map":
         return [function(item) for item in it]
     return [function(*item) for item in it]

@@ -39,7 +39,6 @@ class EagerTransaction:
         self.session = _SavepointSession(connection, join_transaction_mode="rollback_only", expire_on_commit=False)
 
     def execute(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> int:
-        """Run a statement and return its row count, or 0 if an empty list of parameters leaves nothing to run."""
         return execute_statement(self.connection, statement, parameters)
 
     def fetch(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> list[tuple[Any, ...]]:

@@ -1,12 +1,8 @@
 """Translate the exception of a Celery task with `exactly_once=True` into what the receiver should do next.
 
-A body's exception rolls the transaction back. Celery's rules then decide between three cases:
-
-- `self.retry()`, and `Reject` with `requeue`, become `Retrying`: the same result is delivered again later.
-- An exception that the task declares as final, or that has used up its retries, becomes `GivingUp`: the task fails.
-- Any other exception counts as a bug, and stays as it is. The result waits until a fix is deployed.
-
-`Ignore` also stays as it is, but is no error: the module `body` catches it, and the transaction commits.
+A body's exception rolls the transaction back. `Retrying` then has the same result delivered again later, and `GivingUp`
+fails the task. Any other exception counts as a bug, and its result waits until a fix is deployed. Only `Ignore` is no
+error, and lets the transaction commit.
 """
 
 from __future__ import annotations
@@ -42,7 +38,7 @@ def translate_exception(error: Exception, task: Any, *, delivered: bool) -> Exce
             return error
         outcome = failure_outcome(error)
         return GivingUp(error, encrypted.encrypt_outcome(outcome) if encrypted.is_encrypted_run() else outcome)
-    # `sig` is the call that `self.retry()` would send. NotAllowed makes a retry with other arguments count as a bug.
+    # NotAllowed makes a retry with other arguments count as a bug.
     if error.sig is not None and not _has_arguments_of(error.sig, task.request):
         return NotAllowed(_CHANGED_ARGUMENTS_MESSAGE)
     reason = error.exc if isinstance(error.exc, Exception) else error
@@ -60,7 +56,6 @@ def _delay_s(when: float | datetime | None, task: Any) -> float:
 
 
 def _is_final(error: Exception, task: Any) -> bool:
-    """Whether an exception fails the task for good."""
     # When no retries are left, `Task.retry` raises the body's own exception, so only the traceback tells. The name is
     # compared because it also raises for another task that the body has called as a function.
     from_retry = any(

@@ -1,7 +1,5 @@
 """Find out whether any hook or signal handler listens for the success of a Celery task with `exactly_once=True`.
 
-If nobody listens, no announcement is sent, and `log_after_commit` writes the line that Celery would have logged in it.
-
 The worker calls `has_listeners` and puts the answer into the task's result, instead of leaving it to the receiver, for
 two reasons. The worker has the listeners that an announcement would reach, also those that are only connected in a
 child process. And a result never changes, so a replay sends the same announcements as the first delivery, whatever code
@@ -27,7 +25,6 @@ if TYPE_CHECKING:
 
 
 def has_hooks(task: Any) -> bool:
-    """Whether the task's class has a method that Celery's tracer would call after a success."""
     return bool(trace.task_has_custom(task, "on_success") or trace.task_has_custom(task, "after_return"))
 
 
@@ -42,7 +39,7 @@ def has_listeners(task: Any) -> bool:
 
 def log_after_commit(request: Any, value: object, runtime_s: float) -> None:
     """Log Celery's line for a success once the running body has committed. A replay does not repeat the line."""
-    call = CURRENT_CALL.get()  # the receiver's call of the body
+    call = CURRENT_CALL.get()
     if call is None or REPLAYED_TASK.get() is not None or not trace.logger.isEnabledFor(logging.INFO):
         return
     fields = {

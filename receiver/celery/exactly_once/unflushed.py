@@ -74,7 +74,6 @@ class SessionTracker:
         call = CURRENT_CALL.get()
         changed = set()
         for session in self.used:
-            # The task's argument `tx.session` is on the connection of the receiver's transaction, which flushes it.
             is_flushed_by_receiver = call is not None and getattr(session, "dbapi", None) is call.dbapi
             if _has_changes(session) and not is_flushed_by_receiver:
                 changed.add(session)

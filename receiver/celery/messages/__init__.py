@@ -1,10 +1,6 @@
 """How Celery's messages are stored as tasks of Orbit. No I/O.
 
-A message's *body* has the call's arguments and its *steps*, the tasks that are to run after it: the rest of its chain,
-its *links* (callbacks and errbacks), and the callback of its chord. A task's *successor* is its retry or replacement.
-
-An *announcement* is an internal task that runs Celery's hooks, signals and next steps for an outcome that Celery has
-not seen, such as a cancellation or the commit of an `exactly_once` task.
+A message's *body* has the call's arguments and its steps.
 
 conversion   converts a message into a task of Orbit, and back
 concurrency  computes the concurrency key of a message

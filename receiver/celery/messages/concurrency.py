@@ -1,10 +1,8 @@
 """Turn the option `concurrency_key` of a Celery task or call into a concurrency key of Orbit.
 
-The option can be given in two places:
-
-- On a call, as in `apply_async(concurrency_key=...)`. It is then a property of the message.
-- On a task, as a string or as a *key function* of the task's arguments. That is evaluated for each message, because a
-  step of a canvas only gets its arguments when it is sent, and a retry can change them.
+On a call, the option is a property of the message. On a task, it is a string or a *key function* of the task's
+arguments. That is evaluated for each message, because a step of a canvas only gets its arguments when it is sent, and a
+retry can change them.
 
 Celery accepts any name for an option, and applications had their own of this name before we did. So an option that
 cannot be a key is ignored with a warning, and is no error.
@@ -53,7 +51,6 @@ def with_inherited_option(celery: Any, message: Message) -> Message:
 
 def _option_of_retried_call(headers: Mapping[str, Any]) -> object:
     """Return the option of the running task's call if the message is its retry. Celery's `retry` drops it."""
-    # A retry has the same id and name.
     tracker = steps.CURRENT_TRACKER.get()
     if tracker is None or any(headers[name] != tracker.request[name] for name in ("id", "task")):
         return None
@@ -119,9 +116,7 @@ def _declared_option(task: Any) -> object:
 
 
 def _reason_to_ignore(task: Any, value: object) -> IgnoredSetting | None:
-    # With the option `exactly_once`, a task's function runs later, in the transaction that stores the task's result. By
-    # then, the task has ended in Orbit, and freed its key. `@once` runs the function while the task still holds its
-    # key.
+    # An `exactly_once` body only runs when its task has ended in Orbit, and freed its key.
     if getattr(task, "exactly_once", False):
         return _exactly_once_warning(task.name)
     if callable(value) and not _can_be_called(value, task):
@@ -130,7 +125,6 @@ def _reason_to_ignore(task: Any, value: object) -> IgnoredSetting | None:
 
 
 def _can_be_called(function: Callable[..., object], task: Any) -> bool:
-    """Whether some call of the task can supply the arguments that the key function needs."""
     try:
         signature = inspect.signature(_bind_self(function, task))
     except (TypeError, ValueError):  # a compiled function may have no signature
@@ -153,7 +147,6 @@ def _can_bind(signature: inspect.Signature, args: Sequence[object], kwargs: Mapp
 
 
 def _python_signature_of(task: Any) -> inspect.Signature:
-    """Return the parameters of a task's function, without `self`."""
     # Take `run` from the class, because Celery's `autoretry_for` replaces the instance's `run` with a wrapper.
     run = inspect.getattr_static(task.__class__, "run")
     try:
@@ -176,7 +169,6 @@ def _takes_var_keywords(signature: inspect.Signature) -> bool:
 
 
 def key_from_call_option(celery: Any, task_name: str, value: object) -> str | None:
-    """Return the key for the option of a call, or None if that is not set or is ignored."""
     if value is not None and getattr(celery.tasks.get(task_name), "exactly_once", False):
         _warn_once(_exactly_once_warning(task_name))
         return None
@@ -211,7 +203,7 @@ def _call_key_function(
         args, kwargs = bound.args, bound.kwargs
     else:
         takes_all = _takes_var_keywords(signature)
-        named = bound.arguments | bound.kwargs  # the second adds, by name, what the task takes as `**kwargs`
+        named = bound.arguments | bound.kwargs
         args = ()
         kwargs = {name: value for name, value in named.items() if takes_all or name in signature.parameters}
     try:
@@ -228,7 +220,6 @@ def key_for_map(celery: Any, kwargs: Mapping[str, Any], *, is_starmap: bool) -> 
 
     A map runs all its items in one task, which can hold only one key. Raises InvalidRequest if they need several.
     """
-    # `kwargs["task"]` is the Celery signature of the task to call for each item, and `kwargs["it"]` has the items.
     signature = kwargs.get("task", {})
     name = signature.get("task")
     if (key := key_from_call_option(celery, name, signature.get("options", {}).get(OPTION))) is not None:

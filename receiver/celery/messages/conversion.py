@@ -1,12 +1,9 @@
-"""Convert a Celery message into a task of Orbit, and back. No I/O.
+"""Convert a Celery message into a task of Orbit, and back.
 
-The whole message, as JSON, becomes the task's payload, and Celery's options, such as `eta` and `priority`, become
-Orbit's.
-
-Orbit routes a task by two texts, *handler* and *version*, and each worker asks for the pairs that it can run. Normally,
-the handler is the name of the Celery task, and the version is "v1". The constants below are handlers that many tasks
-share. Their version names the Celery queue, as in "queue.mail", so that only the workers of that queue get them. For an
-encrypted message, the version also has the id of the encryption key, so that only a worker with that key gets it.
+Normally, the handler is the name of the Celery task, and the version is "v1". The constants below are handlers that
+many tasks share. Their version names the Celery queue, as in "queue.mail", so that only the workers of that queue get
+them. For an encrypted message, the version also has the id of the encryption key, so that only a worker with that key
+gets it.
 
 An announcement's payload is the original message with one more field, `end`. That is a dict with the outcome's "state",
 and with the return value, an error "code" or an exception ("error"). The internal task that sends a chord's callback
@@ -51,7 +48,6 @@ from receiver.outbox.request import Options
 from receiver.records.outbox.inserts import DIGEST_LABEL
 
 PAYLOAD_VERSION: Final = hand_backs.CELERY
-"""The text by which a task in Orbit says that its payload is a Celery message."""
 OTHER_QUEUE_HANDLER: Final = "celery.other-queue"
 """The handler of all calls that name another queue than their task's route. A worker can only ask for 1,000 kinds of
 task, which would not be enough for each task in each queue."""
@@ -59,7 +55,6 @@ ANNOUNCE_HANDLER: Final = "celery.announce"
 LARGE_HANDLER: Final = "celery.large"
 """The handler of all calls whose message is too large for a payload, and is kept in `receiver_bodies`."""
 LARGE_ANNOUNCE_HANDLER: Final = "celery.announce-large"
-"""The handler of the announcements whose message is kept there."""
 REFERENCE_FIELD: Final = "stored"
 """The field by which a payload refers to such a message; see `large`."""
 
@@ -85,8 +80,6 @@ _ARGS, _KWARGS, _EMBED = range(3)
 
 
 class Submission(NamedTuple):
-    """A task as it is submitted to Orbit through the outbox."""
-
     handler: str
     payload: Raw
     key: str
@@ -108,7 +101,6 @@ def routed_queue_of(celery: Any, name: str) -> str:
 
 
 def is_exactly_once(task: Any) -> bool:
-    """Whether the task has `exactly_once=True`, so that it runs in the transaction that stores its result."""
     return bool(getattr(task, "exactly_once", False))
 
 
@@ -126,7 +118,6 @@ def is_idempotent(task: Any) -> bool:
 
 
 def id_label_of(message: Message) -> str:
-    """Return the label by which Orbit finds a task under Celery's id."""
     return str(message["headers"]["id"])[:128]
 
 
@@ -137,7 +128,6 @@ def find_exactly_once_task(celery: Any, message: Message) -> Any:
 
 
 def calls_ordinary_task(celery: Any, message: Message) -> bool:
-    """Whether the task that a message calls is known, and is not `exactly_once`."""
     return _called_task_name(message) in celery.tasks and find_exactly_once_task(celery, message) is None
 
 
@@ -163,7 +153,6 @@ def build_submission(celery: Any, message: Message) -> Submission:
     """Return Orbit's task for a message. Raises InvalidRequest, and InvalidConfiguration without an encryption key."""
     headers, queue = message["headers"], message["queue"]
     _check_size(message)
-    # Encryption can also be demanded by a signature in the body.
     read_body = partial(_body_if_it_may_have_signatures, celery, message)
     if encrypted.needs_encryption(celery, headers["task"], message["properties"].get(ENCRYPTED), read_body):
         message = message | {ENCRYPTED: True}
@@ -178,7 +167,6 @@ def build_submission(celery: Any, message: Message) -> Submission:
         options["not_before"] = maybe_make_aware(maybe_iso8601(eta), celery.timezone)
     runs_exactly_once = find_exactly_once_task(celery, message) is not None
     if runs_exactly_once:
-        # The worker only hands the message back, which has no side effect. So it is idempotent, with many attempts.
         options |= exactly_once.DEFAULT_OPTIONS
     tracker = steps.CURRENT_TRACKER.get()
     if tracker:
@@ -203,7 +191,6 @@ def build_submission(celery: Any, message: Message) -> Submission:
 
 
 def _is_safe_to_repeat(celery: Any, message: Message) -> bool:
-    """Whether Orbit may run a message again if it is unknown what an attempt has done, as after a crash."""
     if is_idempotent(celery.tasks.get(message["headers"]["task"])):
         return True
     return is_wrapped_in_once(celery.tasks.get(_called_task_name(message)))
@@ -263,7 +250,6 @@ def _body_if_it_may_have_signatures(celery: Any, message: Message) -> object:
     """Return the decoded body of a message, or None if it need not be searched for signatures that ask for encryption.
 
     This saves decoding most bodies. Every signature has the field "options", so a JSON text without that word has none.
-    Any other body is only decoded if its text has the word "encrypted", or if the app uses encryption at all.
     """
     is_text = message["content-type"] == "application/json" and message["properties"]["body_encoding"] != "base64"
     if is_text and '"options"' not in message["body"]:
@@ -297,8 +283,8 @@ def _check_size(message: Message) -> None:
 def step_id_of(message: Message) -> str:
     """Return the id under which the task before a message knows it as a step.
 
-    That is the message's own id, except for `chord_unlock`, Celery's task that polls until a chord's members have
-    finished. Its first message goes by the id of the chord's callback, which is among its arguments.
+    That is the message's own id, except that the first message of `chord_unlock` goes by the id of the chord's
+    callback.
     """
     headers = message["headers"]
     if headers["task"] == steps.CHORD_UNLOCK and not headers.get("retries"):
@@ -414,7 +400,7 @@ def _stable_content(message: Message) -> str:
 
     If a key comes again with the same digest of this text, the second message is a harmless duplicate. With another
     digest, it is a conflict. So whatever may differ between two attempts of the sender is left out: ids, times, traces
-    and memory addresses. What remains is the arguments and, for an announcement, its `end`.
+    and memory addresses.
     """
     end = message.get("end")
     if message["headers"]["task"] == steps.CHORD_UNLOCK or (end and end.keys() & {"error", "chord", ENCRYPTED}):

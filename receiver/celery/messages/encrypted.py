@@ -50,11 +50,8 @@ _ENTRY_NAME_HEADER: Final = "periodic_task_name"
 """django-celery-beat names a run's entry in this header, and its older releases in this property."""
 
 _CURRENT_RUN: Final[ContextVar[EncryptionScope | None]] = ContextVar("receiver_celery_encrypted", default=None)
-"""Set while a worker runs a message here."""
 _RUNS_OF_PROCESS: Final[set[EncryptionScope]] = set()
-"""The scopes of all messages that this process is running. A thread that a task has started inherits no context
-variables, so `is_encrypted_run` falls back on these there.
-"""
+"""The scopes of all messages that this process is running."""
 
 
 @contextmanager
@@ -126,7 +123,6 @@ def mark_if_entry_is_encrypted(celery: Any, message: Message) -> Message:
 
 
 def schedule_entry_name(message: Message) -> str | None:
-    """Return the name of the entry for which django-celery-beat has sent a message, or None."""
     name = message["headers"].get(_ENTRY_NAME_HEADER) or message["properties"].get(_ENTRY_NAME_HEADER)
     return name if isinstance(name, str) else None
 
@@ -136,10 +132,7 @@ def _is_encrypted_entry(entry: object) -> bool:
 
 
 def needs_encryption(celery: Any, task_name: str, call_option: object, get_signatures: Callable[[], object]) -> bool:
-    """Whether a new message for a task must be encrypted. Raises InvalidConfiguration.
-
-    `get_signatures` returns the part of the message that can have signatures, and is only called if that matters.
-    """
+    """Whether a new message for a task must be encrypted. Raises InvalidConfiguration."""
     if is_encrypted_run() or _asks_for_encryption(celery, task_name, call_option):
         return True
     return any(
@@ -153,7 +146,6 @@ def has_encrypted_tasks(celery: Any) -> bool:
 
 
 def has_encrypted_schedule_entries(celery: Any) -> bool:
-    """Whether an entry of `beat_schedule` has the option `encrypted`."""
     return any(map(_is_encrypted_entry, celery.conf.beat_schedule.values()))
 
 

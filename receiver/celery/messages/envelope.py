@@ -1,4 +1,4 @@
-"""Make a stored Celery message smaller: leave out the fields that have their default values, or compress it. No I/O.
+"""Make a stored Celery message smaller: leave out the fields that have their default values, or compress it.
 
 The size matters, because MySQL's binary log has about ten copies of each payload.
 
@@ -55,7 +55,6 @@ _EMPTY_STEPS: Final = ", {}]"
 
 
 def without_defaults(message: Message) -> Message:
-    """Return a message as it is stored."""
     headers = {
         name: value
         for name, value in message["headers"].items()
@@ -85,10 +84,7 @@ def with_compression(message: Message) -> Message:
 
 
 def may_have_steps(message: Message) -> bool:
-    """Whether a chain, a link or a chord can follow a stored message, judged without decoding its body.
-
-    It is only false for a JSON body that ends with no steps, and for an encrypted message with NO_STEPS_FIELD.
-    """
+    """Whether a chain, a link or a chord can follow a stored message, judged without decoding its body."""
     return not (NO_STEPS_FIELD in message or str(message.get("body")).endswith(_EMPTY_STEPS))
 
 

@@ -1,4 +1,4 @@
-"""Record when the application first sent the work that a message belongs to. No I/O.
+"""Record when the application first sent the work that a message belongs to.
 
 A revocation only applies to work that was sent before it, so workers compare the two times. But a retry, a replacement
 and a later step are sent by Celery, not by the application. They count as sent with the first task, however late they
@@ -67,7 +67,7 @@ def propagate(
 
 
 def fields_for_new_message(headers: Mapping[str, Any], step_id: str) -> Mapping[str, object]:
-    """Return the fields for a message that is being published. `step_id` is its task's id in Celery.
+    """Return the fields for a message that is being published.
 
     New work needs no `first_key`, because that is its own key.
     """

@@ -1,4 +1,4 @@
-"""Store a Celery message that is too large for the payload of a task in Orbit. No I/O.
+"""Store a Celery message that is too large for the payload of a task in Orbit.
 
 The sender writes the message in parts into the table `receiver_bodies`, and Orbit only gets a *reference* to these rows
 (the claim check pattern). A reference looks like a message without a body, so the dashboard can show its name and id.
@@ -43,7 +43,6 @@ if TYPE_CHECKING:
     from receiver.records.outbox.inserts import CompanionWrite
 
 MESSAGE_MISSING: Final = "MESSAGE_MISSING"
-"""The error code of a task whose rows are gone or damaged."""
 
 _MAX_PAYLOAD_BYTES: Final = Limits().payload_bytes
 _PART_BYTES: Final = 256 * KIB
@@ -54,7 +53,6 @@ _SHORTENED_LENGTH: Final = 1024
 
 
 def is_large(task: Submission) -> bool:
-    """Whether Orbit would refuse the task's payload for its size."""
     return len(task.payload) > _MAX_PAYLOAD_BYTES
 
 
@@ -76,7 +74,6 @@ def to_reference(task: Submission) -> Submission:
         "queue": message["queue"],
         REFERENCE_FIELD: {"key": task.key, "sha256": digest_of(task.key, text), "bytes": len(text)},
     }
-    # Keep when the work was first sent, for revocations, and the key from which the keys of its next steps are derived.
     reference |= {
         name: message[name]
         for name in (first_sent.KEY_FIELD, first_sent.TIME_FIELD, steps.LINEAGE_FIELD)
@@ -100,7 +97,6 @@ def to_reference(task: Submission) -> Submission:
 
 
 def insert_statements(task: Submission, queue_id: str) -> list[CompanionWrite]:
-    """Return the statements that store the message of a large task."""
     text = bytes(task.payload)
     common = {"sha256": digest_of(task.key, text), "operation_key": str(task.key), "queue_id": queue_id, "ahead_s": 0}
     # kombu's JSON is ASCII, so it can be cut anywhere, and no character set of a connection changes it.

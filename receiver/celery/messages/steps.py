@@ -9,9 +9,9 @@ step.
 A retry, or a replacement by a single task (`Task.replace`), takes over the id and the steps of its task. So it also
 inherits the lineage, in a field of its stored message.
 
-If a task is replaced by a whole chain or group, each task in that has a lineage of its own. Several of them can have
-a link with the same Celery id, and each must be able to send it. With a shared lineage, these messages would get the
-same key, and only the first would run. Nothing here does I/O.
+If a task is replaced by a whole chain or group, each task in that has a lineage of its own. Several of them can have a
+link with the same Celery id, and each must be able to send it. With a shared lineage, these messages would get the same
+key, and only the first would run.
 
 A task's *Celery id* stays the same in a retry. Orbit's own id of the task, `StepTracker.task_id`, is new for each
 retry.
@@ -33,7 +33,6 @@ CHORD_UNLOCK: Final = "celery.chord_unlock"
 """Celery's task that polls a chord's header if the backend cannot count it. Its second argument is the chord's body."""
 
 LINEAGE_FIELD: Final = "lineage"
-"""The field of a stored message that has an inherited `Lineage.key`."""
 _REPLACED_FIELD: Final = "replaced"
 REQUEUES_FIELD: Final = "requeues"
 """The field of a stored message that counts how often it was *requeued*: sent again as a new task of Orbit, as after
@@ -67,12 +66,10 @@ class Lineage(NamedTuple):
     """
 
     def as_message_fields(self) -> dict[str, object]:
-        """Return the fields with which a stored message inherits this lineage."""
         return {LINEAGE_FIELD: self.key, _REPLACED_FIELD: self.replaced} if self.replaced else {LINEAGE_FIELD: self.key}
 
 
 def lineage_of(message: Mapping[str, Any], key: str) -> Lineage:
-    """Return the lineage of a stored message, whose own task has this key."""
     # Releases up to 0.7.0 have stored LINEAGE_FIELD in all tasks of a replacement, and such messages may still be
     # queued. Only a task that takes over the id of another may inherit, and such a task always has a derived key. So
     # the field is ignored in any other task.
@@ -115,7 +112,6 @@ class StepTracker:
         return derive_key(f"{source}\n{step_id}\n{queue}\n{self.published[step_id, queue]}")
 
     def inherited_fields(self, headers: Mapping[str, Any]) -> dict[str, object]:
-        """Return the fields that a new message with these headers inherits from the running task."""
         own_id, is_replacement = self.request["id"], _has_higher_count(NESTING_HEADER, headers, self.request)
         # A message with another id only inherits something if it is part of a chain or group that replaces this task.
         if headers["id"] != own_id:
@@ -131,7 +127,6 @@ CURRENT_TRACKER: Final[ContextVar[StepTracker | None]] = ContextVar("receiver_ce
 
 @contextmanager
 def track_steps(request: Mapping[str, Any], args: object, *, lineage: Lineage, task_id: str) -> Iterator[None]:
-    """Set `CURRENT_TRACKER` while the task of a request runs."""
     token = CURRENT_TRACKER.set(
         StepTracker(request, lineage, task_id, collect_step_ids(request, args, lineage.link_id_seed))
     )
@@ -151,7 +146,6 @@ def collect_step_ids(request: Mapping[str, Any], args: object, link_id_seed: str
 
 
 def freeze_simple_links(request: Mapping[str, Any], link_id_seed: str) -> None:
-    """Give ids to the links that are a single task, or a chain or group of single tasks, in place."""
     for field_name in _LINK_FIELDS:
         for number, link in enumerate(request.get(field_name) or ()):
             _assign_link_ids(link, f"{link_id_seed}/{field_name}/{number}")
@@ -160,8 +154,8 @@ def freeze_simple_links(request: Mapping[str, Any], link_id_seed: str) -> None:
 def freeze_nested_links(celery: Any, request: dict[str, Any], link_id_seed: str) -> None:
     """Give ids to the links that are or contain a chord or a nested canvas, which `freeze_simple_links` skips.
 
-    With ids, they too are recognised as steps when Celery sends them. The ids are deterministic, because the same step
-    can be reached in two ways: an operator can retry the task, or resolve it by hand.
+    The ids are deterministic, because the same step can be reached in two ways: an operator can retry the task, or
+    resolve it by hand.
 
     Only call this if all steps of the task are written in one transaction, together with its outcome. Otherwise, a
     crash could leave half of a chord published, and fixed ids would be harmful; see `_assign_link_ids`.

@@ -1,8 +1,8 @@
-"""Serialize a task's return value, so that a later task gets an equal object. No I/O.
+"""Serialize a task's return value, so that a later task gets an equal object.
 
-Normally, Celery's tracer has the returned object itself. It gives that to `on_success` and the signals, and lets the
-backend and each next step serialize it in their own ways. With `exactly_once`, hooks and signals run after the commit,
-in an announcement. The value travels in the field `end` of that task's message.
+Normally, Celery's tracer gives the returned object itself to hooks, signals, the backend and the next steps. With
+`exactly_once`, hooks and signals run after the commit, in an announcement. The value travels in the field `end` of that
+task's message.
 
 `end` has the value in a *primary* encoding that every release reads, normally that of `result_serializer`. If this may
 lose something, as JSON does with a tuple, the field `exact` has a second encoding. Tasks that are already queued have
@@ -41,8 +41,7 @@ def success_outcome(
 ) -> EncodedValue:
     """Return the field `end` for a success. Raises EncodeError if the value is needed, but cannot be serialized.
 
-    It is needed if it `is_stored` in the result backend, or `is_passed_on` to a next step. `step_serializers` names the
-    serializers of the task and of the steps that follow it.
+    `step_serializers` names the serializers of the task and of the steps that follow it.
     """
     step_serializers = accepted_serializers(step_serializers, conf.accept_content)
     is_needed = is_stored or is_passed_on
@@ -106,9 +105,9 @@ def _exact_encodings(value: object, conf: Any, step_serializers: Sequence[str]) 
 def _can_replace(candidate: EncodedValue, primary: EncodedValue, conf: Any, *, is_stored: bool) -> bool:
     """Whether the announcement may use `candidate` instead of the primary encoding.
 
-    The candidate must be readable. If the backend stores the value, the announcement may be the one that does so, from
-    the decoded candidate. That must store the same data as the primary encoding has. Pickle and tagged JSON keep the
-    value's types, so only a candidate from another serializer is tested for that.
+    If the backend stores the value, the announcement may be the one that does so, from the decoded candidate. That must
+    store the same data as the primary encoding has. Pickle and tagged JSON keep the value's types, so only a candidate
+    from another serializer is tested for that.
     """
     try:
         restored = decode(candidate, conf)
@@ -130,19 +129,16 @@ def _accepted_content_types(conf: Any) -> set[str]:
 
 
 def accepted_serializers(names: Iterable[str], accept: Iterable[str]) -> list[str]:
-    """Return those of these serializers that a value of `accept_content` allows."""
     types = serialization.prepare_accept_content(accept)
     return [name for name in dict.fromkeys(names) if serialization.registry.name_to_type.get(name) in types]
 
 
 def serializer_of(celery: Any, signature: Mapping[str, Any]) -> str:
-    """Return the serializer with which a signature is sent."""
     task_serializer = getattr(celery.tasks.get(signature["task"]), "serializer", celery.conf.task_serializer)
     return str((signature.get("options") or {}).get("serializer") or task_serializer)
 
 
 def from_json_text(text: str) -> EncodedValue:
-    """Wrap a value that is already JSON, such as one that an operator has given."""
     return _to_encoded_value("application/json", "utf-8", text)
 
 
@@ -165,7 +161,6 @@ def decode(encoded: Mapping[str, Any], conf: Any) -> object:
 
 
 def _is_plain_json(value: object) -> bool:
-    """Whether a value only has JSON's own classes. One that contains itself is not plain."""
     with suppress(RecursionError):
         if type(value) is dict:
             return all(type(key) is str and _is_plain_json(item) for key, item in value.items())
@@ -199,6 +194,6 @@ def _remove_type_tags(tagged: Any) -> object:
     if tag == "object":
         return members[0]
     items = [_remove_type_tags(member) for member in members]
-    if tag == "dict":  # its keys and values alternate
+    if tag == "dict":
         return dict(zip(items[::2], items[1::2], strict=True))
     return _COLLECTIONS[tag](items)

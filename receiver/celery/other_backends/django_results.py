@@ -1,8 +1,7 @@
 """Make the backend of django-celery-results retry its queries during an outage of MySQL, while a task runs.
 
 Otherwise, a task whose work is done would fail when it stores its state. Celery's `result_backend_always_retry` does
-not cover that, and the backend has no hook for it. So the worker calls `retry_during_outages`, which wraps the methods
-of the instance that the task uses.
+not cover that, and the backend has no hook for it.
 """
 
 from __future__ import annotations
@@ -23,8 +22,6 @@ _MIN_CHARACTERS_TO_MEASURE: Final = 64 * 1024
 
 
 class _RetryableCall:
-    """One call of a backend's method that is safe to repeat."""
-
     def __init__(self, function: Callable[[], object], connection: Any) -> None:
         self._function, self._connection = function, connection
         self._is_retry = False
@@ -51,8 +48,6 @@ class _RetryableCall:
 
 
 class _ApplyChordCall(_RetryableCall):
-    """A call of `apply_chord`, which inserts the chord's counter. A retry may find that the row is already there."""
-
     def run(self) -> object:
         from django.db import IntegrityError
 

@@ -35,7 +35,6 @@ def run_without_collecting(work: Callable[[], object], context: TaskContext) -> 
 
 
 def _run_encrypted(work: Callable[[], object], task_id: str) -> object:
-    """Call `work`, and encrypt its value or its failure. A handed-back payload is passed on as it is."""
     with encrypting_failures(task_id):
         value = work()
     return value if is_hand_back_value(task_id, value) else encrypt_result(value, task_id)

@@ -25,10 +25,7 @@ _PREFETCHER: Final[ContextVar[_Prefetcher | None]] = ContextVar("receiver_celery
 
 
 def read_in_batches(query: str, ids: Sequence[str], **parameters: object) -> Iterable[tuple[str, str]]:
-    """Run a query of `receiver.records.results.rows` for these ids, and yield each id that it finds with its content.
-
-    A batch takes one round trip.
-    """
+    """Run a query of `receiver.records.results.rows` for these ids, and yield each found id with its content."""
     # `own_connection` avoids a read-only server, whose rows may be stale. On such a server, this addition returns a row
     # of NULLs, which saves `fetch` a separate query to find out.
     query += f" UNION ALL SELECT NULL, NULL FROM DUAL WHERE {IS_READ_ONLY}"  # noqa: S608 - a constant
@@ -39,7 +36,7 @@ def read_in_batches(query: str, ids: Sequence[str], **parameters: object) -> Ite
 
 
 def read_content(result_id: str) -> str | None:
-    """Return the content of a task's row, or None if it has none. Within a group's method, this prefetches."""
+    """Return the content of a task's row, or None if it has none."""
     if (prefetcher := _PREFETCHER.get()) is not None:
         prefetcher.prefetch_from(result_id)
         if result_id in prefetcher.contents:
@@ -60,12 +57,10 @@ class _Prefetcher:
 
     @cached_property
     def _unread_ids(self) -> dict[str, None]:
-        """The ids of the members that no batch has included yet, as an ordered set, in the table's form of ids."""
         members = [member for member in self._group.results if isinstance(member, AsyncResult)]
         return dict.fromkeys(stored_id(member.id) for member in members)
 
     def prefetch_from(self, result_id: str) -> None:
-        """Read the batch that begins with this member, unless an earlier batch had it."""
         if result_id not in self._unread_ids:
             return
         ids = list(self._unread_ids)

@@ -53,16 +53,15 @@ if TYPE_CHECKING:
 JOINED: Final = "JOINED"
 """The `state` in the field `end` of a message, by which a worker recognises a chord task."""
 CALLBACK_NOT_SENT: Final = "CALLBACK_NOT_SENT"
-"""The error code of a chord task that cannot send the callback, although all members have succeeded."""
 
 _PAGE_SIZE: Final = 1000
 
 _celery_log: Final = get_logger("celery.backends.base")
-"""The logger with which Celery's own backends report the failure of a chord. It has no events of ours."""
+"""The logger with which Celery's own backends report the failure of a chord."""
 
 
 class _MemberRow(NamedTuple):
-    """A row of `SELECT_MEMBERS`. `position` is the member's index in the header, if that is known."""
+    """`position` is the member's index in the header, if that is known."""
 
     id: str
     position: int | None
@@ -80,9 +79,8 @@ def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Call
     # If this chord is a step of the running task, and Celery has frozen it, the group's id is among the steps' ids.
     # Otherwise, Celery has only just chosen that id, and the chord can only be recognised by its callback's.
     step_id = group_id if tracker and group_id in tracker.step_ids else callback_id
-    # These stand-in headers are never sent. `first_sent`, `collector_for` and `collector.add` tell from a message's
-    # headers whether it continues the running task: by the id of a step, or by a higher count of `Task.replace` calls
-    # (NESTING_HEADER), which means that the task is replacing itself with this chord.
+    # These stand-in headers are never sent. They only tell whether the chord continues the running task, as its step or
+    # its replacement.
     headers = {"task": callback.name, "id": step_id, steps.NESTING_HEADER: callback.options.get(steps.NESTING_HEADER)}
     transactional = is_transactional(celery, callback.name, callback.options.get("transactional"))
     key = (tracker.key_of(step_id, ANNOUNCE_HANDLER) if tracker else None) or generate_key(ANNOUNCE_HANDLER)
@@ -104,7 +102,7 @@ def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Call
     if encrypted.needs_encryption(celery, callback.name, callback.options.get(ENCRYPTED), lambda: callback):
         message_fields[ENCRYPTED] = True
     task = build_any_worker_announcement(message_fields, chord_fields, key)
-    row, parts = writing.build_rows(task)  # `parts` are the statements that store a large message
+    row, parts = writing.build_rows(task)
     if (collector := writing.collector_for(headers, transactional=transactional)) is not None:
         collector.add(task, (row, parts), headers, chord=chord)
         return partial(collector.set_size, chord)
@@ -113,7 +111,6 @@ def begin_chord(celery: Any, group_id: str, members: Any, callback: Any) -> Call
 
 
 def _display_name(callback: Mapping[str, Any]) -> str:
-    """Return the name under which a callback is shown. For a chain or a group, that is the name of its first task."""
     tasks = callback["kwargs"].get("tasks") if callback.get("subtask_type") in {"chain", "group"} else None
     if tasks is not None and type(tasks) in {list, tuple} and tasks:
         return _display_name(tasks[0])
@@ -141,8 +138,7 @@ def add_member(celery: Any, group_id: str, task_id: str) -> None:
 def finish_chord(celery: Any, message: Message, collector: OutcomeCollector, key: str) -> None:
     """Run the chord task that has this `key`.
 
-    The message has the key of the original chord task. If `key` is the same, this is the original, which is only
-    released when all members have succeeded. Otherwise, this is the copy for a failed or cancelled chord.
+    If `key` is the one in the message, this is the original, and otherwise the copy.
     """
     chord_fields = message["end"]
     callback = signature(values.decode(chord_fields["callback"], celery.conf), app=celery)
@@ -202,7 +198,6 @@ def _mark_steps_revoked(backend: Any, later_steps: Sequence[Any]) -> None:
 
 
 def _read_members(chord: str) -> list[_MemberRow]:
-    """Return the members of a chord, in the order of its header."""
     members: list[_MemberRow] = []
     parameters = {"join_id": chord_join_id(chord), "after": "", "most": _PAGE_SIZE}
     while page := own_connection.fetch(chords.SELECT_MEMBERS, parameters):

@@ -1,4 +1,4 @@
-"""Encode a serialized Celery result as ASCII text for the column `content` of `receiver_results`, and back. No I/O.
+"""Encode a serialized Celery result as ASCII text for the column `content` of `receiver_results`, and back.
 
 A content is plain JSON, or has a prefix which says that it is base64 or a ciphertext. Existing rows have these
 formats, so every later release must still read them.
@@ -14,7 +14,7 @@ _ENCRYPTED_PREFIX: Final = "encrypted "
 
 
 def encode_content(serialized: str | bytes, *, is_encrypted: bool = False) -> str:
-    """Return a serializer's output as the text of a row. ASCII JSON stays readable. Raises what `encrypt` raises."""
+    """Return a serializer's output as the text of a row. Raises what `encrypt` raises."""
     if is_encrypted:
         return _ENCRYPTED_PREFIX + encrypt(serialized.encode() if isinstance(serialized, str) else serialized)
     if isinstance(serialized, str) and serialized.startswith("{") and serialized.isascii():
@@ -30,5 +30,5 @@ def decode_content(content: str) -> str | bytes:
 
 
 def has_ciphertext(content: str) -> bool:
-    """Whether a content is encrypted. If it is stored in several rows, the caller must join these pieces first."""
+    """A content that is stored in several pieces must be joined first."""
     return content.startswith(_ENCRYPTED_PREFIX)

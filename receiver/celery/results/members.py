@@ -2,8 +2,8 @@
 
 A report is added to a collector, and the chord's join counts it when that outcome commits.
 
-Usually the member's own run makes the report. But a member can also be a step that will never be reached, and any
-process can complete one with `mark_as_done`.
+Besides its own run, any process can complete a member with `mark_as_done`. A member can also be a step that will never
+be reached.
 
 In a member's request, `group` is the id of the chord's header, and `chord` is the callback.
 """
@@ -38,8 +38,6 @@ def collector_for(celery: Any, request: Any) -> Iterator[OutcomeCollector]:
     and after the block sends a carrier with what was collected.
     """
     current = collecting.current_collector()
-    # The report is part of the outcome if it is made while the running task finishes (`has_ended`), if that task only
-    # exists to report another one's outcome (`secondhand`), or if it is the member itself.
     if current is not None and (current.has_ended or current.secondhand or current.celery_id == request.id):
         yield current
         return
@@ -47,8 +45,6 @@ def collector_for(celery: Any, request: Any) -> Iterator[OutcomeCollector]:
     yield collector
     if celery in celery_apps():  # these use our transport; with another one, Celery polls its chords
         headers = {"task": getattr(request, "task", None) or "celery.chord", "id": request.id}
-        # What is too large for the carrier is written first, by `transactions`. `with_delayed_pruning` keeps those rows
-        # from being deleted as unused before the carrier exists.
         outcome, transactions = packing.pack(collector, headers, packing.AVAILABLE_BYTES)
         for writes in transactions:
             own_connection.commit(None, large.with_delayed_pruning(writes))

@@ -1,9 +1,9 @@
-"""Make a Celery task's outcome fit into the size limit of the result that a worker reports to Orbit. No I/O.
+"""Make a Celery task's outcome fit into the size limit of the result that a worker reports to Orbit.
 
-Most outcomes fit as they are. Otherwise, there are two remedies:
+There are two remedies for an outcome that is too large:
 
 - Large states and messages are written to MySQL beforehand, and the outcome only refers to them. Those rows have no
-  effect until the outcome commits. A message that is stored in this way is sent `by_reference`.
+  effect until the outcome commits.
 - If that is not enough, as for a chord of thousands of tasks, the outcome is split into parts. Each part is sent in a
   carrier.
 
@@ -89,7 +89,6 @@ def pack(collector: OutcomeCollector, headers: Mapping[str, Any], max_bytes: int
 def _move_into_carriers(
     outcome: TaskOutcome, own_id: str, headers: Mapping[str, Any], max_bytes: int
 ) -> tuple[TaskOutcome, list[OutboxRows]]:
-    """Move all but the task's own state and chord report into carriers. Return the rest, and the carriers' rows."""
     staying = TaskOutcome(
         states=[state for state in outcome.states if state.id == own_id],
         members=[member for member in outcome.members if member.id == own_id],
@@ -129,7 +128,6 @@ def pack_without_limit(collector: OutcomeCollector) -> PackedOutcome:
 def _build_outcome(
     collector: OutcomeCollector, *, max_content_bytes: int = results.PIECE_BYTES, max_payload_bytes: float = math.inf
 ) -> PackedOutcome:
-    """Build the outcome from a collector. Contents and payloads beyond these sizes are written beforehand."""
     outcome = TaskOutcome(members=list(collector.members), closed=list(collector.closed), at=collector.at)
     prior_writes: list[list[CompanionWrite]] = []
     for state in collector.states.values():
@@ -159,7 +157,6 @@ def _chain_carriers(parts: list[TaskOutcome], headers: Mapping[str, Any]) -> lis
 
 
 def _split_into_parts(items: list[Any], outcome: TaskOutcome) -> Iterator[TaskOutcome]:
-    """Distribute items of an outcome, in their order, over parts that each fit into a result."""
     part, size = TaskOutcome(at=outcome.at), 0
     for item in items:
         if size and size + encoded_size(item) > AVAILABLE_BYTES:
@@ -177,7 +174,7 @@ def _split_into_parts(items: list[Any], outcome: TaskOutcome) -> Iterator[TaskOu
 
 
 def make_carrier_task(part: TaskOutcome, headers: Mapping[str, Any]) -> Submission:
-    """Return the carrier task for a part of an outcome. `headers` are those of the task that has ended."""
+    """Return the carrier task for a part of an outcome."""
     message_fields = {"headers": {name: headers[name] for name in ("task", "id")}}
     return build_any_worker_announcement(
         message_fields, {"state": CARRIED, "part": msgspec.to_builtins(part)}, new_id()

@@ -2,13 +2,6 @@
 
 An attempt has an *uncertain effect* (`context.effect_uncertain`) if an earlier one may have done the work, as after a
 crash. Unless it succeeds or is retried, Orbit then puts the task into NEEDS_REVIEW, where an operator decides.
-
-The task's run ends in one of three ways, which decides where the outcome travels:
-
-- It returns. `build_result` wraps its value and the outcome in one JSON object, which is the task's result.
-- It raises WorkerFailure or WorkerCancelled, here called a `stop`. The outcome goes into that exception's `details`.
-  Celery's retry, requeue and ignore are stops too, with one of the NON_FINAL_CODES.
-- It raises anything else. The outcome is dropped.
 """
 
 from __future__ import annotations
@@ -50,18 +43,16 @@ def run_and_attach_outcome(
     takes effect.
 
     The value and the outcome share the size limit of one result. Celery reads the value from the state in the outcome,
-    so the result can do without it. It is left out if it is `Unfit` (it has no valid JSON), or needs more than a
-    quarter of the room. `keeps_value` prevents that, for a task whose `on_success` function needs the value.
+    so the result can do without it. It is left out if it has no valid JSON or is large, unless an `on_success` function
+    needs it (`keeps_value`).
     """
     try:
         with collecting.collect_into(collector):
             value = work()
     except (WorkerFailure, WorkerCancelled) as stop:
         if context.effect_uncertain and stop.code in NON_FINAL_CODES:
-            # The task has retried, requeued or ignored itself, which for Celery is no failure. If we raised `stop`,
-            # Orbit would ask an operator, because the effect is uncertain. That is needless: a task that gets another
-            # attempt after a crash may run twice, and its retry is just one more run. So Orbit is told of a success,
-            # whose field `continued` says that it is no real one.
+            # A review would be needless: a task that gets another attempt after a crash may run twice, and its retry is
+            # just one more run. See `continuation_fields`.
             return build_result(
                 _pack_and_write(collector, headers, packing.AVAILABLE_BYTES),
                 context.task_id,
@@ -70,8 +61,6 @@ def run_and_attach_outcome(
         if encrypted.is_encrypted_run() or not collector.is_empty:
             _attach_to_failure(stop, collector, headers, context)
         raise
-    # With no outcome to attach, the value is only wrapped if it must be encrypted. A handed-back payload is passed on
-    # unchanged even then.
     if collector.is_empty and (is_hand_back_value(context.task_id, value) or not encrypted.is_encrypted_run()):
         return value
     # The value will be nested one level deeper in the result, so it is checked against Orbit's limits inside a list.
@@ -108,15 +97,13 @@ def _attach_to_failure(
         stop.details = build_result(outcome, context.task_id, **stop.details or {})
     elif not (has_next_attempt or collector.is_empty):
         # The carrier commits before Orbit has heard of this failure. If this worker dies in between, a further attempt
-        # may still succeed. So the states are marked `secondhand`, which means that they never replace a success.
+        # may still succeed. So the states are marked `secondhand`, and never replace a success.
         states = [msgspec.structs.replace(state, secondhand=True) for state in outcome.states]
         writing.write(packing.make_carrier_task(msgspec.structs.replace(outcome, states=states), headers))
 
 
 def _pack_and_write(collector: OutcomeCollector, headers: Mapping[str, Any], max_bytes: int) -> TaskOutcome:
-    """Fit the outcome into `max_bytes`, commit the large parts that it only refers to, and return it."""
     outcome, prior_writes = packing.pack(collector, headers, max_bytes)
     for writes in prior_writes:
-        # Nothing refers to these rows until the outcome commits, so pruning is told to leave them alone for now.
         writing.write_row(None, large.with_delayed_pruning(writes), transactional=False)
     return outcome

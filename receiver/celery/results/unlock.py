@@ -21,8 +21,6 @@ from receiver.celery.tracer.task_proxy import TaskProxy
 
 
 class _RecordingProducer(Producer):  # type: ignore[misc]  # - kombu ships no types
-    """A kombu producer that sends nothing, and only keeps the request that the message would lead to."""
-
     def __init__(self, connection: Any) -> None:
         super().__init__(connection, auto_declare=False)
         self.request: dict[str, Any] = {}
@@ -55,8 +53,8 @@ def run_as_unlock_task(
         task.before_start(request["id"], args, {})
         work()
 
-    # The tracer is built as eager only so that it stores no state. The request says that it is not eager, which is what
-    # the application sees. `TaskProxy` ignores the tracer's call of `before_start`, so `body` calls that hook itself.
+    # The tracer is built as eager only so that it stores no state. `TaskProxy` ignores the tracer's call of
+    # `before_start`, so `body` calls that hook itself.
     tracer = build_tracer(CHORD_UNLOCK, TaskProxy(task, body), app=celery, eager=True, propagate=True)
     tracer(request["id"], args, {}, {**request, "is_eager": False, "ignore_result": True})
 

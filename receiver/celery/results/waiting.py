@@ -20,15 +20,14 @@ if TYPE_CHECKING:
     from collections.abc import Collection
 
 _MAX_IDS: Final = 200
-"""The most ids in one INSERT. For a larger group, hints are only written once this few members are missing, because
-those decide when the wait ends."""
+"""For a larger group, hints are only written once this few members are missing, because those decide when the wait
+ends.
+"""
 _PAUSE_AFTER_FAILURE_S: Final = 60.0
 """A failed write closes its connection, so a reader that is not allowed to write must not try in each call."""
 
 
 class WaitHint:
-    """The hint of one call of `get`, which is written at most once."""
-
     _paused_until: ClassVar[float] = 0.0
 
     def __init__(self) -> None:
@@ -39,11 +38,10 @@ class WaitHint:
         if self._is_written or len(result_ids) > _MAX_IDS or time.monotonic() < WaitHint._paused_until:
             return
         self._is_written = True
-        pool = own_connection.get_pool()  # its connections commit independently of the caller's transaction
+        pool = own_connection.get_pool()
         try:
             # `own_connection.commit` would retry during an outage of MySQL, which a hint is not worth, so call the pool
-            # directly. As there, the empty context hides this write from the guard that forbids a result handler to use
-            # another connection.
+            # directly. The empty context hides this write from the guard on result handlers.
             Context().run(pool.send, None, OperationalError, [write_awaited(result_ids)])
         except (OperationalError, pool.error):
             WaitHint._paused_until = time.monotonic() + _PAUSE_AFTER_FAILURE_S

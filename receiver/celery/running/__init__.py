@@ -1,4 +1,4 @@
-"""Run Celery's messages, in the thread or child process that a worker has for each running task (its slot).
+"""Run Celery's messages in a worker's slots.
 
 handlers       the functions that the worker calls, from a task's payload to its result
 execution      calls the task with its time limits

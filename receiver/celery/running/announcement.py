@@ -1,12 +1,8 @@
 """Run Celery's hooks, signals and next steps for a task outcome that Celery's tracer has not seen.
 
-The tracer sees no outcome if a worker died, a task was revoked or timed out, an operator decided its result, or it ran
-as a body.
-
 An `outcome` here is the field `end` of an announcement: a dict with Orbit's `state` and error `code`, and possibly the
 task's value, its exception (`error`), or the `signal` that has terminated it. With our result backend, it can also have
-the ended task's idempotency `key`, and the flag COMMITTED. That flag says that an `exactly_once` task has already
-committed its state and its *next steps*, which are its callbacks and the next task of its chain.
+the ended task's idempotency `key`, and the flag COMMITTED.
 """
 
 from __future__ import annotations
@@ -52,14 +48,10 @@ class AnnouncementRun(TracedRun):
     def announce_with_backend(self, outcome: Mapping[str, Any], key: str, collector: OutcomeCollector) -> None:
         """Like `announce`, but with our result backend, so the state and the next steps go to `collector`.
 
-        The next steps' keys are derived from `key`. That is `outcome["key"]`, the key of the ended task, if the outcome
-        has it. Otherwise it is the announcement's own key or id, which is also the same in each of its attempts.
+        The next steps' keys are derived from `key`, which must be the same in each attempt.
         """
         if outcome.get(COMMITTED):  # only hooks and signals are left to do, so hide the next steps from the tracer
             self._request_dict.update(callbacks=None, chain=None, chord=None)
-        # Celery would give random ids to nested callbacks and errbacks, such as chords. Compute the ids from a seed, so
-        # that they are the same whether this announcement sends them or an operator's retry does. The seed is `key`,
-        # or for a requeued copy of a message, the key that the copy has inherited.
         link_id_seed = steps.lineage_of(self._message, key).link_id_seed
         steps.freeze_nested_links(self._task.app, self._request_dict, link_id_seed)
         # `_propagating_first_sent` must not get the announcement's own key. Its key finds the outbox row that says when
@@ -77,7 +69,7 @@ class AnnouncementRun(TracedRun):
         A failure is not announced if the result backend already has one of `final_states` for the task. With another
         backend, these include FAILURE, which means that Celery has already reported the failure. With ours, FAILURE
         does not prove that: it may come from `update_state`, or from an `exactly_once` transaction whose hooks have yet
-        to run. So there, only a stored SUCCESS prevents the announcement.
+        to run.
         """
         task, request = self._task, self._request
         if outcome["state"] == "SUCCEEDED":
@@ -101,9 +93,8 @@ class AnnouncementRun(TracedRun):
             request.time_start = time.time()  # or Celery would wait until the task begins
             request.terminate(_NO_POOL, outcome["signal"])
         elif outcome["state"] == "CANCELLED" or outcome["code"] == REVOKED:
-            # `receive` makes the check that a Celery worker makes when a message arrives. Let that find the id in
-            # Celery's set of revoked tasks, so that Celery reports the revocation. `receive` then raises Withdrawn to
-            # keep the task from running, which is not needed here.
+            # Let `receive` find the id in Celery's set of revoked tasks, so that Celery reports the revocation. Its
+            # Withdrawn only serves to keep a task from running.
             revoked.add(request.id)
             with suppress(Withdrawn):
                 self.receive()

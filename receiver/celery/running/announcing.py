@@ -1,7 +1,4 @@
-"""Send announcements, and run the internal tasks of our Celery result backend.
-
-The receiver sends an announcement when it stores a result that Celery has not seen, and a worker runs it.
-"""
+"""Send announcements, and run the internal tasks of our Celery result backend."""
 
 from __future__ import annotations
 
@@ -38,18 +35,16 @@ if TYPE_CHECKING:
     from receiver.handler.transaction import Transaction
 
 CHORD_INCOMPLETE: Final = "CHORD_INCOMPLETE"
-"""The error code of a chord's task that runs although the database does not have all members as ended."""
 
 
 async def send_announcement(tx: Transaction, event: Event, task: Any, *, has_backend: bool) -> None:
     """Send the announcement of a result, in the transaction that stores it.
 
-    With `has_backend`, only a worker with our result backend takes it. Nothing is sent if the original message is gone
-    and cannot be replaced.
+    Nothing is sent if the original message is gone and cannot be replaced.
     """
     outcome: dict[str, object] = {"state": event.state, "code": event.error_code}
     if event.state == "SUCCEEDED":
-        outcome |= values.from_json_text(event.result or "null")  # adds the task's value, with its content type
+        outcome |= values.from_json_text(event.result or "null")
     elif event.error_code == REVOKED and event.result:
         outcome |= json.loads(event.result)  # the signal that has terminated the task
     message = await _read_original_message(tx, event)
@@ -72,7 +67,6 @@ async def send_announcement(tx: Transaction, event: Event, task: Any, *, has_bac
 
 
 async def _read_original_message(tx: Transaction, event: Event) -> Message | None:
-    """Return the Celery message of an event's task from the outbox, or None if that no longer has it."""
     for (request,) in await tx.fetch(REQUEST_OF_KEY, {"key": event.key}):
         submission = decode_request(request, event.queue_id)
         if submission.payload_version == PAYLOAD_VERSION:
@@ -102,11 +96,10 @@ def run_for_any_worker(celery: Any, message: Message, context: TaskContext) -> o
     if end["state"] == packing.CARRIED and "part" in end:
         return build_result(packing.unpack_carried_part(end), context.task_id)
     if end["state"] != chords.JOINED or "callback" not in end:
-        # The message has neither a part nor a callback. So it only stands in for a large message whose rows are gone.
+        # The message only stands in for a large one whose rows are gone.
         raise WorkerFailure(large.MESSAGE_MISSING, details={"table": "receiver_bodies"})
     collector = OutcomeCollector(context.task_id, celery_id="", secondhand=True)
     key = context.key or context.task_id
-    # Only the original chord task sends the callback, so only it needs a complete chord; see `chords.finish_chord`.
     if key == end["key"] and not _is_callback_due(end["chord"], key):
         return None
     return run_and_attach_outcome(
@@ -125,7 +118,6 @@ def _is_callback_due(chord: str, key: str) -> bool:
     state, stored_key = rows[0] if rows else (JoinState.UNKNOWN, None)
     # If the join names another task, the chord was sent again with the same id, and has the new one's members.
     is_sent_again = stored_key not in {key, None}
-    # RELEASED means that all members have succeeded. CLOSED means that nobody needs the members any more.
     if is_sent_again or state not in {JoinState.RELEASED, JoinState.CLOSED}:
         raise WorkerFailure(CHORD_INCOMPLETE, retryable=not is_sent_again, details={"chord": chord})
     return bool(state == JoinState.RELEASED)

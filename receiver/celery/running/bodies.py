@@ -1,7 +1,6 @@
 """Load a large Celery message from MySQL, in the thread or the process that runs its task.
 
-This module wraps handlers, so that they get the whole message instead of its reference; see `messages.large`. The
-reference's digest both finds the message's parts and shows whether they are complete.
+The reference's digest both finds the message's parts and shows whether they are complete.
 """
 
 from __future__ import annotations
@@ -63,10 +62,7 @@ def wrap_announcement_handler(announce: Handler) -> Handler:
 
 
 def _read_message(location: Mapping[str, Any], context: TaskContext) -> bytes | None:
-    """Return a stored message, or None if it is missing or damaged. Raises WorkerFailure.
-
-    If MySQL is unavailable, `wait_during_task` keeps trying until the task is told to stop.
-    """
+    """Return a stored message, or None if it is missing or damaged. Raises WorkerFailure."""
     try:
         with outages.wait_during_task(context):
             rows = own_connection.fetch(READ_PARTS, {"sha256": location["sha256"]})
@@ -74,7 +70,6 @@ def _read_message(location: Mapping[str, Any], context: TaskContext) -> bytes | 
         _log.warning("large message not read", key=location["key"], reason=str(error))
         raise WorkerFailure("MESSAGE_NOT_READ", retryable=True) from error  # nothing of the task has run
     text = b"".join(part for (part,) in rows)
-    # Without any rows the text is empty, so this also finds a missing message.
     if large.digest_of(location["key"], text) != location["sha256"]:
         todo = "restore its rows of receiver_bodies and retry the task, or send it again"
         _log.error("large message missing", key=location["key"], todo=todo)

@@ -48,7 +48,6 @@ def eager_call(task_or_canvas: Any, args: Any, kwargs: Any, options: Mapping[str
             return
         _prepare_all_tasks(celery)
         awaiting.prepare_hooks(task_or_canvas)  # a test may have mocked them during an earlier call
-        # Celery's tasks `map` and `starmap` only call another task, so that one's name counts.
         name = (
             celery.signature(kwargs["task"]).task
             if task_or_canvas.name in MAP_TASKS and kwargs
@@ -66,8 +65,7 @@ def eager_call(task_or_canvas: Any, args: Any, kwargs: Any, options: Mapping[str
 def _warn_before_commit(name: str) -> None:
     """Warn if a task runs eagerly while its sender has an open transaction. A worker would only run it afterwards.
 
-    The task cannot be put off until the commit, because `.delay()` returns its outcome. Each `joining` block warns only
-    once.
+    The task cannot be put off until the commit, because `.delay()` returns its outcome.
     """
     if (block := blocks.current_block()) is None:
         if is_deferring_tasks():
@@ -79,14 +77,14 @@ def _warn_before_commit(name: str) -> None:
 
 def _prepare_all_tasks(celery: Any) -> None:
     """Prepare all tasks, because Celery calls errbacks and the tasks of maps without `apply`."""
-    aio_pool.bypass_tracer()  # use Celery's own tracer, even if the library celery-aio-pool has replaced it
+    aio_pool.bypass_tracer()
     for task in [task for task in celery.tasks.values() if task not in _prepared_tasks]:
         if not inspect.isroutine(task.run):
             continue  # a test has mocked it, and would remove our wrapper with its mock
         _prepared_tasks.add(task)
         awaiting.prepare_task(task)
         if is_exactly_once(task) and takes_tx(task.run):
-            attribute = awaiting.function_attribute_of(task)  # "run", unless `autoretry_for` has moved the function
+            attribute = awaiting.function_attribute_of(task)
             setattr(task, attribute, _with_tx(task.name, getattr(task, attribute)))
 
 
@@ -105,7 +103,7 @@ def _with_tx(name: str, function: Callable[..., object]) -> Callable[..., object
             try:
                 return function(*args, **kwargs, tx=tx)
             except Ignore as error:
-                # An ignored task commits, as in a worker. So the exception is only raised after the block.
+                # An ignored task commits, as in a worker.
                 ignored = error
         raise ignored
 

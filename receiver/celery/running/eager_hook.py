@@ -6,7 +6,7 @@ Celery offers no hook that is early enough. The tracer takes the task's function
 `task_prerun`, and `apply` loads neither our transport nor our backend before that.
 
 So every `import receiver` calls `install`, also in a process that never uses Celery. This module therefore must not
-import Celery itself. If Celery is not loaded yet, an import hook applies the patch later.
+import Celery itself.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def install() -> None:
         sys.meta_path.insert(0, _Finder())
 
 
-@cache  # so that the methods are wrapped only once
+@cache
 def _patch_apply_methods() -> None:
     from celery.canvas import Signature
 
@@ -57,10 +57,7 @@ def _wrap_apply(original: Callable[..., object]) -> Callable[..., object]:
 
 
 class _Finder:
-    """An import hook that lets Python's other finders find the module of `Task`, and gives it a `_Loader`.
-
-    It stays in `sys.meta_path`, because a removal could make an import in another thread skip a finder.
-    """
+    """This stays in `sys.meta_path`, because a removal could make an import in another thread skip a finder."""
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         if name != _TASK_MODULE:

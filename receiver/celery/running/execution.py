@@ -1,18 +1,10 @@
 """Run an ordinary Celery task with Celery's tracer and its time limits, and translate the outcome for Orbit.
 
-The outcome reaches Orbit in one of these ways:
+Withdrawn ends a task without a success or a failure, because it was ignored, or because a new task goes on with its
+work. After an exception other than that or WorkerFailure, it is unknown whether the work was done.
 
-- A return value is a success.
-- WorkerFailure is a failure.
-- Withdrawn ends the task without either, because it was ignored, or because a new task goes on with its work, as after
-  `retry()` or a requeue.
-- After any other exception, it is unknown whether the work was done.
-
-Celery's request can want its message back in the queue (`_should_requeue`) in two cases:
-
-- If the task has raised `Reject(requeue=True)`, we send the message again, as a new task.
-- If the task has failed, and Celery's settings for late acknowledgement ask for a requeue, we report the failure as
-  retryable, so that Orbit may make another attempt.
+If a task has failed, and Celery's settings for late acknowledgement ask for a requeue, we report the failure as
+retryable, so that Orbit may make another attempt.
 """
 
 from __future__ import annotations
@@ -56,13 +48,10 @@ class TaskExecution(TracedRun):
     def require_concurrency_key(self, context: TaskContext) -> None:
         """Send the message again if it lacks its concurrency key, as from a sender that only knows the task's name.
 
-        Orbit runs the tasks with the same concurrency key one at a time, but only if the key was sent with them. Raises
-        Withdrawn if the message is sent again, and WorkerFailure if the key cannot be computed.
+        Raises Withdrawn if the message is sent again, and WorkerFailure if the key cannot be computed.
         """
         celery, key = self._task.app, context.key or context.task_id
-        # A task that has come with a concurrency key needs no check, unless it has the option `exactly_once`. Such a
-        # task's function only runs when its result is stored, and by then Orbit has freed the key. For that task,
-        # `concurrency_key_of` logs a warning that the key is ignored, and returns None.
+        # An `exactly_once` task goes on even with a key, so that `concurrency_key_of` warns that the key is ignored.
         if context.concurrency_key is not None and find_exactly_once_task(celery, self._message) is None:
             return
         try:
@@ -80,19 +69,7 @@ class TaskExecution(TracedRun):
         raise Withdrawn(REQUEUED, failures.failure_details(reason))
 
     def execute(self, context: TaskContext) -> object:
-        """Run the task as a worker of Celery does, and return its value. Raises WorkerFailure and Withdrawn.
-
-        | how the run ends                                  | what Orbit gets                                     |
-        | ------------------------------------------------- | --------------------------------------------------- |
-        | the task stops for a shutdown (GaveWay)           | Withdrawn, and the message is sent again            |
-        | it fails, but has sent a successor                | Withdrawn                                           |
-        | the hard time limit is reached                    | WorkerFailure                                       |
-        | the task returns                                  | its value                                           |
-        | it raises `Reject(requeue=True)`                  | Withdrawn, and the message is sent again            |
-        | a hook or the result backend raises               | one of the three cases at the end of this method    |
-        | it raises Retry or Ignore                         | Withdrawn                                           |
-        | it raises anything else                           | WorkerFailure                                       |
-        """
+        """Run the task as a worker of Celery does, and return its value. Raises WorkerFailure and Withdrawn."""
         task, request, conf = self._task, self._request, self._task.app.conf
         soft_limit_s = parse_time_limit(request.time_limits[1] or task.soft_time_limit or conf.task_soft_time_limit)
         request.on_accepted(os.getpid(), time.monotonic())
@@ -103,7 +80,7 @@ class TaskExecution(TracedRun):
         lineage = steps.lineage_of(self._message, key)
         tracking_steps = partial(self._tracking_steps, key, context.task_id)
         self._assign_link_ids(lineage)
-        kwargs = receipts.begin_run(task, self._message, lineage, request.kwargs)  # lets the task use `once`
+        kwargs = receipts.begin_run(task, self._message, lineage, request.kwargs)
         try:
             with (
                 tracking_steps(),
@@ -115,13 +92,12 @@ class TaskExecution(TracedRun):
         except GaveWay:  # the worker is shutting down, and the task has stopped so that another worker can resume it
             if (collector := collecting.current_collector()) is not None:
                 # A task that has caught GaveWay may have retried or replaced itself. Only the requeue may continue it.
-                # So drop the tasks that it has sent, and its reports to a chord that it has finished.
                 collector.sent, collector.members = [], []
             with tracking_steps(), self._propagating_first_sent(context.key):
                 self._send_again(lineage)
             raise Withdrawn(REQUEUED) from None
         except TimeLimitReached as error:
-            receipts.note_failure()  # `once` commits nothing more in this attempt
+            receipts.note_failure()
             with tracking_steps():  # it calls the errbacks
                 self._time_out()
             exceeded = TimeLimitExceeded(self._hard_limit_s).with_traceback(error.__traceback__)
@@ -144,12 +120,8 @@ class TaskExecution(TracedRun):
         if info.state in {states.FAILURE, states.REJECTED} and (successors or collecting.has_successor()):
             raise self._translate_failure(states.RETRY, receipts.error_of_function() or info.retval)
         # `value` is Celery's ExceptionInfo now. It is `internal` if a hook or the result backend has raised the
-        # exception, and not the task's function. The first of these cases that applies then decides:
-        # 1. The function has failed too, and the backend has the final state or is not meant to store one. This is an
-        #    ordinary failure, with the function's own error.
-        # 2. The collector has seen Celery begin to mark the task as finished. The exception is reported as a failure,
-        #    by the last lines of this method.
-        # 3. Nothing says whether the work was done. The exception itself is raised, so that an operator decides.
+        # exception, and not the task's function. If nothing then says whether the work was done, the exception itself
+        # is raised, so that an operator decides.
         if info.state == states.FAILURE and value.internal:
             own_error = receipts.error_of_function()
             if own_error is not None and (not self._stores_result or self._has_outcome()):
@@ -161,12 +133,10 @@ class TaskExecution(TracedRun):
         raise failure
 
     def _assign_link_ids(self, lineage: steps.Lineage) -> None:
-        """With our result backend, give the callbacks and errbacks ids that are the same in each attempt."""
         if collecting.current_collector() is not None:
             steps.freeze_nested_links(self._task.app, self._request_dict, lineage.link_id_seed)
 
     def _translate_failure(self, state: str, error: Any) -> WorkerFailure | Withdrawn:
-        """Return the exception that reports a task's exception to Orbit. `state` is the tracer's state for it."""
         if state == states.IGNORED:
             return Withdrawn(IGNORED)
         if state == states.RETRY:

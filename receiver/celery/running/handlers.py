@@ -1,8 +1,6 @@
 """The handlers that a worker calls for the tasks of Orbit whose payloads are Celery messages.
 
 `Handlers.run` is the place to start reading: it takes an ordinary task from its payload to its result.
-
-Each message runs inside `encrypted.track_run`: if the message is encrypted, so is all that its task stores and sends.
 """
 
 from __future__ import annotations
@@ -56,9 +54,7 @@ _log: Final = get_logger(__name__)
 class Handlers:
     """The handlers for one Celery app.
 
-    A task's return value is normally put into Orbit's result only for display, and is left out if it does not fit.
-    `keeps_value` names the tasks for which it must be there, because the application has an `on_success` function that
-    gets the value when the result is stored.
+    `keeps_value` names the tasks whose value must be in Orbit's result, because an `on_success` function gets it.
     """
 
     def __init__(self, celery: Any) -> None:
@@ -75,10 +71,10 @@ class Handlers:
         def work() -> object:
             # Celery's flag `redelivered` says that the task may have run before. With a rate limit, an earlier attempt
             # may only have been sent back for being too early, so the number of attempts does not tell. Orbit's
-            # `effect_uncertain` does: it says that an earlier attempt may have had an effect.
+            # `effect_uncertain` does.
             redelivered = context.effect_uncertain if task.rate_limit else context.attempt_number > 1
             execution = TaskExecution(task, message, redelivered=redelivered)
-            execution.receive()  # sends Celery's signal `task_received`, or cancels the task if its message has expired
+            execution.receive()
             execution.require_concurrency_key(context)
             # This must come after TaskExecution, which refuses a message whose content type the app does not accept.
             if find_exactly_once_task(self._celery, message) is not None:
@@ -87,14 +83,14 @@ class Handlers:
             return value if keeps_value else _json_copy_if_it_fits(task, value)
 
         with _waiting_for_mysql(task.backend, context), encrypted.track_run(message):
-            if not self.has_our_backend(task):  # Celery then writes the state and sends the next steps as it goes
+            if not self.has_our_backend(task):
                 return run_without_collecting(work, context)
             collector = OutcomeCollector(context.task_id, headers["id"], is_retry=context.retry_of is not None)
             return run_and_attach_outcome(work, collector, headers, context, keeps_value=keeps_value)
 
     def run_body(self, tx: SyncTransaction, event: Event) -> None:
         """Run an `exactly_once` task whose message `run` has handed back, in the transaction that stores it."""
-        enter_task(event.task_id, event.handler, event.labels)  # for the logs; `event.handler` is the task's name
+        enter_task(event.task_id, event.handler, event.labels)
         message = encrypted.mark_if_task_is_encrypted(
             self._celery, parse_and_decrypt_message(hand_backs.handed_back_payload(event))
         )
@@ -125,14 +121,11 @@ class Handlers:
             revoking.store_revoked_states(self._celery, notice)
 
     def has_our_backend(self, task: Any) -> bool:
-        """Whether a task uses our result backend. It can have another one than its app."""
+        """A task can have another backend than its app."""
         return self._has_backend and isinstance(task.backend, backend.Backend)
 
     def _parse_message(self, payload: Raw) -> Message:
-        """Parse and decrypt a payload. Raises WorkerFailure.
-
-        A plain message is marked as encrypted if its task has that option, which the sender may not have known.
-        """
+        """Parse and decrypt a payload. Raises WorkerFailure."""
         with _translating_decryption_errors():
             return encrypted.mark_if_task_is_encrypted(self._celery, parse_and_decrypt_message(bytes(payload)))
 
@@ -145,14 +138,10 @@ class Handlers:
 
 
 def _json_copy_if_it_fits(task: Any, value: object) -> Raw | None:
-    """Return a task's value as JSON for Orbit, or None if it is ignored, too large or not JSON.
-
-    That is no error, because Celery allows any value, and Orbit only keeps this copy for display.
-    """
+    """A value that does not fit is no error, because Celery allows any, and Orbit only keeps this copy for display."""
     with suppress(Unfit, TooLarge):
         if not task.ignore_result and (text := text_of(value, _LIMITS)) is not None:
             copy = Raw(text.encode())
-            # Encryption makes the value longer, and it must still fit into the room that a result has.
             return (
                 None
                 if encrypted.is_encrypted_run() and max_ciphertext_length(len(copy)) > packing.AVAILABLE_BYTES
@@ -180,6 +169,5 @@ def _translating_decryption_errors() -> Iterator[None]:
 
 
 def _waiting_for_mysql(result_backend: Any, context: TaskContext) -> AbstractContextManager[None]:
-    """Return a context in which sending tasks and storing states wait out a MySQL outage instead of failing."""
-    django_results.retry_during_outages(result_backend)  # only affects a backend of django-celery-results
+    django_results.retry_during_outages(result_backend)
     return outages.wait_during_task(context)

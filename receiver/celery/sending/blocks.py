@@ -37,7 +37,6 @@ class Block:
     has_sent: bool = False
     has_committed: bool = False
     has_warned_of_eager: bool = False
-    """Whether the warning was logged that an eager Celery task runs before the block's transaction has committed."""
     block_exit: BlockExit = field(default_factory=BlockExit)
     cancelled_in_thread: int | None = None
     """The id of the event loop's thread if the block was cancelled. It has then only ended for that thread."""

@@ -55,8 +55,7 @@ class CollectedTask:
 class OutcomeCollector:
     """The outcome of one run of a task. `task_id` is the id in Orbit, and `celery_id` is the id in Celery.
 
-    An outcome is `secondhand` if it does not come from the task's own run, but is reported afterwards, as for a
-    cancellation. `at` is then the time of the result that it reports.
+    For a `secondhand` outcome, `at` is the time of the result that it reports.
     """
 
     task_id: str
@@ -64,14 +63,10 @@ class OutcomeCollector:
     secondhand: bool = False
     at: datetime | None = None
     is_retry: bool = False
-    """Whether this run is an operator's retry of an earlier task, as opposed to Celery's `retry()`. While it runs, an
-    operator can still declare the original as succeeded. So the backend does not let a failure of the retry replace a
-    stored success.
-    """
+    """Whether this run is an operator's retry of an earlier task, as opposed to Celery's `retry()`."""
     has_ended: bool = False
     """Whether Celery has begun to mark the task as finished. Its hooks run after that."""
     has_succeeded: bool = False
-    """Set by the backend when it has marked the success. A hook that marks a failure after that drops nothing."""
     has_failed: bool = False
     error: BaseException | None = None
     is_over: bool = False
@@ -79,16 +74,13 @@ class OutcomeCollector:
     what it sends then is not collected.
     """
     states: dict[str, BackendState] = field(default_factory=dict)
-    """The rows for the result backend, by their task's Celery id as the table has it (a digest, if it is unusual)."""
+    """The rows for the result backend, by their `stored_id`."""
     members: list[MemberReport] = field(default_factory=list)
-    """The reports that tasks of a chord's header have finished."""
     sent: list[CollectedTask] = field(default_factory=list)
     closed: list[str] = field(default_factory=list)
-    """The ids of the chords whose callbacks this run has sent. The values of their members are not needed any more."""
+    """The ids of the chords whose callbacks this run has sent."""
     unsent_callback_ids: frozenset[str] = frozenset()
-    """The task ids in the callback of a chord that has failed in this run. If the callback is a group, Celery revokes
-    these tasks, although they were never sent. `revoking` drops those revocations.
-    """
+    """The task ids in the callback of a chord that has failed in this run."""
     began: float = field(default_factory=lease_clock.now)
 
     @property
@@ -98,7 +90,6 @@ class OutcomeCollector:
 
     @property
     def is_empty(self) -> bool:
-        """Whether there is nothing to write."""
         return not (self.states or self.members or self.sent or self.closed)
 
     def note_end(self, celery_id: str, *, failed: bool = False) -> None:
@@ -118,7 +109,6 @@ class OutcomeCollector:
             self.sent = [task for task in self.sent if task.is_successor]
 
     def add(self, task: Submission, rows: OutboxRows, headers: Mapping[str, Any], *, chord: str | None = None) -> None:
-        """Add the task of a message with these headers."""
         tracker = steps.CURRENT_TRACKER.get()
         is_successor = tracker is not None and steps.is_successor(headers, tracker.request)
         self.sent.append(CollectedTask(task, rows, is_successor, chord))
@@ -139,7 +129,6 @@ _CURRENT: Final[ContextVar[OutcomeCollector | None]] = ContextVar("receiver_cele
 
 @contextmanager
 def collect_into(collector: OutcomeCollector) -> Iterator[OutcomeCollector]:
-    """Collect the outcome of the task that runs in this block."""
     token = _CURRENT.set(collector)
     try:
         yield collector
@@ -155,7 +144,6 @@ def current_collector() -> OutcomeCollector | None:
 
 
 def collector_if_task_ended() -> OutcomeCollector | None:
-    """Return the collector of the running task, but only once Celery has begun to mark the task as finished."""
     collector = current_collector()
     return collector if collector is not None and collector.has_ended else None
 
@@ -167,6 +155,5 @@ def has_successor() -> bool:
 
 
 def is_continuation(headers: Mapping[str, Any]) -> bool:
-    """Whether a message is a step, a retry or a replacement of the running task."""
     tracker = steps.CURRENT_TRACKER.get()
     return tracker is not None and (headers["id"] in tracker.step_ids or steps.is_successor(headers, tracker.request))

@@ -6,16 +6,11 @@
 - In listeners of `after_commit` and `after_rollback`, a session refuses statements. A task that they send commits by
   itself, or with the enclosing transaction if only a savepoint has ended.
 
-The commit of an async session goes like this:
+A task that a later listener of the same commit sends is inserted at once. But while the COMMIT is awaited, another
+coroutine can send a task through the same session. That *late* task commits afterwards, in a transaction of its own.
 
-1. `.delay()` only appends the task to the session's list `waiting`.
-2. `before_commit` inserts the waiting tasks, and moves them to `written`. A task that a later listener of this commit
-   sends is inserted at once.
-3. While the COMMIT is awaited, another coroutine can send a task through the same session. That *late* task waits.
-4. After the COMMIT, `after_transaction_end` commits the late tasks in a transaction of their own.
-
-SQLAlchemy runs each awaited call of a session in a new greenlet. So the current greenlet tells a listener (step 2) from
-another coroutine (step 3).
+SQLAlchemy runs each awaited call of a session in a new greenlet. So the current greenlet tells a listener from another
+coroutine.
 
 A *depth* is a number of open savepoints, and decides which tasks the rollback of a savepoint drops. Nothing here keeps
 a session or a connection alive, so that a session which the application drops still frees its connection.
@@ -67,7 +62,7 @@ class _TransactionState:
     def __init__(self) -> None:
         self.waiting: deque[_DeferredTask] = deque()
         self.written: list[_DeferredTask] = []
-        """The inserted tasks. They are kept because the rollback of a savepoint can undo an INSERT."""
+        """Inserted tasks are kept because the rollback of a savepoint can undo an INSERT."""
         self.connections: WeakValueDictionary[Engine | Connection, Connection] = WeakValueDictionary()
         """The session's connection for each engine. Late tasks use it too, because the pool may have no second one."""
         self.committer: object = None
@@ -75,7 +70,6 @@ class _TransactionState:
         self.ended_by: object = None
         """The greenlet that runs the listeners after the real COMMIT or ROLLBACK, or None until then."""
         self.is_savepoint_ending = False
-        """Whether the listeners for the release or the rollback of a savepoint are running."""
         self.is_writing = False
         self.failed_depth: int | None = None
         """The depth at which a write has failed, until that is rolled back."""
@@ -107,16 +101,12 @@ class _TransactionState:
 
 _BY_SESSION: Final[WeakKeyDictionary[Session, _TransactionState]] = WeakKeyDictionary()
 _BY_CONNECTION: Final[WeakKeyDictionary[Connection, ref[_TransactionState]]] = WeakKeyDictionary()
-"""The same states by connection, for `_on_error`, whose event names no session."""
 
 
 def send(
     session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite], task: blocks.SentTask | None
 ) -> None:
-    """Write a task through the session, now or at its commit. Raises what the session raises.
-
-    `task` names the task in the warning that `uncommitted` logs if the session is closed without a commit.
-    """
+    """Write a task through the session, now or at its commit. Raises what the session raises."""
     if isinstance(session, AsyncSession):
         _defer(session.sync_session, row, before, task)
     elif CURRENT_CALL.get() is not None:
@@ -132,7 +122,6 @@ def send(
 
 
 def _is_ending(session: Any) -> bool:
-    """Whether a session is calling the listeners for a commit or a rollback, and so refuses statements."""
     # A proxy of a session passes `isinstance`, but may allow no weak reference.
     state = _BY_SESSION.get(session) if issubclass(type(session), Session) else None
     return state is not None and (state.ended_by is not None or state.is_savepoint_ending)
@@ -141,7 +130,6 @@ def _is_ending(session: Any) -> bool:
 def _defer(
     session: Session, row: dict[str, Any] | None, before: Sequence[CompanionWrite], task: blocks.SentTask | None
 ) -> None:
-    """Keep a task for the next commit, or write it now if the caller is a listener for which that is too late."""
     state = _state_of(session)
     # A listener of `after_commit` or `after_rollback` has no transaction left to join, so its task commits by itself.
     if state.ended_by is getcurrent():

@@ -45,7 +45,6 @@ def find_ignored_options(celery: Any, checked: Collection[str]) -> Iterator[Igno
             )
     if unread_setting := check_prefixed_setting(celery, "broker_transport_options"):
         yield unread_setting
-    # Find our own settings that were put into Celery's configuration, where we do not read them.
     for name in sorted(map(str, celery.conf.keys())):
         if name not in checked and (intended := similar_setting(name)) and intended not in checked:
             yield IgnoredSetting(
@@ -98,7 +97,7 @@ def _warn_once(ignored: IgnoredSetting) -> None:
 
 
 def _attributes_of(task: Any) -> dict[str, object]:
-    """Return a task's attributes. They are read from the dictionaries, so that no property of the application runs."""
+    """Read a task's attributes from the dictionaries, so that no property of the application runs."""
     attributes: dict[str, object] = {}
     for owner in (*reversed(task.__class__.__mro__), task):
         attributes.update(vars(owner))

@@ -2,7 +2,7 @@
 
 A broker would have taken their messages during an outage of the database. Without the wait, a task that finishes then
 could not send its retry or the next step of its chain, and an operator would have to review it. Other senders, such as
-views, get the error at once. `receiver.outbox.outages` has the loop, and decides which errors mean an outage.
+views, get the error at once.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def call_with_retries(function: Callable[..., T], *arguments: object) -> T:
     The task keeps its idempotency key, so a second write cannot duplicate it.
     """
     # Beat never sends a failed message again, so it sleeps on an event that nobody sets, and never gives up. A signal
-    # still stops it. A task has its waiter from `wait_during_task`. Any other caller has none, and gets one try.
+    # still stops it.
     with waiting_out_outages(OutageWaiter(Event().wait)) if is_in_beat() else nullcontext():
         return retry_during_outage(partial(function, *arguments), _is_retryable)
 

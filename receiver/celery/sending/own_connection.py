@@ -50,9 +50,8 @@ def commit(row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> None
     """
     # Without a `row`, the caller is the result backend, and only for that does the advice on a missing database fit.
     with _explain_missing_database() if row is None else nullcontext():
-        # The caller may be a result handler. A guard refuses or reports its writes through any other connection, and
-        # recognises a handler by a context variable. This write is intended, so it runs in an empty `Context`, where
-        # the guard sees no handler.
+        # A guard refuses or reports a result handler's writes through any other connection, and recognises a handler by
+        # a context variable. This write is intended, so it runs in an empty `Context`, where the guard sees no handler.
         outages.call_with_retries(Context().run, lambda: get_pool().send(row, OperationalError, before))
 
 

@@ -14,7 +14,7 @@ from receiver.celery.apps import celery_apps
 
 
 def advice(celery: Any) -> str:
-    """Return the advice with the code to write. Of `broker_url` it only has the scheme, as the rest can be secret."""
+    """The advice only has the scheme of `broker_url`, because the rest can be secret."""
     url = celery.conf.broker_write_url or ""
     scheme, separator, _ = (url if isinstance(url, str) else url[0]).partition("://")
     connection = f'app.connection_for_write(transport="{scheme if separator else "amqp"}")'
@@ -25,7 +25,6 @@ def advice(celery: Any) -> str:
 
 
 def with_advice(problem: str, queue: str) -> str:
-    """Add the advice to an error about a queue, unless Celery's settings name that queue."""
     apps = celery_apps()
     if not apps or any(_belongs_to_celery(celery, queue) for celery in apps):
         return problem

@@ -21,7 +21,6 @@ _original_acquire: Final = Resource.acquire
 
 
 def grow_on_demand() -> None:
-    """Wrap `Resource.acquire`. The pools of other transports behave as before."""
     Resource.acquire = _acquire_or_grow
 
 

@@ -1,8 +1,8 @@
 """Carry out Celery's remote control commands that revoke tasks, by writing rows instead of broadcasting.
 
 The rows commit with the caller's transaction, as a task does, and workers check them before they run a task. Each has a
-*target*, which is a task id or a stamped header. With the rows goes a *notice*: an internal task that lets a worker
-store the state REVOKED in the result backend once the revocation is committed.
+*target*, which is a task id or a stamped header. With the rows goes a notice, so that the state REVOKED is only stored
+once the revocation is committed.
 
 The target of a stamped header is `name=value`, with the value as JSON.
 """
@@ -35,7 +35,6 @@ NOTICE_VERSION: Final = "revocation"
 ask for it.
 """
 NOTICE_IDS_FIELD: Final = "revoked"
-"""The field of a notice's payload that lists the revoked task ids."""
 
 # A notice is no `exactly_once` task. It only borrows these defaults, which declare a task safe to repeat, and give it
 # many attempts.
@@ -56,8 +55,7 @@ def publish(method: str, arguments: Mapping[str, Any]) -> None:
     if method == "revoke_by_stamped_headers":
         targets = _targets_for_stamps(_as_mapping(arguments["headers"]))
     else:
-        # When a chord fails, Celery revokes the tasks of its callback, which were never sent. These are left out, so
-        # that they can still run after an operator has repaired the chord.
+        # See `results.chords` for why the callback of a failed chord is not revoked.
         never_sent = collector.unsent_callback_ids if (collector := collecting.current_collector()) else ()
         targets = [
             make_target("id", str(task_id))
@@ -75,7 +73,6 @@ def publish(method: str, arguments: Mapping[str, Any]) -> None:
 
 
 def targets_matching(headers: Mapping[str, Any]) -> tuple[Target, ...]:
-    """Return every target whose revocation would apply to the message with these headers."""
     stamps = headers.get("stamps")
     # The worker's JSON parser can keep a number as its source text. Encoding and decoding makes it a plain number
     # again, so that the target has the same text as the sender's.
@@ -101,7 +98,6 @@ def store_revoked_states(celery: Any, notice: Mapping[str, list[str]]) -> None:
 
 
 def _with_terminations(targets: list[Target]) -> list[Target]:
-    """Add to each target its counterpart for `terminate=True`, which also stops a task that is running."""
     return [*targets, *(Target(_TERMINATING_KINDS[revoked.kind], revoked.text) for revoked in targets)]
 
 
@@ -113,7 +109,7 @@ def _signal_name(name_or_number: str | int) -> str:
 
 
 def _as_mapping(headers: Mapping[str, Any] | list[str]) -> Mapping[str, Any]:
-    """Return stamped headers as a mapping. Celery's command line gives a list of `name=value`."""
+    """Celery's command line gives a list of `name=value`."""
     return dict(header.split("=", 1) for header in headers) if isinstance(headers, list) else headers
 
 

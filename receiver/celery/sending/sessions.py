@@ -1,6 +1,6 @@
 """Insert a Celery task into the outbox table through the application's session or connection of SQLAlchemy.
 
-It serves `joining(session)` and `@once(session=...)`. `receiver.outbox.tenants` explains whose outbox gets the task.
+`receiver.outbox.tenants` explains whose outbox gets the task.
 """
 
 from __future__ import annotations
@@ -33,8 +33,7 @@ if TYPE_CHECKING:
 def write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> Any:
     """Execute the statements in `before`, and then insert the task's `row` into the outbox.
 
-    `session` is anything with SQLAlchemy's `execute`: a session, a connection or a `_ConnectionExecutor`. Return the
-    result of the INSERT, or None. Raises what the session raises.
+    Raises what the session raises.
     """
     try:
         # `build_insert` changes its row, so it gets a copy. The caller may need the original, to write the task again
@@ -67,8 +66,7 @@ def commit_after_transaction(
 class _ConnectionExecutor:
     """Has the `execute` of a session, but runs each statement directly on the connection that the session would use.
 
-    A second session would not do, because it would call the application's listeners again. The connections and
-    transactions that this opens are put on `stack`, so they are committed and closed when that ends.
+    A second session would not do, because it would call the application's listeners again.
     """
 
     def __init__(self, session: Session, connections: dict[Engine | Connection, Connection], stack: ExitStack) -> None:
@@ -99,10 +97,9 @@ def _bind_only_for_flushes(session: Session, statement: Any) -> Engine | Connect
 
 
 def _write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> Any:
-    shared = tenants.is_shared()  # None if the application has not said
+    shared = tenants.is_shared()
     # A result function runs on the receiver's own connection, which is always in the workers' database.
     uses_current_database = shared is False or CURRENT_CALL.get() is not None
-    # `database` is the name of the workers' database, or None if it does not matter or is unknown.
     database = None if uses_current_database else _configured_database(needed=bool(shared))
     for sql, values in before:
         text = tenants.qualify_tables(sql, database) if shared and database else sql

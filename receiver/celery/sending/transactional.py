@@ -1,4 +1,4 @@
-"""Read the option `transactional`, which says whether a Celery task commits with its sender's transaction. No I/O.
+"""Read the option `transactional`, which says whether a Celery task commits with its sender's transaction.
 
 By default it does, so a rollback drops the task. With `transactional=False`, it commits at once, as with a broker. The
 tasks of plugins that take a lock when they are sent need that.
@@ -21,10 +21,7 @@ _ADVICE: Final = "give them transactional=False, or a rollback drops the task an
 
 
 def is_transactional(celery: Any, name: str, call_option: object = None) -> bool:
-    """Whether a task joins its sender's transaction. Raises InvalidConfiguration.
-
-    The option of the call wins over that of the task, and that over the one for all tasks.
-    """
+    """Whether a task joins its sender's transaction. Raises InvalidConfiguration."""
     where, value = f"task {name}", call_option
     if value is None:
         value = getattr(celery.tasks.get(name), "transactional", None)

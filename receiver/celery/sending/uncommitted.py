@@ -126,7 +126,6 @@ def _after_explicit_rollback(session: Session) -> None:
 
 @event.listens_for(Session, "after_transaction_end")
 def _after_transaction(session: Session, transaction: SessionTransaction) -> None:
-    """Warn if the session's outermost transaction was rolled back, but not by `session.rollback()`."""
     # A session that was bound to a connection can leave the transaction open for the owner of that connection. There
     # was no rollback then, and the tasks can still be committed.
     if transaction.parent is None and (tasks := session.info.pop(_INFO_KEY, None)) and tasks.saw_rollback_event:
@@ -135,12 +134,7 @@ def _after_transaction(session: Session, transaction: SessionTransaction) -> Non
 
 @event.listens_for(Pool, "reset")
 def _on_return_to_pool(_driver: object, entry: ConnectionPoolEntry | None, state: PoolResetState) -> None:
-    """Warn of the tasks that a connection still has when it returns to the pool, unless `rollback()` was called.
-
-    - `close()` has ended the transaction: SQLAlchemy sets `transaction_was_reset`. Warn.
-    - The connection was garbage-collected with its transaction open: there was no event `rollback`. Warn.
-    - The application has called `rollback()` before `close()`: neither holds.
-    """
+    """`transaction_was_reset` means `close()`. A connection that was garbage-collected has sent no `rollback`."""
     tasks = entry.info.pop(_INFO_KEY, None) if entry else None
     if tasks and (state.transaction_was_reset or not tasks.saw_rollback_event):
         tasks.warn()

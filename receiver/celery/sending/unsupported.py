@@ -47,7 +47,6 @@ _ADVICE_BY_COMMAND: Final = {
 
 
 def check_command_supported(method: str) -> None:
-    """Raise NotOffered for a remote control command that cannot work here."""
     if method in _ADVICE_BY_COMMAND:
         raise NotOffered(as_typed(f"the outbox does not offer the command {method}: {_ADVICE_BY_COMMAND[method]}"))
 

@@ -73,10 +73,7 @@ def defer_successors(headers: Mapping[str, Any]) -> Iterator[Sequence[Submission
 
 @contextmanager
 def capture_writes() -> Iterator[Sequence[tuple[dict[str, Any] | None, Sequence[CompanionWrite]]]]:
-    """Write no task in this block, whatever its option `transactional` says. Yield the arguments for `write_row`.
-
-    Beat uses this to commit its tasks together with the state of its schedule.
-    """
+    """Write no task in this block, whatever its option `transactional` says. Yield the arguments for `write_row`."""
     captured: list[tuple[dict[str, Any] | None, Sequence[CompanionWrite]]] = []
     token = _CAPTURED_WRITES.set(captured)
     try:
@@ -96,14 +93,12 @@ def publish(celery: Any, message: Message) -> None:
             task = build_submission(celery, message)
             collector.add(task, build_rows(task), headers)
         elif transactional or _successor_list_for(headers) is not None or _CAPTURED_WRITES.get() is not None:
-            # `defer_successors` and `capture_writes` also get tasks that are not transactional.
             send(headers, build_submission(celery, message))
         else:
             _commit_at_once(celery, message)
 
 
 def collector_for(headers: Mapping[str, Any], *, transactional: bool) -> OutcomeCollector | None:
-    """Return the running task's collector if a message belongs to its outcome, or else None."""
     if (collector := collecting.current_collector()) is None:
         return None
     is_from_hook = collector.has_ended and transactional and not _has_transaction()
@@ -121,7 +116,6 @@ def _has_transaction() -> bool:
 
 
 def send(headers: Mapping[str, Any], task: Submission) -> None:
-    """Write the task of a message, or keep it for the end of `defer_successors`."""
     if (successors := _successor_list_for(headers)) is not None:
         successors.append(task)
     else:
@@ -134,7 +128,6 @@ def _successor_list_for(headers: Mapping[str, Any]) -> list[Submission] | None:
 
 
 def _commit_at_once(celery: Any, message: Message) -> None:
-    """Commit a task on a connection of our own, whatever transaction the sender has."""
     call = CURRENT_CALL.get()
     if call is not None and call.dbapi.on_loop:
         raise TypeError(_BLOCKS_LOOP_MESSAGE)  # all other results and leases would wait for the statement
@@ -151,7 +144,6 @@ def _commit_at_once(celery: Any, message: Message) -> None:
 
 
 def configured_queue() -> str:
-    """Return the id of Orbit's queue for this sender, or NO_QUEUE if nothing names it."""
     return resolve_queue_id(
         None, getattr(django_settings(), QUEUE_VARIABLE, None) if is_django_app_configured() else None
     )
@@ -184,10 +176,7 @@ def write(task: Submission, *, before: Sequence[CompanionWrite] = ()) -> None:
 def write_row(
     row: dict[str, Any] | None, before: Sequence[CompanionWrite], *, transactional: bool = True, name: str | None = None
 ) -> None:
-    """Like `write`, for a row of `build_rows`, or with `row=None` for the statements in `before` alone.
-
-    `name` is the task's name, for the warning that is logged if the session of a `joining` block never commits it.
-    """
+    """Like `write`, for a row of `build_rows`, or with `row=None` for the statements in `before` alone."""
     if (captured := _CAPTURED_WRITES.get()) is not None:
         captured.append((row, before))
         return

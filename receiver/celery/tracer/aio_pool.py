@@ -42,13 +42,12 @@ def _redirect(library_function: FunctionType) -> None:
     build = partial(
         _build_tracer, _load_celery_builder(), _copy_function(library_function, library_function.__globals__)
     )
-    # `_forward` cannot see our globals, so it gets `build` as the default value of its keyword parameter.
+    # `_forward` runs with the library's globals, so it gets `build` as the default value of its keyword parameter.
     library_function.__defaults__, library_function.__kwdefaults__ = None, {"receiver_build": build}
     library_function.__code__ = _forward.__code__
 
 
 def _forward(*args: object, receiver_build: Callable[..., object], **kwargs: object) -> object:
-    """Call `receiver_build`. This code runs with the globals of the library, so it can use none of ours."""
     return receiver_build(*args, **kwargs)
 
 

@@ -44,7 +44,6 @@ _HOOKS: Final = ("before_start", "on_success", "on_failure", "on_retry", "after_
 _HOOK_CALLER_MODULES: Final = ("celery.", "receiver.celery.")
 
 EAGER_TASK_NAME: Final[ContextVar[str | None]] = ContextVar("receiver_celery_eager", default=None)
-"""The name of the task that is called eagerly, or None."""
 _WAITING_THREAD: Final[ContextVar[list[object] | None]] = ContextVar("receiver_celery_caller", default=None)
 """Celery's id of the thread that waits for the running coroutine, as the only item of a list.
 
@@ -97,7 +96,7 @@ def share_request(task: Any) -> None:
 
 def _wrap_hook(task: Any, name: str) -> None:
     """Let Celery's calls of a hook await it, so that its exception reaches Celery as that of a plain hook does."""
-    instance_hook = vars(task).get(name)  # None if the hook is defined by the task's class
+    instance_hook = vars(task).get(name)
 
     class Awaiting(partial[object]):
         """Inherits from `partial`, which `iscoroutinefunction` looks through, so the hook still counts as async."""
@@ -133,7 +132,7 @@ def is_unstarted_coroutine(value: object) -> bool:
 def _may_be_async(function: Any, seen: set[int]) -> bool:
     """Whether a function is async, or is a decorator's wrapper around one that is.
 
-    A wrapper has the function in `__wrapped__` or in its closure. Only a call shows whether it returns the coroutine.
+    Only a call shows whether a wrapper returns the coroutine.
     """
     if id(function) in seen:
         return False
@@ -158,13 +157,8 @@ def _find_pydantic_cell(function: Any) -> CellType | None:
 
 
 def _claim_call(task: Any) -> bool:
-    """Return whether the call of a task that begins now is Celery's own, and so must be awaited.
-
-    For a message or an eager call, that is the first call with its request, which this marks as used. A later one is
-    only Celery's if it comes directly from one of `_INLINE_CALLER_MODULES`.
-    """
+    """Return whether the call of a task that begins now is Celery's own, and so must be awaited."""
     request = task.request
-    # `called_directly` is Celery's mark for a plain function call. `receiver_was_called` is our own.
     if not (request.called_directly or request.get("receiver_was_called")):
         request.receiver_was_called = True
         # A task with the option `exactly_once` must not be async. In a worker, its coroutine is left unawaited, so that
@@ -225,11 +219,6 @@ def _run_to_completion(value: Any) -> object:
 
 
 def _choose_runner() -> Callable[[Any], object]:
-    """Return the function that runs a coroutine here.
-
-    That is usually the one of `loops`. But in an eager call, the coroutine's `sync_to_async` calls can need the very
-    thread that waits for it, which would be a deadlock. `caller_thread` lets that thread serve them while it waits.
-    """
     # These imports are late, because a process that only sends tasks needs none of the worker's modules, and an
     # application without Django may have no asgiref.
     from orbit.sdk.runner.processes.limits import OwnLimits
@@ -246,5 +235,4 @@ def _choose_runner() -> Callable[[Any], object]:
 
 
 def _request_thread_id() -> object:
-    """Return the id under which Celery keeps the current request: that of the waiting thread, or else of this one."""
     return next(iter(_WAITING_THREAD.get() or ()), None) or get_ident()

@@ -39,8 +39,7 @@ def run_coroutine(coroutine: Coroutine[Any, Any, object]) -> object:
     try:
         return async_to_sync(wait, force_new_loop=True)()
     finally:
-        # If the caller was interrupted, as by Ctrl-C, no thread would run the coroutine's queries any more. If the
-        # coroutine has ended, this does nothing.
+        # If the caller was interrupted, as by Ctrl-C, no thread would run the coroutine's queries any more.
         call.cancel()
 
 
@@ -55,7 +54,6 @@ class _CoroutineCall:
         self._task: asyncio.Task[Any] | None = None
 
     def wait(self) -> object:
-        """Block until the coroutine has ended, and copy its context variables back to the caller."""
         executor, context = getattr(AsyncToSync.executors, "current", None), copy_context()
         try:
             return context.run(loops.run_coroutine, self._run(executor))
@@ -67,7 +65,7 @@ class _CoroutineCall:
                     variable.set(value)
 
     async def _run(self, executor: object) -> object:
-        """Await the coroutine with this executor. A cancellation passes to the coroutine."""
+        """A cancellation passes to the coroutine."""
         AsyncToSync.executors.current = executor
         self._task = asyncio.current_task()
         try:

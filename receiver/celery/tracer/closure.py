@@ -1,9 +1,6 @@
 """Put a wrapper between Celery's tracer and the task function that it calls. Celery has no hook there.
 
-A wrapper can change the function's outcome before Celery acts on it.
-
-The tracer is the closure that `celery.app.trace.build_tracer` returns. It has the function in its free variable `fun`,
-whose cell this module overwrites.
+The closure that `build_tracer` returns has the function in its free variable `fun`, whose cell this module overwrites.
 """
 
 from __future__ import annotations

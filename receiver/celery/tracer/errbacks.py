@@ -100,7 +100,6 @@ def _recording_signature(errback: Any, called: list[Any]) -> Any:
 
 
 def _send_as_task(errback: Any, request: Any, error: Exception, traceback: str | None) -> None:
-    """Send an errback with the request, the exception and the traceback, or with less if that cannot be sent."""
     parent_options = {"parent_id": request.id, "root_id": request.root_id or request.id}
     send = partial(errback.apply_async, transactional=True, ignore_result=True, **parent_options)
     if errback.immutable:

@@ -87,7 +87,6 @@ class _CoroutineCall:
         await leftovers.end(waits_for_threads=attempt is None or not attempt.ends_its_process)
 
     def result(self) -> object:
-        """Return the value or raise the exception, and give the coroutine's context variables to the caller."""
         for variable, value in self._context.items():
             variable.set(value)  # so that the task's hooks see them, as they do after a plain task
         if self.error is not None:
@@ -97,7 +96,7 @@ class _CoroutineCall:
 
 @cache
 def _shared_loop(_pid: int) -> asyncio.AbstractEventLoop:
-    """Start the loop that all threads share. It is cached by process id, because a fork lacks the loop's thread."""
+    """This is cached by process id, because a fork lacks the loop's thread."""
     loop = asyncio.new_event_loop()
     threading.Thread(target=loop.run_forever, name="receiver-celery-loop", daemon=True).start()
     return loop
@@ -106,21 +105,14 @@ def _shared_loop(_pid: int) -> asyncio.AbstractEventLoop:
 def _run_in_child(call: _CoroutineCall) -> None:
     """Run a coroutine in a child's main thread. Return only when it has ended, so it cannot resume in the next task.
 
-    Time limits are signals whose handlers raise an exception. For the soft limit, what happens depends on the moment:
-
-    - The coroutine's own code is running: the exception is raised there, as in a sync task.
-    - It waits at an `await`: the exception is kept in `interruptions`, and the coroutine is cancelled. When it has
-      ended, that exception replaces its CancelledError.
-    - It has finished, and only its leftovers are being ended: the exception is dropped.
-
-    The exception of a hard limit, or of the worker's interrupt, is also kept and followed by a cancellation if it comes
-    out of the loop.
+    Time limits are signals whose handlers raise an exception. If the coroutine waits at an `await`, it is cancelled,
+    and that exception later replaces its CancelledError.
 
     Cancelling is safer than throwing the exception in at the `await`. A database driver that waits for an answer there
     discards its connection after a cancellation. After another exception, it would keep it, with that answer unread.
     """
     loop = child_loop()
-    task: asyncio.Task[None] | None = None  # asyncio's task around `call.run`, not Celery's
+    task: asyncio.Task[None] | None = None
     interruptions: list[BaseException] = []
 
     def cancel_task() -> None:
@@ -139,7 +131,7 @@ def _run_in_child(call: _CoroutineCall) -> None:
                 return  # the coroutine has finished in time; only a hard limit may interrupt the clean-up
             if task is not None and asyncio.current_task(loop) is task:
                 raise  # the coroutine itself is running; it may be blocking, and never reach an `await`
-            # The loop is idle, or runs other code, which would swallow the exception. Keep it, and cancel instead.
+            # The loop is idle, or runs other code, which would swallow the exception.
             interruptions.append(error)
             loop.call_soon_threadsafe(cancel_unless_finished)
 

@@ -46,7 +46,6 @@ class CeleryRun(runs.Run):
         # A task that has no idempotency key in Orbit has no lineage either.
         self.task_key = self.context.key and lineage.key
         self.celery_id = id_label_of(message)
-        # NESTING_HEADER is Celery's count of how often the task has been replaced.
         self.scope = (
             f"celery {message['headers'].get(steps.NESTING_HEADER) or 0}"  # stored receipts depend on this text
         )
@@ -150,7 +149,6 @@ def note_failure() -> None:
 
 
 def error_of_function() -> Exception | None:
-    """Return the exception with which the running task's own function has failed, if it has."""
     return None if (run := _current_run()) is None else run.error
 
 

@@ -1,8 +1,4 @@
-"""The base class that passes a stored Celery message to Celery's own `Request` and tracer, and the codes of outcomes.
-
-`TracedRun` itself runs nothing. Its constructor turns the message into Celery's `Request`, and its underscored methods
-are building blocks for the subclasses in `running.execution`, `running.announcement` and `exactly_once.body`.
-"""
+"""The base class that passes a stored message to Celery's own `Request` and tracer, and the codes of outcomes."""
 
 from __future__ import annotations
 
@@ -53,12 +49,10 @@ class TracedRun:
     """One run of a message. Raises WorkerFailure if Celery refuses it, as for its content type."""
 
     hostname: ClassVar[str] = default_nodename(None)
-    """The name of this process for Celery."""
 
     def __init__(self, task: Any, message: Message, *, redelivered: bool = False) -> None:
         self._task, self._message = task, message
         self._should_requeue = False
-        """Whether Celery's request has rejected the message and wants it back in its queue; see `_on_reject`."""
         try:
             # A copy, because Celery changes the headers, and the message may be sent again.
             message_copy = envelope.with_defaults(message)
@@ -72,7 +66,7 @@ class TracedRun:
             if "end" not in message and not task.ignore_result:
                 task.backend.mark_as_failure(message["headers"]["id"], error)
             raise WorkerFailure("INVALID_PAYLOAD", details={"exception": class_name(error)}) from error
-        rename_task(task.name, self._request.id)  # so that log lines have Celery's name and id of the task
+        rename_task(task.name, self._request.id)
         # The third item of a message's body has the task's canvas: its callbacks, errbacks, chain and chord.
         self._request_dict = self._request.request_dict | {"is_eager": False} | (kombu_message.payload[2] or {})
         self._hard_limit_s = parse_time_limit(
@@ -112,8 +106,7 @@ class TracedRun:
     def _propagating_first_sent(self, key: str | None = None) -> AbstractContextManager[None]:
         """Return a context in which retries and next steps inherit the time at which this work was first sent.
 
-        A revocation only applies to work that was sent before it, so they must not count as sent later. `key` is as in
-        `_tracking_steps`. A callback or errback that still lacks an id gets a random one, as in Celery.
+        A callback or errback that still lacks an id gets a random one, as in Celery.
         """
         step_ids = steps.collect_step_ids(self._request_dict, self._request.args, new_id())
         return first_sent.propagate(self._message, key, self._request_dict, step_ids)
@@ -154,7 +147,6 @@ class TracedRun:
 
     @property
     def needs_value(self) -> bool:
-        """Whether the result backend or a next step of the canvas gets the task's value."""
         return self._stores_result or any(self._request_dict.get(field) for field in ("callbacks", "chain", "chord"))
 
     def _trace(self, function: Callable[..., object], *, eager: bool = False, propagate: bool = True) -> None:

@@ -3,7 +3,7 @@
 Applications use bootsteps and `heartbeat_sent` for liveness probes, for example to touch a file every few seconds.
 
 `receiver work` replaces Celery's worker, and has only two of its built-in steps: the timer, and the consumer's
-connection. A bootstep that requires any other is skipped, and the module `lifecycle` logs its name.
+connection.
 """
 
 from __future__ import annotations
@@ -32,10 +32,7 @@ steps can use the timer without requiring it. They usually require the connectio
 
 
 def can_run(step: Any, available: type) -> bool:
-    """Whether a step needs, directly or through other steps, no built-in step of Celery but the `available` one.
-
-    Our worker has no others, such as Celery's process pool or its event loop (the hub).
-    """
+    """Whether a step needs, directly or through other steps, no built-in step of Celery but the `available` one."""
     step = symbol_by_name(step)
     if step.__module__.startswith("celery."):
         return step is available
@@ -55,8 +52,9 @@ class _TolerantBlueprint(bootsteps.Blueprint):  # type: ignore[misc]  # - Celery
     """A blueprint that only logs the failures of its steps, because the worker's tasks need none of them."""
 
     order: Sequence[Any] = ()
-    """All steps, each after those that it requires. Celery's `apply` fills this. It also adds the steps that are
-    enabled and can be started to `parent.steps`, which is the list that Celery's `stop` goes through."""
+    """Celery's `apply` fills this with all steps, and `parent.steps`, which its `stop` goes through, with those that
+    are enabled and can be started.
+    """
 
     def apply(self, parent: Any, **options: object) -> None:
         try:
@@ -85,8 +83,6 @@ class _TolerantBlueprint(bootsteps.Blueprint):  # type: ignore[misc]  # - Celery
 
 
 class Blueprint(_TolerantBlueprint):
-    """The worker's blueprint: the timer, the worker's steps that can run, and then those of its consumer."""
-
     def __init__(self, steps: Any, **_: object) -> None:
         super().__init__([Timer, *(step for step in steps if can_run(step, _AVAILABLE_TO_WORKER))])
 
@@ -112,10 +108,7 @@ class Blueprint(_TolerantBlueprint):
 
 
 class Consumer:
-    """Replaces Celery's consumer as the parent of its steps, and as `state.consumer` in remote control commands.
-
-    Unlike Celery's, it has no pool.
-    """
+    """Replaces Celery's consumer as the parent of its steps, and as `state.consumer` in remote control commands."""
 
     def __init__(self, worker: Any) -> None:
         self.app = worker.app
@@ -149,7 +142,7 @@ def _try_start(step: Any, parent: Any) -> bool:
 
 
 class _NullEventDispatcher:
-    """An event dispatcher that drops all events. Celery's `Heart` needs one in order to send `heartbeat_sent`."""
+    """Celery's `Heart` needs a dispatcher in order to send `heartbeat_sent`."""
 
     enabled = True
 

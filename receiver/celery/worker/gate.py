@@ -52,7 +52,6 @@ if TYPE_CHECKING:
 RATE_LIMITED: Final = "CELERY_RATE_LIMITED"
 
 TERMINATE_POLL_INTERVAL_S: Final = 0.5
-"""How often a worker checks whether one of its running tasks was revoked with `terminate=True`."""
 
 _log: Final = get_logger(__name__)
 
@@ -83,7 +82,6 @@ class CeleryGate(AppGate):
         self._rate_limiters: dict[str, RateLimiter] = {}
         self._waiting_in_slots = 0
         self.totals: Counter[str] = Counter()
-        """How many tasks of each name have begun."""
 
     def active(self) -> list[ActiveTask]:
         return [
@@ -95,13 +93,8 @@ class CeleryGate(AppGate):
         """Return the query for the revocations that apply to a task, or None if it cannot be revoked.
 
         As in Celery, an application can use a revoked id again after `REVOKE_EXPIRES` (`reach_s`). So a revocation does
-        not apply to a task that was sent more than that much later, and the query needs the time of sending. A retry,
-        or a later task of a chain, counts as sent when the application sent the first task, the `origin`. The query
-        takes that time from the outbox row with the origin's key, or from `sent_by` if that is earlier or the row is
-        gone.
-
-        With `result_id`, the task's id in our result backend, the same query also finds out whether a caller of
-        `AsyncResult.get` is waiting for the task; see `_is_awaited`.
+        not apply to a task that was sent more than that much later, and the query needs the time of sending; see
+        `messages.first_sent`.
         """
         if not _is_celery_payload(payload_version):
             return super().lookup_for(key, payload_version, payload)
@@ -151,7 +144,7 @@ class CeleryGate(AppGate):
         return await self.check(task)
 
     def began(self, task: AssignedTask, call: AnyCall) -> None:
-        """Note a running task. As in Celery, only one in a child process can be terminated."""
+        """As in Celery, only a task in a child process can be terminated."""
         if (headers := _task_headers(task.payload_version, task.payload)) is None:
             return
         self._running[call] = _RunningTask(task, str(headers.get("id")), time.time())
@@ -184,15 +177,12 @@ class CeleryGate(AppGate):
         app_gets_results = self.has_blocked is not None
         if not app_gets_results or not _is_celery_payload(task.payload_version):
             return super().may_wait(task, result)
-        # The base class would now call `has_blocked()`, to ask whether any task waits for others with the option
-        # `after`. That option cannot name a Celery task, so the answer does not matter here.
+        # `has_blocked()` does not matter here, because the option `after` cannot name a Celery task.
         if task.handler in {ANNOUNCE_HANDLER, LARGE_ANNOUNCE_HANDLER} and result is not None:
             # This internal task's result has what the result backend must store for another task, for example one that
             # has crashed, or whose own result had no room for it all. That task has ended earlier, so add no further
             # delay. A chord may also need those states.
             return False
-        # All tasks that are sent to another queue than their route's share one handler name, and so do all with a large
-        # message. The label `task` then has the task's own name.
         name = (
             task.labels.get("task", task.handler)
             if task.handler in {OTHER_QUEUE_HANDLER, LARGE_HANDLER}
@@ -210,7 +200,6 @@ class CeleryGate(AppGate):
         return stored_id(headers.get("id")) in self.revoked.awaited
 
     async def _watch_for_terminations(self) -> None:
-        """While tasks run, poll for their revocations. Only tasks that have run for a whole interval are checked."""
         while self._running:
             calls = list(self._running)
             await asyncio.sleep(TERMINATE_POLL_INTERVAL_S)
@@ -239,7 +228,7 @@ class CeleryGate(AppGate):
         return isinstance(revoked_ids, list) and all(celery_id in running_ids for celery_id in revoked_ids)
 
     def _rate_limiter_for(self, task: AssignedTask) -> RateLimiter | None:
-        """Return the limiter for a task, or None. The limit is read each time, because remote control can change it."""
+        """The limit is read each time, because remote control can change it."""
         celery, headers = self._app.celery, _task_headers(task.payload_version, task.payload) or {}
         name = str(headers.get("task"))
         limit = getattr(celery.tasks.get(name), "rate_limit", None)
@@ -250,13 +239,7 @@ class CeleryGate(AppGate):
         return self._rate_limiters[name]
 
     def _may_keep_slot(self, task: AssignedTask, limiter: RateLimiter, now: float, *, had_turn: bool) -> bool:
-        """Whether a task with a rate limit starts or waits here, instead of going back to Orbit.
-
-        - In its last attempt, a task always stays, because going back would need another attempt.
-        - A task that was not given a turn stays if it can start now, and no postponed task is in line before it.
-        - A task that was given a turn stays if it can start now. It also stays for a wait that is shorter than the trip
-          to Orbit and back (`ROUND_TRIP_S`), as long as fewer than half of the slots are used for waiting.
-        """
+        """Whether a task starts or waits here. In its last attempt it must, because going back needs another one."""
         if task.attempt_number >= task.max_attempts:
             return True
         wait_s = limiter.wait_s(now)

@@ -1,16 +1,6 @@
 """Make `receiver work` look like Celery's worker: apply its settings, send its signals, and run its bootsteps.
 
-Orbit's runner, and not Celery, fetches and runs the tasks.
-
 In `Worker`, `self.app` is the Celery app, as Celery requires, and `self._app` is our `App`.
-
-The signals come in this order:
-
-1. In the constructor: `celeryd_init`, `worker_init`, those for logging, and `celeryd_after_setup`. With child
-   processes, `worker_before_create_process` follows.
-2. On entering `serving`, after the bootsteps have started: `worker_ready`.
-3. When the drain begins: `worker_shutting_down`.
-4. On leaving `serving`, after the bootsteps have stopped: `worker_shutdown`.
 """
 
 from __future__ import annotations
@@ -98,7 +88,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
                 use_eventloop=False,  # so that the timer gets a thread
             )
         # In Celery, the sender of `worker_ready` is the consumer. Here it is this object, so it needs the consumer's
-        # attributes that signal handlers use. `self.consumer` is only a stand-in, which our blueprint has created.
+        # attributes that signal handlers use.
         self.controller, self.pid, self.task_consumer = self, os.getpid(), self.consumer.task_consumer
         self._set_up_pool(solo="solo" in pool, concurrency_option=options.concurrency)
         for setting_name, todo in _find_ineffective_settings(celery, pool, uses_processes=self._uses_processes):
@@ -125,7 +115,6 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         return BeatRunner(self.app, options.scheduler or self.app.conf.beat_scheduler, self.hostname)
 
     def _set_up_pool(self, *, solo: bool, concurrency_option: int | None) -> None:
-        """Give Celery's concurrency and its limits for child processes to Orbit's runner."""
         if solo and not concurrency_option:
             self._app.concurrency = 1
         else:
@@ -148,7 +137,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
         return {
             **self.info(),
             **self.blueprint.info(self),
-            "total": dict(registrar_for(self._app).gate.totals),  # how many tasks of each name this worker has taken
+            "total": dict(registrar_for(self._app).gate.totals),
             "pool": pool,
             "prefetch_count": self._app.concurrency,  # a task is only taken for a free slot
             "broker": {"transport": TRANSPORT},
@@ -178,7 +167,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
             )
 
     def _redirecting_output(self) -> AbstractContextManager[None]:
-        """Return the context that logs what tasks print. As in Celery, an application with its own logging has none."""
+        """As in Celery, the output of an application with its own logging is not redirected."""
         return nullcontext() if self._has_own_logging else printing.redirected(self.app.conf)
 
     @contextmanager
@@ -192,7 +181,7 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
             await self._beat.check_start(lanes)
         if backend.is_used_by(self.app):
             await check_tables(lanes, "the result backend", preflight.TABLES)
-            await preflight.check_peers(self.app)  # refuses to start beside a worker of release 0.6.0
+            await preflight.check_peers(self.app)
 
     @asynccontextmanager
     async def serving(self, shutdown: Shutdown, settings: ConsumeSettings, lanes: LanePool) -> AsyncIterator[None]:
@@ -263,7 +252,6 @@ def _node_name(hostname_option: str | None) -> str:
 
 
 def _add_unknown_queues(app: App) -> None:
-    """Tell Celery of the queues in --queues that no route names."""
     unknown = sorted(set(app.queues or ()) - app.queue_names)
     if unknown:
         todo = f"nothing if your calls name them; otherwise use {', '.join(sorted(app.queue_names))}"
@@ -289,7 +277,6 @@ def _has_other_backend(celery: Any) -> bool:
 
 
 def _find_ineffective_settings(celery: Any, pool: str, *, uses_processes: bool) -> Iterator[tuple[str, str]]:
-    """Yield each setting that has no effect here, with what to do."""
     conf = celery.conf
     for name in ("worker_send_task_events", "task_send_sent_event"):
         if conf[name]:

@@ -16,7 +16,6 @@ from receiver.celery.sending.refused import NotOffered
 from receiver.records.schema import receiver_joins, receiver_members, receiver_outbox, receiver_results
 
 TABLES: Final = (receiver_outbox, receiver_results, receiver_joins, receiver_members)
-"""The tables that must exist for our result backend."""
 _MAX_WORKERS_NAMED: Final = 10
 NEWEST_TESTED: Final = (5, 7)
 """The package has no upper bound for Celery, so that it never holds back a security update. But it uses private names
@@ -26,7 +25,6 @@ _log: Final = get_logger(__name__)
 
 
 def warn_if_untested() -> None:
-    """Log a warning if Celery's minor version is newer than the tested ones. A patch release gets none."""
     if celery_package.VERSION[:2] > NEWEST_TESTED:
         tested = ".".join(map(str, NEWEST_TESTED))
         todo = f"upgrade result-inbox, or install 'celery=={tested}.*'"
@@ -34,7 +32,7 @@ def warn_if_untested() -> None:
 
 
 async def check_peers(celery: Any) -> None:
-    """Ask the other workers for their release and result backend. Only a worker with our result backend calls this.
+    """Ask the other workers for their release and result backend.
 
     Raise StartRefused if one has release 0.6.0. Such a worker would acknowledge the event of a task that has ended
     without a worker's result, as by an operator's decision, and would not tell our result backend.

@@ -21,7 +21,6 @@ _LOGGER_HANDLE_CODE: Final = logging.Logger.handle.__code__
 
 @contextmanager
 def redirected(conf: Any) -> Iterator[None]:
-    """Redirect `sys.stdout` and `sys.stderr` in this context, if the application asks for that."""
     logger = get_logger("celery.redirected")
     is_set = any("redirect_stdouts" in name.lower() for name in conf.without_defaults())
     has_handler = any(not isinstance(handler, logging.NullHandler) for handler in logger.handlers)

@@ -23,12 +23,11 @@ from kombu.utils.functional import LRUCache
 ROUND_TRIP_S: Final = 1.0
 """The shortest time in which a postponed task comes back from Orbit, and also how late it can be for its turn."""
 _MAX_REMEMBERED_TASKS: Final = 100_000
-"""For how many postponed tasks of one name a limiter remembers which backlog they are in."""
 
 
 @dataclass(slots=True)
 class _Backlog:
-    """A backlog. It does not list its tasks, but only has the first free turn after all of them."""
+    """Only the first free turn after all its tasks is kept, and not the tasks."""
 
     next_turn: float = -math.inf
 

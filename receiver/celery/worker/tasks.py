@@ -1,8 +1,7 @@
 """Register the tasks of a Celery app with our `App`, so that `receiver work` runs them and processes their results.
 
-Orbit gives a task only to a worker that has registered the task's handler name and version. So we use versions for
-routing: `version_for_queue` encodes the name of a Celery queue in one. For a task `shop.charge` and a Celery queue
-"mail", these handlers are registered:
+Orbit routes by handler name and version, so `version_for_queue` encodes the name of a Celery queue in a version. For a
+task `shop.charge` and a Celery queue "mail", these handlers are registered:
 
 | for                                            | handler name        | version      | in workers of   |
 | ---------------------------------------------- | ------------------- | ------------ | --------------- |
@@ -83,7 +82,6 @@ class TaskRegistrar:
         self._failure_functions.ignore("*")
         if not isinstance(self._celery.connection_for_write().transport, Transport):
             problem = f'must be "{TRANSPORT}", and broker_url must have no + before its ://'
-            # The application may have the setting, but under a name that Celery does not read.
             if unread := misspelt.check_prefixed_setting(self._celery, "broker_transport"):
                 problem = "is not set. {}; {}".format(*unread)
             raise SettingsError("Celery's broker_transport", problem)
@@ -114,7 +112,6 @@ class TaskRegistrar:
             for queue in sorted(celery.amqp.queues.keys() - self._queue_names):
                 self._add_queue(queue)
                 self._queue_names.add(queue)
-            # The decorators `on_success` and `on_failure` append to this list, which all Celery apps share.
             for task, is_for_success, function in RESULT_FUNCTIONS[self._attached_function_count :]:
                 if task.name in self._task_names:
                     self._attach_result_function(celery.tasks[task.name], is_for_success, function)
@@ -130,7 +127,6 @@ class TaskRegistrar:
             self._add_handler(function, name, version_for_queue(queue), queue)
         self._add_announcement_handlers(self._handlers.announce, version_for_queue(queue), queue)
         if self._has_backend:
-            # Announcements that need our result backend have their own version, which other workers do not take.
             self._add_announcement_handlers(self._handlers.announce, backend_version_of(queue), queue)
 
     def _add_announcement_handlers(self, announce: bodies.Handler, version: str, queue: str | None) -> None:
@@ -147,21 +143,19 @@ class TaskRegistrar:
         self._app.for_each_key(lambda key_id: self._app.add_handler(handler_for_key(handler, key_id), queue))
 
     def _add_task(self, task: Any) -> None:
-        failures.register_task_code(task)  # so that a failure is blamed on the task's own code, not on a decorator
-        awaiting.prepare_task(task)  # so that an async task or hook is awaited
+        failures.register_task_code(task)
+        awaiting.prepare_task(task)
         name = name_of(task.name)  # Orbit allows fewer characters in a name than Celery
         queue = routed_queue_of(self._celery, task.name)
-        # This handler is only registered for the task's usual queue, so its version need not name a queue.
         self._add_handler(self._handlers.run, name, "v1", queue)
-        # Record it as a task of the application. Celery's start-up banner leaves built-in tasks out in the same way.
+        # Celery's start-up banner leaves built-in tasks out in the same way.
         if not task.name.startswith("celery."):
             self._app.note_task(task.name, queue)
         self._app.on(name, state=_FAILURE_STATES)(partial(self._on_failure_event, task))
         if self._has_backend:  # for a success that an operator has declared, this replaces the usual result function
             self._app.add_resolution(name, UserFunction(partial(self._on_resolved_as_success, task)))
         # The App finds a body by the handler's name and by a tag that the worker has put into the result, such as
-        # "celery-encrypted". So register it for each tag, and for each handler under which the message can arrive. That
-        # includes `celery.map` and `celery.starmap`, which call another task for each item of a list.
+        # "celery-encrypted". So register it for each tag, and for each handler under which the message can arrive.
         for tag in hand_backs.CELERY_BODIES if is_exactly_once(task) else ():
             for shared_handler in (OTHER_QUEUE_HANDLER, LARGE_HANDLER):
                 self._app.add_body(shared_handler, tag, UserFunction(self._dispatch_by_task_label))
@@ -178,7 +172,6 @@ class TaskRegistrar:
             self._handlers.keeps_value.add(task.name)
 
     async def _on_failure_event(self, task: Any, tx: Transaction, event: Event) -> None:
-        """Handle a result that is no success: announce it if Celery does not know of it, and call `on_failure`."""
         # A retry, Ignore or a requeue ends the task in Orbit, but is no failure for Celery. NEEDS_REVIEW always counts
         # as one.
         if event.error_code in NON_FINAL_CODES and event.state != "NEEDS_REVIEW":
@@ -207,7 +200,6 @@ class TaskRegistrar:
             await running.run(function, transaction.call_of(tx), [event])
 
     async def _dispatch_by_task_label(self, tx: Transaction, event: Event) -> None:
-        """Pass the result of a shared handler to the result functions of the task that its label names."""
         await self._app(tx, dataclasses.replace(event, handler=event.labels["task"]))
 
 

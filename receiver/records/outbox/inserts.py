@@ -6,17 +6,14 @@ it. What counts as the same task depends on the sender:
 
 - For `outbox.task`, it is the whole request (`_BY_CONTENT`). Releases up to 0.4.0 had another default timeout, so for a
   task without a timeout, the digest that they would have stored is accepted too (`_BY_EITHER_CONTENT`).
-- For a task that is defined on an App (our registry of tasks), it is the name and the payload, because a release of the
-  application may change the options in the definition (`_BY_PAYLOAD`).
+- For a task that is defined on an App, it is the name and the payload, because a release of the application may change
+  the options in the definition (`_BY_PAYLOAD`).
 - For an encrypted task, it is the name and a digest of the arguments, because no two ciphertexts are equal
   (`_BY_DIGEST`).
-- A result handler (the user's function for a task's result) can submit a task with a key that is derived from that
-  result. Then it is the name alone, because the payload may differ when the function is called again. This is
-  `_BY_PAYLOAD` with zero bytes to compare.
+- A result handler can submit a task with a key that is derived from that result. Then it is the name alone, because the
+  payload may differ when the function is called again. This is `_BY_PAYLOAD` with zero bytes to compare.
 
-The outbox is the table of tasks that wait to be sent to Orbit, the task server. Its column `request` has the JSON for
-Orbit, with the task's name, payload (arguments), options and labels. The column `handler` has the task's name, and
-`operation_key` its idempotency key. `receiver.outbox.request` computes the parameters.
+`receiver.outbox.request` computes the parameters.
 """
 
 from collections.abc import Mapping, Sequence
@@ -74,7 +71,6 @@ _FEATURE_BY_TABLE: Final = {
 
 
 def _build_upsert(is_same_task: str) -> str:
-    """Return the ON DUPLICATE KEY UPDATE clause, given the SQL condition under which both rows are the same task."""
     # MySQL assigns from left to right, and each IF must still see the old state. So `state` is assigned last.
     return (
         "AS new ON DUPLICATE KEY UPDATE request_sha256 ="
@@ -119,8 +115,7 @@ def insert_for(row: Mapping[str, Any]) -> str:
 def query_for_keys(keys: Sequence[str], queue_id: str) -> str:
     """Return a query that finds which of these keys exist. It has no parameters, whose style depends on the driver.
 
-    A sender uses it to check that the tasks which a new one is to wait for (the option `after`) are in the outbox. An
-    empty `queue_id` means that the sender has named no queue, and matches any.
+    An empty `queue_id` means that the sender has named no queue, and matches any.
     """
     key_literals = ", ".join(f"_utf8mb4 X'{key.encode().hex()}'" for key in keys)
     in_queue = f" AND queue_id IN ('', '{queue_id}')" if queue_id else ""
