@@ -3,15 +3,7 @@
 The application's event loop only checks a request. Our own threads import the pages, read the database and fill the
 templates, so an outage holds neither that loop nor the threads of the application's views.
 
-A request passes these steps:
-
-1. `_Dashboard.__call__` asks the application's `authorize` who the user is, and whether they may change tasks.
-2. `_respond` finds the path below the mount point. For a POST, it reads the form and checks its CSRF token, which must
-   equal the one in a cookie.
-3. `_make_page`, in one of our threads, has `receiver.dashboard.hosted` carry the request out and render the answer.
-
-A `Page` is a finished HTTP response that belongs to no web framework. An *App* is this package's own alternative to a
-Celery app. Either kind of app only serves to find the receiver's settings.
+The Celery app or App only serves to find the receiver's settings.
 """
 
 from __future__ import annotations
@@ -156,7 +148,6 @@ class _Dashboard:
             _log.info("dashboard action", by=page_request.user, change=change)
         if isinstance(page, hosted.ServerError):
             return _text_response(HTTPStatus.INTERNAL_SERVER_ERROR, page.message)
-        # What is not yet a `Page` is a fragment of HTML, which still needs the layout (the frame) around it.
         return _to_response(page if isinstance(page, Page) else frame.render_in_frame(page))
 
     def _read_environment(self) -> dict[str, str]:

@@ -1,18 +1,9 @@
 """Apply an operator's action (retry, resolve, start or cancel) to tasks, after the operator has confirmed it.
 
-How a task is changed depends on where its state was decided: a run in Orbit, a result that could not be stored, or a
-row in the outbox table that Orbit does not have yet. See `receiver.observe.tasks.state.Location`.
+How a task is changed depends on where its state was decided. See `receiver.observe.tasks.state.Location`.
 
 Everything here is safe to repeat and to cancel. A run is retried and resolved with an idempotency key that depends on
 its id alone, so a double click, or two operators at once, only act once.
-
-A *run* is one task in Orbit; a retry by Celery or an operator makes a new one. To *resolve* a task is to decide its
-outcome by hand, if it needs a review because nobody knows whether it has done its work. To *start* one is to let it run
-without the tasks that it waits for. `task.facts` has what each place knows of a task: its `run`, its outbox row
-(`unsent`), and its entry in the dead-letter table (`refusal`).
-
-The `TaskReader` that has read the tasks also provides the connections for changing them: `client` is Orbit's client,
-`lanes` are connections to MySQL, and `quarantine` gives access to the dead-letter table.
 """
 
 from __future__ import annotations
@@ -131,7 +122,7 @@ async def _change_results(reader: TaskReader, action: Action, tasks: Sequence[Ta
 
 
 def _delivery_id(task: Task) -> str:
-    """Return the id under which Orbit delivers the task's result, from the dead-letter table or else from Orbit."""
+    """Return the id under which Orbit delivers the task's result, from the quarantine or else from Orbit."""
     if task.facts.refusal is not None:
         return task.facts.refusal.delivery_id
     assert task.facts.run is not None
@@ -142,7 +133,7 @@ def _delivery_id(task: Task) -> str:
 async def _change_outbox_rows(reader: TaskReader, action: Action, tasks: Sequence[Task]) -> list[Task]:
     """Change tasks in the outbox, and return those that were changed.
 
-    A waiting row can only be cancelled. A refused one could not be submitted, and a blocked one waits for other tasks.
+    A waiting row can only be cancelled.
     """
     queue_id = reader.settings.credentials.queue_id
     entries = {task.ref: task.facts.unsent.entry for task in tasks if task.facts.unsent}
@@ -154,7 +145,6 @@ async def _change_outbox_rows(reader: TaskReader, action: Action, tasks: Sequenc
     change_refused = outbox.retry if action is Action.RETRY else outbox.discard
     await change_refused([entries[task.ref] for task in refused])
     change_blocked = repairs.start if action is Action.START else repairs.discard
-    # A blocked task has a `flow`, whose `join` is the row that counts the tasks that it waits for.
     released = [
         task for task in blocked if task.facts.flow and await change_blocked(reader.lanes, task.facts.flow.join)
     ]
@@ -166,9 +156,8 @@ async def _change_outbox_rows(reader: TaskReader, action: Action, tasks: Sequenc
 async def _revoke(reader: TaskReader, tasks: Sequence[Task]) -> None:
     """Cancel tasks that wait in the outbox, by writing a revocation for each.
 
-    A revocation is a row that makes workers drop a task instead of running it. A worker may be submitting the outbox
-    row at this moment, so only a revocation is certain to stop the task. Celery also learns of the cancellation that
-    way.
+    A worker may be submitting the outbox row at this moment, so only a revocation is certain to stop the task. Celery
+    also learns of the cancellation that way.
     """
     queue_id = reader.settings.credentials.queue_id
     # Only a Celery task has a `call`. It is revoked by Celery's id, and any other task by its idempotency key, which is

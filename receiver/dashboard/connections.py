@@ -1,8 +1,7 @@
 """Open the connections to the database and Orbit for one dashboard request in an application's web process.
 
-`receiver.dashboard.hosted` calls `connect` for each request. The settings are the same environment variables that the
-commands read. A separate Orbit is reached over HTTP. An embedded one, whose tables are in the application's database,
-is called inside this process. A `LanePool` is a pool of *lanes*, which are managed connections to MySQL.
+The settings are the same environment variables that the commands read. A separate Orbit is reached over HTTP. An
+embedded one is called inside this process.
 """
 
 from __future__ import annotations
@@ -52,19 +51,15 @@ async def _open(stack: AsyncExitStack, variables: dict[str, str], user: str) -> 
     if await _uses_embedded(variables, dsn):
         from receiver.dashboard.embedded import open_in_process_node
 
-        # The node is Orbit's server. Its code runs in this process, and the pages share its pool of connections.
         node = await stack.enter_async_context(open_in_process_node(dsn, variables, lanes=POOL_SIZE, name=_POOL_NAME))
         if not await _has_embedded_queue(node.pool):
             raise Unavailable(NOT_RECORDED)
-        # Point the settings at the node. Its `transport` lets the client call it without a network connection.
         variables, lanes, transport = variables_for_node(node, node.queue_id, variables), node.pool, node.transport
     else:
         lanes = await stack.enter_async_context(LanePool(dsn, POOL_SIZE, name=_POOL_NAME))
     settings = load_consume_settings(variables)
     client = OrbitClient(settings.url, settings.credentials, transport=transport, on_behalf_of=user)
     await stack.enter_async_context(client)
-    # `with_subscription` asks Orbit for the id of the receiver's subscription to results, unless the settings have it.
-    # `instance` is for the health checks of a running receiver, which a web process does not have.
     return Connections(await with_subscription(settings, client), client, lanes, instance={})
 
 

@@ -6,15 +6,12 @@ A bulk change takes a series of requests, each of about two seconds. The form's 
 web process can continue it, and nothing is left behind if the operator leaves. It only affects tasks that already had
 their state when the confirmation page was shown. So a retry that fails meanwhile is not retried again.
 
-Forms name a task by its *ref*, such as "run:<id>". A ref means exactly one run, so that an old page cannot change a
-later retry. *Conditions* are the fields that filter a list. *Cursors* say where a list continues: None is its start,
-and an empty mapping its end.
+Cursors say where a list continues: None is its start, and an empty mapping its end.
 
-A view returns either a `Content`, which is a template with its values, or a `Page`, which is a finished HTTP response
-such as a redirect. The forms of `change_tasks` have these fields, besides the conditions:
+The forms of `change_tasks` have these fields, besides the conditions:
 
     do                  the action: retry, resolve, start or cancel
-    <ref>               one for each ticked task. The confirmation page sets its value to the state that it has shown
+    <ref>               the `Task.ref` of each ticked task. The confirmation page sets it to the state that it has shown
     all                 instead of refs, asks for a bulk change of all tasks that meet the conditions
     first, last         the range of time of a bulk change, which the confirmation page fixes
     total               the number of tasks on the confirmation page, if it could count them all
@@ -134,8 +131,8 @@ async def _confirmation_page(
     tasks = [task for task in selected if action in task.status.actions and task.ref not in excluded]
     if refs:
         selection = {task.ref: task.status.state.value for task in tasks}
-    # `back` names the page to return to. The page of a task that waits for other tasks also has buttons for those
-    # others. `of` then names the waiting task, so that the operator returns to its page.
+    # The page of a task that waits for other tasks also has buttons for those others. `of` then names the waiting task,
+    # so that the operator returns to its page.
     hidden_fields = {
         **conditions,
         **selection,
@@ -160,7 +157,6 @@ async def _confirmation_page(
         # For a task whose result is not stored, the action applies to that result, so the page explains it differently.
         "has_results": any(task.status.place is Location.RESULT for task in tasks),
         "has_others": any(task.status.place is not Location.RESULT for task in tasks),
-        # An effect is a warning that a task may already have done some of its work. Such tasks are listed first.
         "effects": Counter(task.status.effect for task in tasks if task.status.effect),
         "tasks": sorted(tasks, key=lambda task: task.status.effect is None)[:MAX_TASKS_SHOWN],
         "conditions": {} if refs else conditions,
@@ -182,11 +178,7 @@ async def _collect_tasks(reader: TaskReader, task_filter: TaskFilter, resends: R
 
 
 def _parse_decision(fields: Mapping[str, str], action: Action) -> Decision:
-    """Return the action with its arguments. Raises InvalidValue.
-
-    Only RESOLVE has any. With it, the operator declares the outcome of a task that needs review, with a note, and for a
-    success with a value in JSON. The JSON `null` counts as no value.
-    """
+    """Return the action with its arguments. The JSON `null` counts as no value. Raises InvalidValue."""
     if action is not Action.RESOLVE:
         return Decision(action)
     outcomes = {resolution.value.lower(): resolution for resolution in Resolution}
@@ -233,7 +225,6 @@ async def _continue_bulk_change(reader: TaskReader, request: PageRequest, decisi
         "changed": counts.total(),
         "total": parse_count(fields, "total"),
         "interruption": interruption,
-        # `csrf[0]` is the name of the CSRF token's field, which every form adds by itself.
         "hidden_fields": {name: value for name, value in {**fields, **progress}.items() if name != request.csrf[0]},
         "back": _back_link(fields, []),
     }

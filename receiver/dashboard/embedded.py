@@ -1,8 +1,7 @@
 """Run an embedded Orbit's API inside the web process, for the duration of one dashboard request.
 
-An embedded Orbit keeps its tables in the application's database, and its server (a "node") is normally a child process
-of a worker. The dashboard instead calls the server's code directly, without a port or a child process, so that the
-pages also work when no worker runs. `receiver.dashboard.connections` uses this.
+The dashboard calls the server's code directly, without a port or a child process, so that the pages also work when no
+worker runs.
 """
 
 from __future__ import annotations
@@ -40,11 +39,7 @@ class InProcessNode:
 async def open_in_process_node(
     dsn: DSN, variables: Mapping[str, str], *, lanes: int, name: str
 ) -> AsyncIterator[InProcessNode]:
-    """Yield a node with its own token. Raises Unavailable, DatabaseError and SettingsError. Safe to cancel.
-
-    The node gets a pool of `lanes` MySQL connections, which is called `name`. It reads its limits from the environment
-    `variables`.
-    """
+    """Yield a node with its own token. Raises Unavailable, DatabaseError and SettingsError. Safe to cancel."""
     # The server's SQL differs between an embedded Orbit and a separate one, and is built when its modules are imported.
     # So a process can only have one kind. `settle` chooses it unless that was done before, and returns the choice.
     if choice.settle("embedded") != "embedded":

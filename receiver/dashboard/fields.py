@@ -1,11 +1,6 @@
 """Parse the fields of a dashboard request (its query string and form), and build links with such fields. No I/O.
 
-Most fields are the *conditions* that filter a list of tasks. Three of them need an explanation:
-
-- `cause` is the text by which tasks with the same problem are grouped, such as an exception's class and line.
-- `flows` is "only" to show just the tasks that wait for other tasks, and "no" to hide them.
-- `place` is where a task's state was decided, such as in Orbit (the task queue), or in the outbox (the table of tasks
-  that are to be submitted to Orbit).
+Most fields are the *conditions* that filter a list of tasks.
 
 A list merges several sources, so the field `from` has one cursor for each, which says where the next page continues.
 """

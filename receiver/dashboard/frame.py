@@ -39,7 +39,7 @@ class Fragment(NamedTuple):
 
 
 def render_in_frame(fragment: Fragment) -> Page:
-    """Return the HTTP response (a `Page`) with the fragment in its frame. This does no I/O after its first call."""
+    """Return the HTTP response with the fragment in its frame. This does no I/O after its first call."""
     html = _template().render(fragment=fragment, styles=(_FRAME_STYLE, STYLE), script=SCRIPT)
     return Page(fragment.status, "text/html; charset=utf-8", html.encode())
 

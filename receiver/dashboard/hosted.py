@@ -1,7 +1,6 @@
 """Answer a dashboard request from synchronous code in an application's web process.
 
-The Django view and the threads of the ASGI app call `respond`. Each request has its own event loop and its own
-connections, so nothing stays behind that a forked process could share.
+Each request has its own event loop and its own connections, so nothing stays behind that a forked process could share.
 """
 
 from __future__ import annotations
@@ -39,9 +38,7 @@ def respond(
 
     No exception may reach the framework. Its reports show local variables, and ours have the password and the token.
 
-    A `Fragment` is HTML that the caller must put into its layout. A `Page` is a finished response, such as a redirect.
-    `read_variables` returns the environment variables with the receiver's settings. `waited_s` is how long the request
-    has already waited for a thread, which counts towards its time limit.
+    `waited_s` is how long the request has already waited for a thread, which counts towards its time limit.
     """
     try:
         separate_loops()  # under gevent, lets each greenlet run an event loop of its own

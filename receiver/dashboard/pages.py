@@ -1,15 +1,4 @@
-"""The dashboard's read-only views: the overview, the list of tasks, one task, the workers and the schedules.
-
-`receiver.dashboard.site` routes requests to them. Each returns a `Content`, which is a template's name with its values.
-The views that change something are in `receiver.dashboard.decisions`.
-
-A *run* is one task in Orbit; a retry by Celery or an operator makes a new one. A *survey* is the set of health checks
-of `receiver status`. `Unanswered` stands in for the result of a query that has failed, and has the reason.
-
-A `TaskReader` combines what Orbit and the receiver's tables know of a task into a `Task`. Its `facts.run` is the last
-run, or None if there is none in Orbit, and its `call` is None unless it is a Celery task. A *handler* is the name by
-which Orbit routes a task to a worker, and is usually the task's name.
-"""
+"""The dashboard's read-only views: the overview, the list of tasks, one task, the workers and the schedules."""
 
 from __future__ import annotations
 
@@ -137,11 +126,7 @@ async def machinery(connections: Connections, _: PageRequest) -> Content:
 
 
 async def task_list(reader: TaskReader, request: PageRequest) -> Content:
-    """Show one page of the tasks that meet the conditions.
-
-    `conditions` are the filter's fields as they are in the URL, so that links can keep them, and `task_filter` is their
-    parsed form. `cursors` say where the previous page has ended, and are None for the first page.
-    """
+    """Show one page of the tasks that meet the conditions."""
     task_filter, conditions = parse_filter(request.fields, reader.now), pick_conditions(request.fields)
     cursors = parse_cursors(request.fields)
     page = await read_page(reader, task_filter, PAGE_SIZE, cursors)
@@ -188,7 +173,6 @@ async def task_detail(reader: TaskReader, request: PageRequest) -> Content:
     exact_match = await find_task(reader, text)
     if (task := exact_match or await find_earlier_step(reader, text)) is None:
         return Content("unknown.html", {"text": text, "arrivals": arrivals}, HTTPStatus.NOT_FOUND)
-    # `spellings_of` adds the usual form of a UUID that was typed in capitals or without hyphens.
     later_step = "" if exact_match or task.id in spellings_of(text) else text
     return await _task_page(reader, request, task, arrivals, later_step)
 
@@ -225,7 +209,6 @@ async def _read_documents(reader: TaskReader, task: Task) -> Documents:
     """
     if task.facts.run is None:
         return Documents(None, None)
-    # The version of an encrypted task names its encryption key. The page then shows the word "encrypted" instead.
     if key_id_in(task.facts.run.task.handler_version):
         return Documents(None if task.call is not None else ENCRYPTED, ENCRYPTED)
     full_task = await reader.client.get_task(task.facts.run.task.task_id)
@@ -255,8 +238,7 @@ async def workers(reader: TaskReader, _: PageRequest) -> Content:
 async def schedules(reader: TaskReader, request: PageRequest) -> Content:
     """Show Orbit's own schedules, each with its last task, and Celery's schedule if the workers run it (`--beat`).
 
-    `after` continues the list of Orbit's schedules. Celery's schedule is only on the first page. The `lease` says which
-    worker runs it, and is None if `--beat` is not used.
+    `after` continues the list of Orbit's schedules. Celery's schedule is only on the first page.
     """
     after = request.fields.get("after") or None
     beat = BeatStore(reader.lanes, reader.settings.scope, budget_s=QUERY_TIMEOUT_S)

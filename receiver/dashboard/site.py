@@ -4,8 +4,6 @@ Every server of the dashboard calls `respond` and then `render`. Bad input, and 
 becomes a page with a message.
 
 A view returns a `Content`, which is a template with its values, or a `Page`, which is a finished HTTP response.
-`render` turns a `Content` into a `Fragment`: a title and HTML, which the server puts into its own frame, such as
-Django's admin.
 """
 
 from __future__ import annotations
@@ -96,7 +94,6 @@ async def _run_view_safely(request: PageRequest, connect: Connect, within_s: flo
 async def _run_view(request: PageRequest, connections: Connections) -> Content | Page:
     if request.path in _SURVEY_VIEWS:
         return await _SURVEY_VIEWS[request.path](connections, request)
-    # `is_paused` says that the receiver waits for the end of a restore of its database.
     if request.path in _CHANGING_VIEWS and await is_paused(connections.lanes, connections.settings.scope):
         raise Unavailable("A backup is being restored, so nothing can be changed now. The overview says what to do.")
     reader = await TaskReader.open(connections.settings, connections.client, connections.lanes)
@@ -115,7 +112,7 @@ def _error_page(request: PageRequest, error: Exception) -> Content:
         text = pages.describe_error(error)
     if not (request.is_post and "confirmed" in request.fields):
         return _message_page("The tasks cannot be read", text, HTTPStatus.SERVICE_UNAVAILABLE)
-    # `csrf[0]` is the name of the CSRF token's field, which every form adds by itself.
+    # Every form adds the CSRF token by itself.
     retry_fields = {name: value for name, value in request.fields.items() if name != request.csrf[0]}
     values = {"title": "The change may not be complete", "text": text, "retry_fields": retry_fields}
     return Content("message.html", values, HTTPStatus.SERVICE_UNAVAILABLE)

@@ -1,13 +1,7 @@
 """Serve the dashboard from inside a worker, at the address of `receiver work --page`.
 
 The same server also has the receiver's diagnostic pages (`receiver.observe.page`), to which the dashboard links. All
-pages run on the worker's event loop, so a `TimeShare` limits how much of its time they can take from the real work. It
-measures a page's CPU time between two awaits, and pauses the page when the share is used up.
-
-`receiver.dashboard.site` has the dashboard's views, which do not depend on a server. For a request, `site.respond`
-returns either a `Page`, which is a finished HTTP response such as a redirect, or content that must still be rendered
-and put into an HTML frame. `PageData` has the settings and the pages' own MySQL connections (`lanes`), and its
-`monitor` runs the worker's readiness checks. `Access` has the server's address, password and CSRF token.
+pages run on the worker's event loop, so a `TimeShare` limits how much of its time they can take from the real work.
 """
 
 from __future__ import annotations
@@ -119,7 +113,6 @@ class Dashboard:
                     self._semaphore,
                     OrbitClient(settings.url, credentials, on_behalf_of=user or None) as client,
                 ):
-                    # What only this running worker knows: its readiness, and the age of its oldest unconfirmed COMMIT.
                     instance = {
                         CHECKS_KEY: dict(checks),
                         UNCONFIRMED_AGE_KEY: self._data.monitor.health.oldest_doubt_s,

@@ -1,16 +1,10 @@
 """Read this receiver's backlog from Orbit: the deliveries that wait, those that have failed, and those that expired.
 
-A delivery is Orbit's record of sending one event (a task's result) to one subscription. It is retried until a receiver
-acknowledges it, and becomes EXPIRED when it has no attempts left. `receiver status` and the web pages read the backlog,
-and `receiver.observe.problems` decides what is wrong with it.
+A delivery's *cause* is the text with which a receiver has reported its last failure. The cause RETRYING is no failure:
+the task has asked for a later retry itself. So such deliveries do not count as failing or as behind.
 
-A delivery is PENDING while it waits for a receiver, and LEASED while one has it or it waits out a delay. Its *cause* is
-the text with which a receiver has reported its last failure. The cause RETRYING is no failure: the task has asked for a
-later retry itself. So such deliveries do not count as failing or as behind.
-
-The receiver also copies an event that it refuses into its *quarantine*, a dead-letter table in its own database. An
-operator can *discard* the event there, which means to give it up. Its delivery is normally discarded in Orbit too, but
-stays in the backlog if that has failed, as it does while a receiver is trying the event.
+A discarded event's delivery is normally discarded in Orbit too, but stays in the backlog if that has failed, as it does
+while a receiver is trying the event.
 """
 
 from __future__ import annotations
@@ -40,7 +34,7 @@ REPORTED_ATTEMPTS: Final = 3
 """An event that was sent this many times and is still not acknowledged is reported. Fewer attempts can be bad luck."""
 
 DISCARDED: Final = "discarded"
-"""The cause of a delivery that is discarded in the quarantine (the dead-letter table), but not yet in Orbit."""
+"""The cause of a delivery that is discarded in the quarantine, but not yet in Orbit."""
 
 QUARANTINE_TIMEOUT_S: Final = 1.0
 _WAITING_STATES: Final = (DeliveryState.PENDING, DeliveryState.LEASED)
@@ -94,7 +88,7 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
     }
     waiting = [delivery for page in first_pages.values() for delivery in page.deliveries]
     expired = await list_deliveries_in_state(client, subscription_id, DeliveryState.EXPIRED)
-    # Orbit counts the failed deliveries in a group for each cause. A server ("node") that is too old for it gives None.
+    # A node that is too old for this request gives None.
     failures = await none_if_unsupported(client.list_failures(subscription_id))
     discarded: set[str] = set()
     with suppress(DatabaseError, TimeoutError):  # an unavailable database must not hide what Orbit says

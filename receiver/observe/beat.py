@@ -1,8 +1,4 @@
-"""Report which worker runs Celery's scheduler for `receiver work --beat`, and whether an operator must step in.
-
-Workers with `--beat` elect a leader through a lease in the database, and only the leader runs the scheduler. This
-module reads that lease and the schedule's entries for `receiver status`, the metrics and the dashboard.
-"""
+"""Report which worker runs Celery's scheduler for `receiver work --beat`, and whether an operator must step in."""
 
 from __future__ import annotations
 
@@ -29,10 +25,7 @@ MAX_LEADERLESS_S: Final = 60.0
 
 
 class BeatStore:
-    """Reads the lease and the entries of one receiver. The methods raise DatabaseError, and are safe to cancel.
-
-    `lanes` is a connection to MySQL or a pool of them. `scope` has the receiver's name and queue, and selects its rows.
-    """
+    """Reads the lease and the entries of one receiver. The methods raise DatabaseError, and are safe to cancel."""
 
     def __init__(self, lanes: Lane | LanePool, scope: Mapping[str, str], *, budget_s: float) -> None:
         self._lanes, self._scope, self._budget_s = lanes, scope, budget_s
@@ -51,11 +44,7 @@ class BeatStore:
         return await self._lanes.read(lambda tx: read_entries(tx, self._scope), budget_s=self._budget_s)
 
     async def dismiss(self) -> bool:
-        """Forget that the workers have used `--beat`, unless there is a leader. Return whether anything was changed.
-
-        `receiver dismiss` calls this to end the problem of a missing leader. It empties the lease's row in the table
-        `receiver_state`.
-        """
+        """Forget that the workers have used `--beat`, unless there is a leader. Return whether anything was changed."""
 
         async def work(transaction: Transaction) -> bool:
             await state.read(transaction, self._scope, LEASE_NAME, lock=True)  # a worker may just be taking over

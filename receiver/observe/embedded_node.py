@@ -1,7 +1,6 @@
 """A minimal HTTP client that fetches the web pages and the metrics of an embedded Orbit.
 
-An embedded Orbit is a server (a "node") that runs as a child of this process. The receiver passes its pages and metrics
-on, so that an operator finds everything at the receiver's own addresses.
+The receiver passes them on, so that an operator finds everything at the receiver's own addresses.
 """
 
 from __future__ import annotations

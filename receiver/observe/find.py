@@ -1,7 +1,6 @@
 """Look up results by a task's id or idempotency key, for `receiver show`, `receiver outbox` and the web pages.
 
-A stored result is an event in the inbox table. A failed result is one that Orbit has delivered, but that the receiver
-could not store, so it is looked up in Orbit.
+A failed result is one that Orbit has delivered, but that the receiver could not store, so it is looked up in Orbit.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ class NoKeyIndex(TooLarge):
 
 
 class FailedResult(NamedTuple):
-    """A result that was delivered and is not stored. `handler` is Orbit's word for the task's name."""
+    """A result that was delivered and is not stored."""
 
     delivery_id: str
     task_id: str | None
@@ -78,8 +77,8 @@ def summarize_event(stored: StoredEvent) -> EventSummary:
     """Decode a stored event for display.
 
     When a Celery task asks for a retry, its worker sometimes has to report that to Orbit as a success, with a mark in
-    the result. `continuation_in` reads that mark. The summary then has a code such as CELERY_RETRY as its `error_code`,
-    so that it is not mistaken for a real success.
+    the result. The summary then has a code such as CELERY_RETRY as its `error_code`, so that it is not mistaken for a
+    real success.
     """
     try:
         summary = msgspec.json.decode(stored.event, type=EventSummary)
@@ -94,12 +93,9 @@ async def add_flow_progress(
 ) -> list[OutboxEntry]:
     """Return the outbox entries, with the progress of each blocked one as its `reason`.
 
-    An entry is a row of the outbox, the table of tasks that the application has committed. A blocked one waits for
-    other tasks, its *members*. With `members`, the text also names some of those. Raises NotCommitted. Safe to cancel.
+    With `members`, the text also names some of the tasks that it waits for. Raises NotCommitted. Safe to cancel.
     """
     blocked_flows = await flows.of_keys([entry.key for entry in entries if entry.state == RowState.BLOCKED])
-    # A flow is the state of one blocked entry. Its `join`, the row that counts the members, has the key and the queue
-    # that identify the entry.
     reasons = {
         (flow.join.key, flow.join.queue_id): describe_progress(await flows.with_members(flow) if members else flow)
         for flow in blocked_flows
@@ -111,7 +107,7 @@ async def find_events_by_key(queries: Queries, client: OrbitClient, key: str) ->
     """Return stored events of the tasks with a key, oldest first. Raises NoKeyIndex and NotCommitted. Safe to cancel.
 
     A large inbox cannot be searched without an index on the key. Orbit is then asked for the ids of the tasks with this
-    key, and only the last event of each is returned, which the task's view (the row with its latest state) points to.
+    key, and only the last event of each is returned, which the task's view points to.
     """
     try:
         return [event for event in await queries.events_with_key(key) if summarize_event(event).key == key]
@@ -129,8 +125,7 @@ async def find_failed_results(
 ) -> list[FailedResult]:
     """Ask Orbit for the failed results of a task, or without `task_id` of a key. A key needs tasks:read.
 
-    Orbit knows all failed results, while the quarantine, our dead-letter table, only has the first thousand. Raises
-    OrbitError. Safe to cancel.
+    Orbit knows all failed results, while the quarantine only has the first thousand. Raises OrbitError. Safe to cancel.
     """
     # If the subscription has no failures at all, or Orbit is too old to list them (None), there is nothing to find.
     failures = await none_if_unsupported(client.list_failures(subscription_id))

@@ -1,20 +1,6 @@
 """Describe flows to an operator: their progress, their problems, and the commands that help. No I/O.
 
-A flow is a task that waits in the outbox for other tasks, its *members*. It is either a Celery chord's callback or a
-task that was submitted with `after`. Its *join* is the row that counts the members' outcomes. A flow is *held* if a
-member keeps it from starting until an operator acts, for example by having failed. `receiver.flows.reading` reads the
-flows, and `receiver status`, `receiver show` and the web pages print these texts.
-
-A join with `any_end` waits for its members to end in any way, and any other for them to succeed. `join.key` is the
-idempotency key of the waiting task, and `join.size` the number of members, or None until that is known. A flow can have
-many members, so only a few are read: `flow.held_by` has some that keep it from starting, and `flow.pending` some that
-have not ended. A member's `id` is its key, or in a chord Celery's id, and its `task_id` is the id in Orbit.
-
-`FlowOverview` has three lists of flows with a problem. `held` has only tasks with `after`. A chord with a failed member
-is in `failed`. A chord is in `lost` if its members have ended, but the database has no record of the chord itself.
-
-In a `Problem`, `command` is printed after the `advice`, and `section` is a heading in docs/operations.md. `tasks` lets
-the dashboard leave the problem out if it lists those tasks anyway.
+A flow is *held* if a member keeps it from starting until an operator acts, for example by having failed.
 """
 
 from __future__ import annotations
@@ -156,8 +142,7 @@ def _advise_on_chord(chord: Flow) -> str:
             f" receiver outbox discard {shell_arguments(chord.join.key or '')}"
         )
     advice = []
-    # The function of an `exactly_once` task runs in the transaction that stores its result. A chord's member is
-    # DISCARDED if that function has raised an exception, and the result was given up in the quarantine (dead letters).
+    # A chord's member is DISCARDED if its `exactly_once` body has raised an exception, and the result was given up.
     if discarded_ids := [member.task_id or member.id for member in chord.held_by if member.state == "DISCARDED"]:
         advice.append(
             f"To repeat the exactly_once body of {', '.join(discarded_ids)}, find its delivery with"

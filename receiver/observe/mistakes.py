@@ -1,12 +1,6 @@
 """Store a handler's mistakes in the table `receiver_state`, where they outlive the process until they are dismissed.
 
-A handler is the application's function that runs in the transaction that stores an event, which is a task's result.
-`receiver_state` is a key-value table. Its rows belong to a `scope`, a pair of receiver name and queue, and are written
-through a `Lane`, a managed MySQL connection.
-
-A mistake is a misuse that does not fail the event, but can double or lose rows, such as a write outside of the event's
-transaction (see `receiver.handler.mistakes`). A running receiver records them, `receiver status` and the web pages show
-them, and an operator clears them with `receiver dismiss`.
+`receiver.handler.mistakes` says what a mistake is.
 
 This module also remembers which handler a receiver was started with, to detect two mistakes in the configuration.
 
@@ -56,11 +50,7 @@ _log: Final = get_logger(__name__)
 
 
 class RecordedMistake(NamedTuple):
-    """A mistake, with the event and the time at which it was last made.
-
-    A `Mistake` is a `kind` and a `line`. The line is a `file:number` in the user's code, or for a mistake in the
-    configuration the handler's name.
-    """
+    """A mistake, with the event and the time at which it was last made."""
 
     mistake: Mistake
     event_id: str
@@ -99,7 +89,7 @@ async def record_configured_handler(lane: Lane, settings: ConsumeSettings, earli
     NotCommitted. Safe to cancel.
     """
     name, previous_name = settings.handler_name, await read_configured_handler(lane, settings)
-    # Stop if the handler is unchanged, or if `receiver_state` cannot be used. `name` is empty without a handler.
+    # `name` is empty without a handler.
     if (previous_name or "") == name or await state.why_unusable(lane) is not None:
         return
 
@@ -152,10 +142,7 @@ async def record_configuration_mistake(lane: Lane, settings: ConsumeSettings, ki
 
 
 async def read_mistakes(lane: Lane | LanePool, settings: ConsumeSettings) -> list[RecordedMistake]:
-    """Return the mistakes that nobody has dismissed or accepted. Raises NotCommitted. Safe to cancel.
-
-    The settings can accept writes outside of the event's transaction as intended.
-    """
+    """Return the mistakes that nobody has dismissed or accepted. Raises NotCommitted. Safe to cancel."""
     mistakes = []
     for row in await state.read_with_prefix(lane, settings.scope, _MISTAKE_KEY_PREFIX, MAX_SHOWN):
         try:

@@ -1,13 +1,10 @@
 """The monitoring endpoints of a running receiver: `/metrics` for Prometheus, and the probes `/livez` and `/readyz`.
 
-`receiver.consume.run` creates one `Monitor` and gives it the parts that it reports on. Values from the database are
-kept in `CachedValue` objects, so frequent scrapes add no load.
+Values from the database are kept in `CachedValue` objects, so frequent scrapes add no load.
 
 docs/reference/metrics.md explains each check. The manual's list of metrics is generated from the help texts.
 
-An event is *in doubt* if its COMMIT got no answer. The *outbox* is the table of tasks that the *relay* submits to
-Orbit. A *flow* is a task that waits there for other tasks. `loss` watches for acknowledged events that a restore of the
-database has lost. The *beat lease* says which worker runs Celery's scheduler.
+An event is *in doubt* if its COMMIT got no answer.
 """
 
 from __future__ import annotations
@@ -69,17 +66,6 @@ class Monitor:
     """Builds metrics and health checks from a receiver's parts.
 
     It only reads them, with one exception: the database check marks events in doubt as stored if it finds them.
-
-    consumer        the connection on which Orbit delivers events (the results of tasks)
-    store           writes events into the inbox table
-    quarantine      the dead-letter table for refused events
-    keeper          writes refused events into the quarantine, and counts how often that has failed
-    lanes           the pool of MySQL connections
-    database        knows whether storing has an outage, and which events are in doubt; kept as `self.health`
-    tally           counts the events by their outcomes, and knows whether the user's handler keeps failing
-    mistakes        counts the handler's misuses, such as a write outside of its event's transaction
-    draining        is set when the receiver has been told to stop
-    count_waiting   counts the due tasks of each queue name
     """
 
     def __init__(
@@ -126,7 +112,7 @@ class Monitor:
 
     @property
     def pages(self) -> Pages:
-        """The functions that answer the HTTP requests, by path. Each returns a `Page`, which is an HTTP response."""
+        """The functions that answer the HTTP requests, by path."""
         return {"/metrics": self.metrics, "/livez": self.alive, "/readyz": self.ready}
 
     async def close(self) -> None:
@@ -147,9 +133,6 @@ class Monitor:
         If all pass, events can be stored and acknowledged now. The check "database" sends a query of its own, whereas
         "outage" reports that storing has failed, and is paused until a test of the database passes. So a database that
         answers queries but confirms no COMMIT only fails the second.
-
-        `as_typed` rewrites the commands in a message into the form that works in this project, such as with
-        `manage.py`.
         """
         database = await self._database_problem.get()
         failure = self.tally.handler_failure
@@ -196,7 +179,7 @@ class Monitor:
         return chain(self._event_metrics(quarantined), self._outbox_metrics(outbox_state), self._beat_metrics(lease))
 
     async def quarantined(self) -> int | None:
-        """Return how many refused events wait in the quarantine (dead-letter table), or None if that is not known."""
+        """Return how many refused events wait in the quarantine, or None if that is not known."""
         return None if self.health.outage else await self._quarantine_count.get()
 
     async def _check_database(self) -> str | None:

@@ -1,13 +1,4 @@
-"""Turn a summary of the outbox into problems with advice for an operator. No I/O.
-
-The outbox is the table in which an application's transactions leave tasks, which a receiver then submits to Orbit. A
-task there is a problem if it waits too long, or was set aside. Some are set aside by a *replay*, which runs the result
-functions again after a restore, so that these submit their tasks a second time. A result function is the
-application's code for a task's result. `receiver.observe.problems` calls this.
-
-In a `Problem`, `command` is what the operator should run, and `section` is a heading in docs/operations.md. A
-`TaskList` has the idempotency keys of some tasks in `keys`, and descriptions of only the first few in `named`.
-"""
+"""Turn a summary of the outbox into problems with advice for an operator. No I/O."""
 
 from __future__ import annotations
 
@@ -118,8 +109,6 @@ def outbox_problems(
             section="ReceiverOutboxRefused",
             urgent=True,
         )
-    # `reason` is why the last try to submit a row has failed. `unserved` are the queues that have waiting rows, but
-    # have never had a receiver on this database. `behind_s` is the longest time that a row is overdue.
     if outbox.reason or outbox.unserved or outbox.behind_s > late_s:
         if outbox.unserved:
             advice = f"No receiver of queue {outbox.unserved[0]} has run on this database. Check the id, or start one."

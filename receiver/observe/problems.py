@@ -1,19 +1,9 @@
 """Decide what is wrong with a receiver, and what an operator should do about it. No I/O.
 
-`receiver status`, `receiver doctor` and the web pages gather the facts, and `find_problems` turns them into `Problem`s,
-each with a title, advice and usually a command. A problem that is only a consequence of another one is left out.
+A problem that is only a consequence of another one is left out.
 
-The *quarantine* is the dead-letter table for events that the receiver has refused. A *replay* reads events from Orbit
-again, after a restore of the database has lost them.
-
-The *handler* is the user's function that runs when an event (a task's result) is stored. A *delivery* is Orbit's record
-of sending one event to the receiver. Orbit repeats it until it is acknowledged, or until it has no attempts left and
-has *expired*. Its *cause* is the text with which a receiver has reported its last failure. There are two special
-causes: None for a delivery that expired without a report, and DISCARDED for one that an operator has discarded in the
-quarantine, but not yet in Orbit.
-
-In a `Problem`, `command` is printed after the `advice`, and `section` is a heading in docs/operations.md.
-`tasks="result"` lets the dashboard leave the problem out, because it lists the tasks with unstored results anyway.
+Failed deliveries can have two special causes: None for a delivery that expired without a report, and DISCARDED for one
+that an operator has discarded in the quarantine, but not yet in Orbit.
 """
 
 from __future__ import annotations
@@ -131,7 +121,6 @@ def find_problems(
     problems += [_mistake_problem(mistake) for mistake in mistakes]
     problems += outbox_problems(outbox, late_s=MAX_UNSENT_S, other_senders=other_senders)
 
-    # The number of failed deliveries for each cause.
     failing = {} if isinstance(backlog, Unanswered) else backlog.failing
     handler_failure = checks.get("handler")
     # A failing handler gets its own problem, unless the problem of Orbit's failed deliveries below covers it. It gets
@@ -259,7 +248,6 @@ def _readiness_problems(checks: Mapping[str, str | None], database: str | None) 
             urgent=True,
         )
     if "orbit" in failed:
-        # An embedded Orbit runs in the receiver's own database, and any other is a separate service.
         hint = (
             "Orbit's node is a child of this process, which starts it again if it ends. It needs the database."
             if runtime_advice.embedded
@@ -327,16 +315,11 @@ def _quarantine_problem(count: int, uncounted: str | None, *, restored: bool) ->
 def _failed_deliveries_problem(
     backlog: Backlog, cause: str | None, has_plain_handler: bool, *, handler_keeps_failing: bool
 ) -> Problem:
-    """Describe the failed deliveries of one cause: `count` in all, of which `expired` have no attempts left.
-
-    Orbit allows only so many unacknowledged deliveries at a time, the subscription's *window*. `backlog.stopped` says
-    that expired ones fill it, so that Orbit sends nothing more. `backlog.uncounted` is set if `count` may be too low.
-    """
+    """Describe the failed deliveries of one cause: `count` in all, of which `expired` have no attempts left."""
     count, expired = backlog.failing[cause], backlog.given_up[cause]
     results = "1 result" if count == 1 else f"{count:,} results"
     command = "receiver quarantine redeliver" + ("" if cause is None else f" {option('--cause', cause)}")
     permission = "" if runtime_advice.embedded else ", with a credential with the permission events:manage"
-    # The words between the advice and the command.
     lead_in = (
         f"Then run this{permission} for the {expired:,} without attempts:" if expired and permission else "Then run:"
     )
@@ -397,8 +380,6 @@ def _waiting_deliveries_problems(
     `refused` quarantined events account for as many redeliveries. With `is_explained`, another problem already says why
     no event is stored, so the deliveries' age is not reported.
     """
-    # `backlog.again` has the events that were sent several times although no receiver has reported a failure.
-    # `backlog.overdue_s` is the longest time that a delivery has waited for a receiver.
     if len(backlog.again) > refused:
         yield Problem(
             source="Orbit",

@@ -1,19 +1,13 @@
 """Run all health checks of a receiver against its database and Orbit, and collect the findings in a `Survey`.
 
-`receiver status`, `receiver doctor` and the dashboard call `run_survey`. It needs no running receiver. A check that
-fails does not raise: it returns `Unanswered`, whose reason the survey reports beside the other checks' findings.
-
-An *event* is a task's result. The *backlog* are the events that Orbit has yet to get acknowledged. The *outbox* is the
-table of tasks to submit to Orbit, and a *flow* is a task that waits there for other tasks.
+This needs no running receiver. A check that fails does not raise: it returns `Unanswered`, whose reason the survey
+reports beside the other checks' findings.
 
 After a restore from a backup, either side can lack what the other one has:
 
 - An event is *missing* if Orbit has it as acknowledged, but the database lacks it. `LossCheck` finds these.
 - An event is *gone* if Orbit has since deleted it too, so that no replay can fetch it again.
 - A task is *lost* if the outbox has it as submitted, but Orbit lacks it.
-
-`lanes` is a pool of connections to MySQL. `as_typed` rewrites the commands in a message into the form that works in
-this project, such as with `manage.py`.
 """
 
 from __future__ import annotations
@@ -82,7 +76,6 @@ _NO_TABLE_ADVICE: Final = (
     " `receiver replay --missing`"
 )
 
-# For the dashboard, a search that has found nothing is not repeated for a minute. Findings are never cached.
 _LOST_TASKS_CACHE: Final = EmptySearchCache[RecentLostTasks](has_findings=lambda lost: bool(lost.tasks.keys))
 _STALLS_CACHE: Final = EmptySearchCache[StallReport](has_findings=lambda stalls: bool(stalls.stalled))
 
@@ -113,11 +106,7 @@ class Survey(NamedTuple):
 
 
 class Symptoms(TypedDict):
-    """What the receiver's tables and settings show of trouble. These are keyword arguments of `find_problems`.
-
-    `mistakes` are recorded misuses in the user's handler, such as a write outside of the event's transaction. `paused`
-    says that the receiver waits for the end of a restore. `beat` is the lease of the worker that sends periodic tasks.
-    """
+    """What the receiver's tables and settings show of trouble. These are keyword arguments of `find_problems`."""
 
     mistakes: list[RecordedMistake]
     paused: bool
@@ -152,15 +141,8 @@ async def run_survey(
 ) -> Survey:
     """Query the database and Orbit, and return the findings. Safe to cancel.
 
-    The survey has four phases. The second and the fourth are skipped unless both the database and Orbit have answered.
-
-    1. Read the database and Orbit's backlog, side by side.
-    2. Compare the two, to find missing events and lost tasks.
-    3. Merge the answers into the fields to print, and let `find_problems` judge them.
-    4. Search for flows that cannot go on.
-
     `instance` has the fields that a running receiver has reported, or the reason why it has not. `compare_s` is the
-    time limit of the search for missing events, and also caps that of phase 4's search.
+    time limit of the search for missing events, and also caps that of the search for stalled flows.
 
     The dashboard sets `is_brief`. The survey then does not count the events of the last day, reads no entries of
     Celery's schedule, and asks Orbit only for some waiting tasks. It also reuses a recent search for lost tasks or
@@ -171,7 +153,6 @@ async def run_survey(
         result_or_unanswered(read_backlog(client, settings.subscription_id, Quarantine(lanes, **settings.scope))),
     )
 
-    # Compare the database with Orbit, if both have answered.
     missing_fields: dict[str, Any] | Unanswered = {}
     deletion_fields: dict[str, Any] = {}  # about old events that Orbit has deleted; `_check_missing_events` fills it
     lost: RecentLostTasks | Unanswered = RecentLostTasks()
@@ -193,7 +174,7 @@ async def run_survey(
                 _LOST_TASKS_CACHE.answer(settings.subscription_id, find_lost) if is_brief else find_lost()
             )
 
-    # Merge the answers. The entries that are popped below are only input for `find_problems`, and are not printed.
+    # The entries that are popped below are only input for `find_problems`, and are not printed.
     fields: dict[str, Any] = {}
     for section in (instance, database, missing_fields):
         if not isinstance(section, Unanswered):
@@ -252,9 +233,6 @@ def _add_stalls(
 ) -> Survey:
     """Return the survey with the findings about flows that cannot go on.
 
-    `stalls` are flows that wait for an outcome which no remaining task will report. `internal` are failing tasks that
-    we run on Celery's behalf, and `cancelled` the chords whose callback such a task should have sent.
-
     A stall that is not proven is not `urgent`, and becomes a warning. An internal task that `is_over` gets no further
     attempt, and becomes a note. Everything else is a problem.
     """
@@ -281,10 +259,7 @@ def _non_empty_fields(**fields: object) -> dict[str, Any]:
 
 
 def _outbox_fields(outbox: OutboxSummary, lost: RecentLostTasks | Unanswered) -> dict[str, Any]:
-    """Return the outbox's fields. `outbox.changed` are the tasks that had other arguments in a replay.
-
-    The search for lost tasks only goes back to `lost.since`. If it was incomplete, `lost.unfinished` says why.
-    """
+    """Return the outbox's fields."""
     fields: dict[str, Any] = {
         "outbox_waiting": outbox.waiting,
         "outbox_refused": outbox.refused,
@@ -301,11 +276,7 @@ def _outbox_fields(outbox: OutboxSummary, lost: RecentLostTasks | Unanswered) ->
 
 
 def _flow_fields(flows: FlowOverview) -> dict[str, Any]:
-    """Return the number of waiting flows, and list those in trouble.
-
-    A `held` one needs an operator, a `lost` one is a chord of which only the finished members are stored, and a
-    `failed` one is a chord with a failed member.
-    """
+    """Return the number of waiting flows, and list those in trouble."""
     return {"flows_waiting": flows.waiting} | _non_empty_fields(
         flows=[flow_status_fields(flow) for flow in (*flows.held, *flows.lost, *flows.failed)],
         notes=[as_typed(note) for note in describe_failed_chords(flows)],
@@ -313,10 +284,7 @@ def _flow_fields(flows: FlowOverview) -> dict[str, Any]:
 
 
 def _backlog_fields(backlog: Backlog, quarantined: int) -> dict[str, Any]:
-    """Return the backlog's fields. A *delivery* is Orbit's record of sending one event to this receiver.
-
-    The `capped` states have more deliveries than were counted, and `uncounted` says why more may be failing.
-    """
+    """Return the backlog's fields."""
     fields: dict[str, Any] = {}
     for state, number in backlog.deliveries.items():
         name = f"deliveries_{state.value.lower()}"
@@ -324,7 +292,7 @@ def _backlog_fields(backlog: Backlog, quarantined: int) -> dict[str, Any]:
         if state in backlog.capped:
             fields[f"{name}_capped"] = True
     fields["behind_s"] = round(backlog.behind_s, 1)
-    # Most events in the quarantine (the dead-letter table) are also failing in Orbit, so a sum would count them twice.
+    # Most events in the quarantine are also failing in Orbit, so a sum would count them twice.
     fields["failing"] = max(backlog.failing.total(), quarantined)
     fields["failing_by_cause"] = {cause or "unknown": count for cause, count in backlog.failing.most_common()}
     return fields | _non_empty_fields(failing_uncounted=backlog.uncounted)

@@ -1,10 +1,6 @@
 """In-memory counters of the events that this receiver process has handled since its start.
 
-`receiver.consume` updates one `Tally` for each event. `receiver.observe.monitor` exports it as metrics, and
-`receiver.observe.page` draws charts from it. It also notices when the user's handler keeps failing.
-
-An *event* reports a task's outcome, and the *handler* is the user's function for it. Orbit delivers an event until it
-is stored, for a limited number of *attempts*. A `Distribution` is a histogram with the given buckets.
+`Tally` also notices when the user's handler keeps failing.
 """
 
 from __future__ import annotations
@@ -80,7 +76,7 @@ class Tally:
 
     ages              seconds from a task's change to the COMMIT of its event, by Orbit's database clock and ours
     durations         seconds from when this process began to handle an event to the COMMIT
-    last_applied_at   when an event last updated its task's view (the row with its latest state), as Unix time, or 0
+    last_applied_at   when an event last updated its task's view, as Unix time, or 0
     last_stored_at    when an event was last stored, as Unix time, or 0
     last_age_s        the age of that event
     last_attempts     the number of events that were not stored although it was their last attempt
@@ -154,11 +150,7 @@ class Tally:
             )
 
     def record_stored(self, event: Event, applied: Applied, started_at: float) -> None:
-        """Record that an event is committed. `started_at` is when its handling began, by `time.monotonic()`.
-
-        `applied.duplicate` says that the event had been stored before. `applied.applied` says that it has updated its
-        task's view, which it does not if it arrives after a newer event of that task.
-        """
+        """Record that an event is committed. `started_at` is when its handling began, by `time.monotonic()`."""
         self.durations.add(time.monotonic() - started_at)
         if not applied.duplicate:
             now = time.time()

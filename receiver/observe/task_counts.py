@@ -1,16 +1,9 @@
 """Count the tasks that wait in Orbit, either for a worker or for an operator.
 
-The metrics, `receiver status` and the web pages show these numbers. An operator must act on a task that *needs review*,
-because it is unknown whether it has done its work, on one that has failed without a start, and on a paused queue.
-
-An `App` defines the tasks that a worker runs. Orbit, the task server, keeps all of an app's tasks in one queue of its
-own. It counts the *due* ones, which wait and whose delay has ended, by `Capability`: a task type's name and versions.
+Orbit counts the *due* tasks, which wait and whose delay has ended, by `Capability`: a task type's name and versions.
 Only the app knows the *queue name*, such as Celery's "mail", of each capability. A worker takes the capabilities of the
 queue names that it serves. So a task is counted under the name whose workers would take it now, even if it was sent
 before its route changed.
-
-The word "handler" has two meanings here. In Orbit's terms, as in `Capability.handler` and `App.handlers`, it is a type
-of task. The *result handler* is what the receiver calls for each result: either a plain function, or an App.
 """
 
 from __future__ import annotations
@@ -120,7 +113,6 @@ async def is_queue_paused(client: OrbitClient, within_s: float) -> bool:
 
 def sum_reviews(counts: TaskCauses) -> ReviewCount:
     """Add up the tasks that need review."""
-    # `open` counts a group's tasks that no manual retry has replaced.
     number = sum(group.open for group in counts.causes if group.state is TaskState.NEEDS_REVIEW)
     return ReviewCount(number, TaskState.NEEDS_REVIEW in counts.incomplete)
 

@@ -63,10 +63,9 @@ class DatabaseSnapshot(NamedTuple):
 
     `events` are the newest stored events, or None if the inbox table is too large to search without an index. `oldest`
     is when the oldest event of that table was stored. `refused` are the events that wait for an operator in the
-    quarantine (the dead-letter table), or None if that table does not exist.
+    quarantine, or None if that table does not exist.
 
-    `day` is the data of the chart, or None if the inbox has no index by time. `symptoms` are the signs of trouble in
-    the other tables, from which the page derives its problems.
+    `day` is the data of the chart, or None if the inbox has no index by time.
     """
 
     tables: TableStats
@@ -101,12 +100,7 @@ class _UnthrottledPool(LanePool):
 
 
 class PageData:
-    """Reads and caches what the pages show of the receiver, its database and Orbit.
-
-    `lanes` are the pages' connections. `queries`, `quarantine`, `outbox` and `flows` read their tables through them,
-    without a cache. `reviews` is the cached number of tasks that wait for an operator's review. `monitor` has the
-    running receiver's own view of its health.
-    """
+    """Reads and caches what the pages show of the receiver, its database and Orbit."""
 
     def __init__(self, settings: ConsumeSettings, client: OrbitClient, monitor: Monitor) -> None:
         self.settings = settings
@@ -124,7 +118,6 @@ class PageData:
         self._counts_by_period: dict[datetime, int] = {}
         self._open_periods: set[datetime] = set()  # periods that could still get events when they were counted
         self._recount_at = 0.0
-        # `CachedValue` caches a function's result, and calls it again at most every `every_s` seconds.
         self._snapshot = CachedValue(self._read_snapshot, every_s=DATABASE_EVERY_S)
         self._backlog = CachedValue(self._read_backlog, every_s=ORBIT_EVERY_S)
         self.reviews = CachedValue(lambda: count_reviews(client, QUERY_TIMEOUT_S), every_s=ORBIT_EVERY_S)
@@ -137,11 +130,7 @@ class PageData:
         await self.lanes.close()
 
     async def read(self) -> tuple[dict[str, str | None], DatabaseSnapshot | Unanswered, Backlog | Unanswered]:
-        """Return the three parts of the overview. Safe to cancel.
-
-        They are the receiver's readiness checks (each with its problem, or None), the snapshot of the database, and the
-        backlog: the events that Orbit has yet to get acknowledged. `Unanswered` has the reason why a part is missing.
-        """
+        """Return the readiness checks, the database's snapshot and the backlog. Safe to cancel."""
         return await asyncio.gather(self.monitor.checks(), self._snapshot.get(), self._backlog.get())
 
     async def _read_backlog(self) -> Backlog | Unanswered:

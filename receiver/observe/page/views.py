@@ -1,15 +1,10 @@
 """The views of the receiver's diagnostic web pages: an overview, a list of older events, and a search by id or key.
 
-`receiver consume --page` serves them with `serve_pages`. If Orbit is embedded (a child process of this one, the
-"node"), its own pages are proxied below tasks/.
+If Orbit is embedded, its own pages are proxied below tasks/.
 
-`receiver work --page` serves them behind the dashboard, which calls them "the machinery". Only the dashboard's first
-page then says whether everything works. So the receiver's overview and Orbit's move to other paths, and only show
+`receiver work --page` serves the views behind the dashboard, which calls them "the machinery". Only the dashboard's
+first page then says whether everything works. So the receiver's overview and Orbit's move to other paths, and only show
 figures.
-
-An *event* is a task's result as Orbit delivers it. `Unanswered` stands in for the result of a query that has failed,
-and has the reason. A task's *key* is its idempotency key. The *outbox* is the table of tasks to be submitted to Orbit,
-and the *quarantine* is the dead-letter table for results that the receiver has refused.
 """
 
 from __future__ import annotations
@@ -162,21 +157,15 @@ class ReceiverPages:
     async def overview(self, _: Request) -> Content:
         """Show what is wrong, what happens, and the newest events."""
         data, tally = self._data, self._data.monitor.tally
-        # `checks` are those of /readyz, and `backlog` the results that wait in Orbit for this receiver. `reviews`
-        # counts the tasks that need an operator's review, and `waiting` the due tasks that wait for a worker.
         (checks, database, backlog), reviews, waiting = await asyncio.gather(
             data.read(), data.reviews.get(), data.monitor.waiting.get()
         )
         snapshot = None if isinstance(database, Unanswered) else database
         refused = [] if snapshot is None else snapshot.refused or []
-        # `symptoms` are the further arguments of `find_problems` that come from the database, such as the outbox's
-        # state and `flows`, the tasks that wait for other tasks.
         symptoms: Mapping[str, Any] = {} if snapshot is None else snapshot.symptoms
         quarantined = len(refused)
         if quarantined >= MAX_REFUSED_SHOWN:  # the list is cut off, so there can be more
             quarantined = await data.monitor.quarantined() or MAX_REFUSED_SHOWN
-        # `missing` counts acknowledged events that the database lacks, and `gone` lost ones that Orbit has removed too.
-        # `doubt_s` is the age of the oldest COMMIT that got no answer.
         problems = find_problems(
             checks,
             reason_if_unanswered(database),
@@ -230,8 +219,7 @@ class ReceiverPages:
         If only the embedded Orbit knows the task, as when it still waits or runs, redirect to Orbit's page. That page
         links back here with the parameter `only`, which prevents the redirect.
 
-        Each retry of a Celery task is a new task in Orbit, and its *history* lists them all. A Celery id leads to the
-        embedded Orbit's page too, or otherwise stands for the newest of these tasks.
+        A Celery id leads to the embedded Orbit's page too, or otherwise stands for the newest task of its history.
         """
         key, as_id = parse_search(request.query.get("id", ""))
         history = await self._read_celery_history(key)
@@ -260,19 +248,15 @@ class ReceiverPages:
         queries = self._data.queries
         id_or_key = as_id or key
         async with asyncio.timeout(SEARCH_TIMEOUT_S):
-            # Try the text as a task's id, and as an event's. `view` is not a web view, but the row of
-            # `receiver_task_views` with the task's latest stored state.
+            # Try the text as a task's id, and as an event's.
             view, event = await queries.view(id_or_key), await queries.event(id_or_key)
-            # Results that wait in the quarantine.
             refused = await self._data.quarantine.search(as_id, key)
             last_events = [] if view is None else await queries.events([view.last_event_id])
-            # Rows of the outbox with this key. One that waits for other tasks gets a text that names some of them.
             unsent = await add_flow_progress(self._data.flows, await self._data.outbox.find_by_keys(key), members=True)
-            # If the text is no stored id, try it as the key of stored events.
             keyed_events: list[EventRow] = []
             if not (view or event):
                 keyed_events = await self._find_events_with_key(key, optional=bool(as_id or refused or unsent))
-            # Last, try it as the id of a chord or its callback. A `flow` is a task that waits for other tasks.
+            # Last, try it as the id of a chord or its callback.
             flow = None if view or event or keyed_events or unsent else await self._data.flows.find(key)
         summary = summarize_event(last_events[0]) if last_events else EventSummary()
         # Ask Orbit for what is still unknown. `_resolved` takes the place of a question that need not be asked.
@@ -309,7 +293,6 @@ class ReceiverPages:
             runs=runs,
             arguments=as_id or option("--key", key),  # for the command `orbit task show`, which the page suggests
             event=None if event is None else _event_row(event),
-            # Whether the event's stored text is whole, pruned or changed.
             body=None if event is None else classify_body(event.event, event.sha256),
             text="text" in request.query,
             outbox=unsent,

@@ -1,8 +1,7 @@
 """Detect work that will never finish by itself, although none of the application's tasks has failed. Only reads.
 
-A *flow* is a task that waits for others: a chord's callback, or a task with `after`. It is *stalled* if no *live* task
-(one that has not finished, or whose result is not stored yet) can still bring it forward. `receiver.observe.survey`
-runs these searches.
+A flow is *stalled* if no *live* task (one that has not finished, or whose result is not stored yet) *leads to* it, by
+being a member or by sending one.
 
 flows      finds the stalled flows
 live       lists the live tasks with their messages: in the outbox, in Orbit, or with a result that is not stored yet

@@ -1,10 +1,5 @@
 """Find stalled flows: tasks that wait for other tasks which will never report an outcome.
 
-A flow is a chord's callback or a task with `after`. Its *join* is the row that counts the outcomes of the tasks that it
-waits for, its *members*. A task is *live* until it has finished and its result is stored, and it *leads to* a flow if
-it is a member or will send one. A flow is stalled if no live task leads to it. `receiver.observe.survey` runs this
-check for `receiver status` and the dashboard.
-
 Workers go on during the check. So the joins are read before and after the search for their tasks, and a flow only
 counts as stalled if its join has not changed in between. A search that reaches one of its limits proves nothing, so the
 remaining flows are reported as unchecked.
@@ -173,8 +168,7 @@ class StallCheck:
         suspects = {join.id.removeprefix(CHORD_PREFIX): join for join in sent_at}
         has_messages = has_unreadable = False
         live = LiveTaskScan(self._client, self._subscription_id, self._rows, self._limit)
-        # Each chord is a suspect until a live task's message mentions it. The lambda tells the scan when the oldest
-        # remaining suspect was sent. Later tasks are the most likely to mention one, so the scan yields them first.
+        # Each chord is a suspect until a live task's message mentions it.
         async with aclosing(live.keys(lambda: min(sent_at[join] for join in suspects.values()))) as pages:
             async for keys in pages:
                 async for _, message in read_messages(self._rows, keys):
@@ -227,8 +221,7 @@ class StallCheck:
             for key, member in celery_ids.items():
                 for chord in chords_by_key.get(key, set()) & remaining.keys():
                     join, member_id = remaining[chord], stored_id(member)
-                    # A member that has reported to the chord after all is not the cause. `join.run` tells this use of
-                    # the chord's id from earlier ones.
+                    # A member that has reported to the chord after all is not the cause.
                     if not await self._rows.fetch(lookups.HAS_ENDED, id=join.id, run=join.run, member=member_id):
                         member_by_join[remaining.pop(chord).id] = member
             if not remaining:

@@ -6,13 +6,7 @@ chord's callback. Hence the name `announcements` in the code. Two kinds of troub
 - One keeps failing. The lists of tasks leave it out until it has used up its attempts, which takes a long time.
 - One was cancelled, as by `orbit task cancel --all`, so that a chord's callback is never sent.
 
-A *join* is the row that counts the tasks for which another task waits, and `join.key` is the waiting task's idempotency
-key. For a chord, that is the internal task. Once all awaited tasks have ended, the join is *released*, and the waiting
-task is sent. So a chord is stuck if its join is released, but the task with that key was cancelled.
-
-A *run* (`FoundTask`) is one of Orbit's tasks as a search returns it. Orbit makes several *attempts* at one run by
-itself, whereas an operator's retry creates a new run that replaces the old one. `subscription_id` names the receiver's
-subscription to the results of Orbit's queue. A `Lane` is a MySQL connection.
+A chord is stuck if its join is released, but the internal task with the join's key was cancelled.
 """
 
 from __future__ import annotations

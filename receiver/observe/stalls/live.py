@@ -1,19 +1,15 @@
 """List the keys of all live Celery tasks, and read their messages, for the check in `receiver.observe.stalls.flows`.
 
-That check finds stalled chords. A chord is a group of tasks, its *members*, with a callback that runs when all have
-finished. Every task that is a member, or will send one, has the chord's id in its Celery message. So if the message of
-no live task has that id, the callback would wait for ever. A task that this scan missed would cause a false alarm.
+A task that this scan missed would cause a false alarm.
 
-A task is *live* until it has finished and its result is stored. It first waits in the outbox table, is then submitted
-to Orbit, and ends as a *delivery*, Orbit's record of a result that the receiver has yet to acknowledge. The transaction
-that stores the result writes the task's successors to the outbox.
+A task first waits in the outbox, is then submitted to Orbit, and ends as a delivery. The transaction that stores the
+result writes the task's successors to the outbox.
 
 Workers go on during the scan, and no snapshot covers all these places. So they are read in the direction in which tasks
 move: Orbit, the deliveries, and last the outbox. A submitted row stays in the outbox, so that last read also finds the
 tasks that were submitted during the scan. Thus a task that was live at the start is listed, or one of its successors
 is, or it has ended without any.
 
-The scan only collects idempotency keys. `read_messages` gets each message from the outbox row with that key.
 `receiver.repair.prune.chords` says why the messages must be searched, and not the chord's own rows.
 """
 
@@ -52,7 +48,7 @@ class TooManyTasks(Exception):
 class LiveTaskScan:
     """One scan of at most `limit` live tasks.
 
-    `rows` runs the queries on the receiver's database. It adds the parameter `queue_id` to each, and must have it.
+    The scope of `rows` must have `queue_id`.
     """
 
     def __init__(self, client: OrbitClient, subscription_id: str, rows: RowReader, limit: int) -> None:
@@ -123,13 +119,12 @@ class LiveTaskScan:
                     self._subscription_id, state=state, after=after, limit=_PAGE_SIZE
                 )
                 event_ids = sorted(self._take_unseen(delivery.event_id for delivery in page.deliveries))
-                # A delivery only names its event, the task's result, which has the key. Orbit answers with as many of
-                # the first events as fit into one response, so the others are requested again.
+                # A delivery only names its event, which has the key. Orbit answers with as many of the first events as
+                # fit into one response, so the others are requested again.
                 while event_ids:
                     texts = (await self._client.read_events(self._subscription_id, event_ids)).texts
                     del event_ids[: len(texts)]
                     events = [msgspec.json.decode(text, type=EventSummary) for text in texts if text]
-                    # ID_LABEL is the label in which a Celery task has Celery's id.
                     yield [event.key for event in events if event.key and ID_LABEL in event.labels]
                 if not (after := page.next or None):
                     break
@@ -142,7 +137,7 @@ class LiveTaskScan:
 
 
 async def read_messages(rows: RowReader, keys: Sequence[str]) -> AsyncIterator[tuple[str, MessageText]]:
-    """Yield each key with the searchable text of its message. Raises NotCommitted, a database error. Safe to cancel.
+    """Yield each key with the searchable text of its message. Raises NotCommitted. Safe to cancel.
 
     A key is left out if its task is not Celery's, or if its message is so damaged that no worker could read it either.
     """

@@ -1,17 +1,7 @@
 """Describe stalled flows and failing internal tasks to an operator, with the commands that help. No I/O.
 
-A *flow* is a task that waits in the outbox table until other tasks, its *members*, have ended: the callback of a Celery
-chord, or a task with the option `after=[keys]`. Its *join* is the row that counts the members, and `join.key` is the
-waiting task's key in the outbox. A task is *live* until it has finished and its result is stored. It *leads to* a flow
-if it is a member, or will send one. So the title "No live task leads to ..." says that the flow is *stalled*: nothing
-that it waits for is still on its way.
-
-An *internal task* is one that we run on behalf of one of the application's Celery tasks. It either records how that
-task has ended, or, if that task is a chord's callback, sends it. The other modules of this package find both kinds of
-trouble, and `receiver.observe.survey` calls this one.
-
 A stall that the database proves is `urgent`, and makes `receiver status` exit with 1. Any other is a warning, which
-only changes the *verdict*, the sentence that sums up the status.
+only changes the verdict.
 """
 
 from __future__ import annotations
@@ -36,10 +26,7 @@ _MANUAL_SECTION: Final = "Stalled flows"
 
 
 def stall_problems(stalls: StallReport) -> Iterator[Problem]:
-    """Yield a problem or a warning for each of the first stalled flows, and a warning that counts the others.
-
-    If some flows could not be checked, `stalls.unchecked` says why, and becomes a further warning.
-    """
+    """Yield a problem or a warning for each of the first stalled flows, and a warning that counts the others."""
     for stalled in stalls.stalled[:MAX_NAMED]:
         yield _stalled_chord_problem(stalled) if stalled.flow.chord else _stalled_task_problem(stalled)
     if more := len(stalls.stalled[MAX_NAMED:]):
@@ -59,13 +46,7 @@ def stall_problems(stalls: StallReport) -> Iterator[Problem]:
 
 
 def _stalled_chord_problem(stalled: StalledFlow) -> Problem:
-    """Describe a stalled chord, with one of three explanations.
-
-    - `stalled.member` is the id of a member that has raised Celery's Ignore, and so has not reported to the chord.
-    - With `may_be_sending`, the database does not prove that all members were sent. Outside of a transaction, they are
-      sent one by one, and no row says whether the sender is still alive.
-    - Otherwise, all members were sent, and one of them will never report. Only this case is certain.
-    """
+    """Describe a stalled chord. The stall is only certain if all members were sent, and none has raised Ignore."""
     flow = stalled.flow
     if stalled.member:
         reason = (
@@ -93,7 +74,7 @@ def _stalled_chord_problem(stalled: StalledFlow) -> Problem:
 
 
 def _stalled_task_problem(stalled: StalledFlow) -> Problem:
-    """Describe a task with `after`. Here, `stalled.member` is the key of a member whose result will never come."""
+    """Describe a task with `after`."""
     flow, key = stalled.flow, shell_arguments(stalled.flow.join.key or "")
     return Problem(
         source="outbox",
@@ -120,10 +101,7 @@ def cancelled_chord_problem(chord: CancelledChord) -> Problem:
 
 
 def internal_task_problem(failing: FailingInternalTask) -> Problem:
-    """Describe an internal task that is still being retried.
-
-    In the advice, "It" is the internal task, and "that task" is the application's Celery task that the title names.
-    """
+    """Describe an internal task that is still being retried."""
     reason = explain_cause(failing.cause) or "The worker's log has the details."
     return Problem(
         source="Orbit",
@@ -148,11 +126,7 @@ def internal_task_note(failing: FailingInternalTask) -> str:
 
 
 def _describe_internal_task(run: FoundTask) -> str:
-    """Name an internal task and, if it is known, the application's Celery task for which it works.
-
-    `run` is Orbit's record of the internal task. In it, `task.handler` is that task's name, and `call` describes the
-    Celery task, whose id is in the label ID_LABEL.
-    """
+    """Name an internal task and, if it is known, the application's Celery task for which it works."""
     task, call = run.task, run.call
     subject = f" for {call.name} ({task.labels.get(ID_LABEL)})" if call and call.name else ""
     return f"The internal task {task.handler}{subject}"

@@ -3,6 +3,9 @@
 What is known of a task is spread over Orbit and three tables: the outbox (not submitted yet), the inbox (result stored)
 and the quarantine (result refused). This package puts the pieces together.
 
+A *run* is one task in Orbit. A retry by Celery or an operator makes a new one, and a task is shown by its last run. An
+*announcement* is our internal task that tells Celery how a user's task has ended. Orbit has both under one Celery id.
+
 reader      gathers the facts about some tasks from these places
 state       decides a task's state from those facts
 causes      explains error codes

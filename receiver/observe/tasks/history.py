@@ -3,24 +3,8 @@
 An operator may have Celery's id, an idempotency key, or Orbit's id of a task, an event or a delivery. The dashboard's
 own links use a `ref` (see `receiver.observe.tasks.reader.Task`).
 
-What the user calls one task can be several tasks in Orbit, because a retry by Celery or an operator is a new one. These
-are called its *runs*, and a task is always shown by its last run.
-
-`task.facts` has what each place knows: the `run` in Orbit, the outbox row (`unsent`), the last event in the inbox
-(`stored`), and the entry in the quarantine, the dead-letter table for results (`refusal`). A task's *view* is its row
-with the latest state that the receiver has stored. Only a Celery task has a `call`, its name with its arguments.
-
-A *flow* is a task that waits in the outbox for other tasks, its *members*, as the callback of a chord does.
-
-An *announcement* is an internal task of ours that tells Celery how a user's task has ended. Orbit has both under the
-same Celery id.
-
-An `exactly_once` task has its history in other places than an ordinary one:
-
-1. Its worker only *hands back* the payload as the result. So the run succeeds in Orbit before any work is done.
-2. The task's function, its *body*, runs in the transaction that stores this result.
-3. If the body fails, the result goes into the quarantine. No attempt in Orbit has the exception.
-4. After the last failure of a Celery task's body, an announcement brings that exception to Celery.
+If an `exactly_once` body fails, its exception is in the quarantine, and no attempt in Orbit has it. After the last
+failure of a Celery task's body, an announcement brings that exception to Celery.
 """
 
 from __future__ import annotations
@@ -137,8 +121,7 @@ async def _find_by_orbit_id(reader: TaskReader, text: str) -> Task | None:
         return task
     if refused := await reader.quarantine.search(orbit_id, None):
         return (await reader.tasks_from_quarantine(refused[:1]))[0]
-    # Last, ask the inbox. The id is either that of a task that Orbit has removed, whose view names its last event, or
-    # that of an event. At most one event is found. Its task is read from Orbit if that still has it.
+    # The id is either that of a task that Orbit has removed, whose view names its last event, or that of an event.
     view = await reader.inbox.view(orbit_id)
     for stored in await reader.inbox.events([orbit_id if view is None else view.last_event_id]):
         event = summarize_event(stored)
@@ -166,7 +149,6 @@ async def _find_by_key(reader: TaskReader, text: str) -> Task | None:
 async def _find_in_flows(reader: TaskReader, text: str) -> Task | None:
     """Find a task that waits for others, by the id of its chord or callback."""
     flow = await reader.flows.find(text)
-    # `flow.join` is the row that counts the members, and its `key` is that of the waiting task.
     return await _find_by_key(reader, flow.join.key) if flow is not None and flow.join.key else None
 
 
@@ -181,7 +163,6 @@ async def _find_in_outbox(reader: TaskReader, text: str) -> Task | None:
 async def find_earlier_step(reader: TaskReader, text: str) -> Task | None:
     """For the id of a chain's step that was never sent, return the step that has failed before it."""
     # The failed step has also written the Celery state of the later steps, and that row has its id in Orbit.
-    # `spellings_of` allows for a UUID that was typed in capitals or without hyphens.
     ids = [stored_id(spelling) for spelling in spellings_of(text)]
     rows = await RowReader(reader.lanes, {}, QUERY_TIMEOUT_S).fetch_if_migrated(WRITER_OF_STATE, ids=ids)
     task = await _find_by_orbit_id(reader, rows[0][0]) if rows and rows[0][0] else None
@@ -191,9 +172,8 @@ async def find_earlier_step(reader: TaskReader, text: str) -> Task | None:
 async def _follow_to_last_run(reader: TaskReader, task: Task) -> Task:
     """Return the task by its last run, if a search has found an earlier run or an announcement.
 
-    An earlier run `is_replaced`, by a retry or by Celery's `replace`. An announcement `is_internal`, unless it has
-    itself failed, and is then shown like any task. A task is also returned as it is if its state was decided outside
-    Orbit (`status.place`), as when its result is in the quarantine.
+    A task is returned as it is if its state was decided outside Orbit (`status.place`), as when its result is in the
+    quarantine.
     """
     run = task.facts.run
     if run is None or task.status.place is not Location.ORBIT:

@@ -1,12 +1,7 @@
 """Filter and paginate the user's tasks, for the dashboard and `receiver tasks`. `read_page` is the entry point.
 
-A task starts as a row in the outbox table, and then runs in Orbit. Each retry by Celery or an operator is a new *run*,
-a task of its own in Orbit. The receiver then stores the result, or else records a *refusal* in the quarantine (the
-dead-letter table). The function of an `exactly_once` task is only called in the transaction that stores its result. So
-a task that has ended in Orbit can still be waiting, running or failed for its user.
-
-No single query finds all these tasks. A page therefore reads a batch from each *source* that the filter needs, and
-merges the batches, the newest task first. In cursors, sources have these names, most of them with a number appended:
+No single query finds all tasks. A page therefore reads a batch from each *source* that the filter needs, and merges the
+batches, the newest task first. In cursors, sources have these names, most of them with a number appended:
 
     waiting, ...  the rows of the outbox in one `RowState`
     held          the rows of the outbox that wait for a task which has not succeeded
@@ -15,10 +10,7 @@ merges the batches, the newest task first. In cursors, sources have these names,
     quarantined   the open entries of the quarantine, which wait for an operator
     given-up      the discarded entries of the quarantine
 
-A source only finds candidates. For each, `TaskReader` makes a `Task`, whose `facts` are what Orbit and the tables say,
-and whose `status` is the state that the user sees. The filter is applied to that. `status.place` says which record has
-decided the state: the task's row in the OUTBOX, its run in ORBIT, or its RESULT that is not stored. A task is *urgent*
-if it does not end without an operator.
+A source only finds candidates. The filter is applied to the `Task` that `TaskReader` makes of each.
 
 Every source has its own order and its own cursor. So a list is only roughly in the order of time, but paging through it
 skips and repeats no task that stays as it is. A source can have many tasks that do not match the filter, so reading
@@ -100,9 +92,6 @@ _RESULT_CONDITIONS: Final[Mapping[DisplayState, Mapping[str, Any]]] = {
 class TaskFilter:
     """The conditions of a list. None and "" match any task.
 
-    `queue` is one of the application's queue names, such as Celery's. In Orbit, these all share one queue, whose id is
-    called `queue_id` below.
-
     With `flows=True`, only tasks that wait for other tasks are wanted, and with False only the rest. A `cause` is the
     text by which tasks with the same problem are grouped, such as an exception's class and line.
 
@@ -176,12 +165,7 @@ async def read_page(
     cursors: Cursors | None = None,
     within_s: float = SEARCH_TIMEOUT_S,
 ) -> TaskPage:
-    """Return the first page, or the one at `cursors`. Raises InvalidValue, and what `TaskReader` raises.
-
-    This first reads a full batch from Orbit, and a small one from each other source. A source whose small batch belongs
-    on the page entirely then gets a full one too. If the filter has left too few tasks, all sources are read further,
-    until the page is full, they are exhausted, or the time is up.
-    """
+    """Return the first page, or the one at `cursors`. Raises InvalidValue, and what `TaskReader` raises."""
     sources = _choose_sources(reader, task_filter)
     if cursors is None:
         start_cursors = dict.fromkeys(sources, "")
@@ -280,7 +264,6 @@ def _choose_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _S
 
     A task can be in several sources. So that a list of one state has it only once, it is taken from its `_home_source`.
     """
-    # A held task waits for another one that has not succeeded.
     if task_filter.cause == HELD:
         return {"held": partial(_read_held, reader)}
     sources = _outbox_sources(reader, task_filter)
@@ -357,11 +340,10 @@ def _home_source(task: Task) -> str:
 def _orbit_searches(reader: TaskReader, task_filter: TaskFilter) -> list[dict[str, Any]]:
     """Return the arguments of the searches by which Orbit leaves out most tasks that do not match the filter.
 
-    A name takes two searches. Usually, it is the task's *handler*, which is Orbit's word for a task's name. But some
-    tasks share one of SHARED_HANDLERS, and have their name in a label.
+    A name takes two searches. Usually, it is the task's handler. But some tasks share one of SHARED_HANDLERS, and have
+    their name in a label.
 
-    Orbit stores no queue name with a task. So a queue is searched by the *kinds* of tasks that its workers have
-    reported, which are their handlers and versions.
+    Orbit stores no queue name with a task. So a queue is searched by the kinds of tasks that its workers have reported.
     """
     times = {name: format_time(at) for name, at in (("since", task_filter.since), ("until", task_filter.until)) if at}
     if task_filter.name:
@@ -393,7 +375,7 @@ async def _read_orbit(
 def _is_listed(run: FoundTask, task: Task, home: str | None) -> bool:
     """Whether the source `home` should list this run. `home` is None in a list of all states.
 
-    A run is *replaced* if a retry or Celery's `replace` continues it. The list normally has only that next run.
+    Instead of a replaced run, the list normally has only the next one.
     """
     if task.status.place is Location.ORBIT and is_replaced(run):
         # Until a worker has stored this run's result, the next run exists nowhere else, so this one stands for it.
@@ -414,8 +396,7 @@ async def _read_next_to_send(reader: TaskReader, queue_id: str, _cursor: str, ba
 
 
 async def _outbox_batch(reader: TaskReader, rows: list[UnsentTask], batch_size: int) -> _Batch:
-    # `entry.queue` is the id of a queue in Orbit, not a queue name. `is_machinery` marks our internal tasks, which only
-    # report another task's outcome to Celery.
+    # `entry.queue` is the id of a queue in Orbit, not a queue name.
     user_rows = [row for row in rows if row.entry.queue in reader.outbox.queue_ids and not row.is_machinery]
     tasks = await reader.tasks_from_outbox(user_rows)
     entries = [

@@ -1,11 +1,10 @@
 """Map tasks to the application's queue names, such as Celery's, and say why a queue's tasks do not start. No I/O.
 
-Orbit, the task server, keeps all of an application's tasks in one queue of its own, and stores no queue name with a
-task. It only knows each task's *kind*, and gives a task to a worker that has asked for that kind. Workers tell Orbit
-which kinds belong to which queue name. `TaskReader` builds a `QueueDirectory` from that for each web page or command.
+Orbit stores no queue name with a task. It only knows each task's *kind*, and gives a task to a worker that has asked
+for that kind. Workers tell Orbit which kinds belong to which queue name.
 
-A kind is a *handler*, which is Orbit's word for a task's name (not a result handler), a *handler version* and a payload
-version. Because a worker must match all three, the handler version is also used to steer a task to the right workers:
+A kind is a task handler, a handler version and a payload version. Because a worker must match all three, the handler
+version is also used to steer a task to the right workers:
 
 | task                                        | handler              | handler version           |
 | ------------------------------------------- | -------------------- | ------------------------- |
@@ -15,12 +14,9 @@ version. Because a worker must match all three, the handler version is also used
 
 The last handler is one of the CARRIERS, which can run any Celery task. It exists because a worker can ask for only
 1,000 kinds, too few for each task in each queue. The other carrier runs the tasks whose messages are too large for
-Orbit. ANNOUNCEMENTS are the handlers of internal tasks that tell Celery how another task has ended. They are not the
-user's tasks, so `kinds_in` leaves them out.
+Orbit.
 
-Below, "queue" means such a name, except for the parameter `queue`, which is Orbit's one real queue. UNKNOWN_QUEUE is
-the name shown for tasks that no worker has reported. A worker that is `draining` is shutting down, and takes no new
-tasks.
+Below, "queue" means a queue name, except for the parameter `queue`, which is Orbit's one real queue.
 """
 
 from __future__ import annotations

@@ -1,14 +1,7 @@
 """Build `Task` objects, the rows that the dashboard and `receiver tasks` show, from Orbit and the receiver's tables.
 
-A caller starts with runs (tasks in Orbit; a retry by Celery or an operator is a new one), with rows of the outbox
-(tasks that Orbit does not have yet), or with entries of the quarantine (the dead-letter table for results).
-`TaskReader` fetches what the other places know about them, with a few queries for the whole list.
-`receiver.observe.tasks.state` then decides each state.
-
-In Orbit's terms, a task's `handler` is the name under which workers know its function, and its `key` is the idempotency
-key with which it was submitted. A Celery task is recognised by its `payload_version`, which is PAYLOAD_VERSION. A
-run's *delivery* is Orbit's record of sending its result (an *event*) to the receiver, which stores it in the *inbox*. A
-*revocation* is a stored order to drop a task instead of running it. *Lanes* are MySQL connections.
+A caller starts with runs, with rows of the outbox, or with entries of the quarantine. `TaskReader` fetches what the
+other places know about them, with a few queries for the whole list.
 """
 
 from __future__ import annotations
@@ -80,8 +73,7 @@ class Task:
     `id` is what the application knows it by: Celery's id, or else its key. `ref` names exactly this run, so that a
     button on an old page cannot change a later one.
 
-    `call` is the name and the arguments of a Celery task, and None for any other. `facts` is what Orbit and the tables
-    know of the task, and `status` what is shown as a result of that.
+    `call` is the name and the arguments of a Celery task, and None for any other.
     """
 
     ref: str
@@ -96,7 +88,7 @@ class Task:
 
     @property
     def is_internal(self) -> bool:
-        """Whether this run is our own task that tells Celery of an outcome (an announcement), and has not failed."""
+        """Whether this run is an announcement that has not failed."""
         run = self.facts.run
         return run is not None and run.task.handler in ANNOUNCEMENTS and not self.status.cause
 
@@ -183,8 +175,8 @@ class TaskReader:
         ]
         entries = await self.quarantine.find_unstored([delivery.delivery_id for delivery in deliveries.values()])
         refusals = {entry.task_id: entry for entry in entries}  # the results that the receiver has refused to store
-        # A result can be stored although Orbit has no acknowledgement yet. The task's view, the row with its latest
-        # stored state, then has the same version as the run.
+        # A result can be stored although Orbit has no acknowledgement yet. The task's view then has the same version as
+        # the run.
         views = await self._rows.fetch(view_sql.DIGESTS, task_ids=unacknowledged)
         stored_versions = {task_id: version for task_id, version, *_ in views}
         submissions = [_submission_from_run(run) for run in runs]
@@ -210,7 +202,6 @@ class TaskReader:
 
     async def tasks_from_outbox(self, rows: Sequence[UnsentTask]) -> list[Task]:
         """Return the tasks of rows in the outbox, in the same order."""
-        # A BLOCKED row waits for other tasks, as a chord's callback does. Its flow describes what it waits for.
         blocked = [row.entry.key for row in rows if row.entry.state == RowState.BLOCKED]
         flows = {(flow.join.key, flow.join.queue_id): flow for flow in await self.flows.of_keys(blocked)}
         submissions = [_submission_from_outbox(row) for row in rows]
@@ -260,17 +251,14 @@ class TaskReader:
 
     def _build_task(self, submission: _Submission, facts: TaskFacts) -> Task:
         """Find the task's queue, decide its status, and choose the id and the name that are shown."""
-        # An announcement is our internal task that tells Celery of an outcome. It is shown as the task that it is
-        # about, such as a chord's callback, in that task's queue. "v1" is the usual version of a task. The function
-        # `name_of` turns a Celery name into Orbit's, whereas `queues.name_of` finds the queue for a kind of task.
+        # An announcement is shown as the task that it is about, such as a chord's callback, in that task's queue. "v1"
+        # is the usual version of a task.
         announced_name = submission.call.name if submission.call and submission.kind.handler in ANNOUNCEMENTS else ""
         queue = self.queues.name_of(
             TaskKind(name_of(announced_name), "v1", PAYLOAD_VERSION) if announced_name else submission.kind
         )
-        # An obstacle is a sentence on why such a task cannot start, such as a paused queue, or one without a worker.
         facts = replace(facts, obstacle=self.queues.obstacle_for(submission.kind, queue))
-        # The id is Celery's, or else the key, or else the id in `ref`. A task from the inbox (`facts.stored`) never has
-        # a `call`, so only its label shows whether it has a Celery id.
+        # A task from the inbox (`facts.stored`) never has a `call`, so only its label shows whether it has a Celery id.
         may_have_celery_id = submission.call is not None or facts.stored is not None
         return Task(
             ref=submission.ref,
@@ -304,7 +292,7 @@ def format_arguments(call: CeleryCall | None) -> str:
 def _is_revoked(
     submission: _Submission, created_at: datetime, revocations: Sequence[tuple[Target, Revocation]]
 ) -> bool:
-    """Whether a revocation, an order to drop a task instead of running it, applies to this task.
+    """Whether a revocation applies to this task.
 
     Revoking a Celery id also covers a task that is sent with that id within the TTL. Revoking a key only covers a task
     that was sent before.

@@ -1,9 +1,8 @@
 """Decide which state the dashboard and the commands show for a task, and which actions it allows. No I/O.
 
 Orbit's own state is not enough, because a task has not ended for its application until its result is stored. The body
-of an `exactly_once` task even runs only then, in the transaction that stores it. So `decide_status` also considers the
-outbox (tasks that Orbit does not have yet), the inbox (stored results), and the quarantine (the dead-letter table for
-results that could not be stored). A task can be in several of these at once. The first row that applies decides:
+of an `exactly_once` task even runs only then, in the transaction that stores it. A task can be in several places at
+once. The first row that applies decides:
 
 | the task                                                  | its state                                 |
 | --------------------------------------------------------- | ----------------------------------------- |
@@ -15,14 +14,9 @@ results that could not be stored). A task can be in several of these at once. Th
 | is in the outbox                                          | waiting or scheduled, failed if refused   |
 | is only in the inbox, because Orbit has removed it        | the state of its last result              |
 
-A *run* is one task in Orbit; a retry by Celery or an operator makes a new one. Its *delivery* is Orbit's record of
-sending its result to the receiver. A delivery is PENDING until a receiver takes it, LEASED while one has it or while it
-waits after a failure, and ACKED once the result is stored. It is EXPIRED when its attempts are used up, and DISCARDED
-when it was *given up*: by an operator, or by a body that has failed for the last time. Its `cause` says why it failed.
-
-The *body* of an `exactly_once` task is its function. The worker does not call it, but returns the payload as the
-result, so the task has SUCCEEDED in Orbit before its work is done. Until that result is acknowledged, it is
-`uncommitted`.
+A delivery is PENDING until a receiver takes it, LEASED while one has it or while it waits after a failure, and ACKED
+once the result is stored. It is EXPIRED when its attempts are used up, and DISCARDED when it was *given up*: by an
+operator, or by a body that has failed for the last time. Its `cause` says why it failed.
 """
 
 from __future__ import annotations
@@ -163,8 +157,7 @@ def _unstored_result_status(facts: TaskFacts) -> TaskStatus | None:
     """Return the status of a task whose result is not stored, or None if the result does not decide its state."""
     run, refusal = facts.run, facts.refusal
     delivery = (run.delivery or None) if run else None  # Orbit's record has UNSET if there is no delivery
-    # The result is stored, or there is none that could wait. Otherwise, four cases follow: the result was given up, its
-    # body has asked for a retry, storing it has failed, or nothing has failed and it is still on its way.
+    # The result is stored, or there is none that could wait.
     if facts.is_stored or (refusal is None and (delivery is None or delivery.state is DeliveryState.ACKED)):
         return None
     at = refusal.first_seen_at.replace(tzinfo=UTC) if refusal else facts.now
@@ -239,7 +232,6 @@ def _orbit_status(run: FoundTask, facts: TaskFacts) -> TaskStatus:
         return TaskStatus(
             DisplayState.WAITING, Location.ORBIT, _parse_time(run.task.updated_at), "Its next run is on its way."
         )
-    # OVER has the states SUCCEEDED, FAILED, CANCELLED and NEEDS_REVIEW.
     return _ended_status(run.task) if run.task.state in OVER else _unfinished_status(run, facts)
 
 
@@ -338,7 +330,7 @@ def _blocked_status(flow: Flow, at: datetime) -> TaskStatus:
     A chord that has failed is not urgent, because Celery has told the application.
     """
     actions = (Action.CANCEL,) if flow.join.is_chord else (Action.START, Action.CANCEL)
-    # The join is the row that counts the awaited tasks. In these two states, one of them has not succeeded.
+    # In these two states, a member has not succeeded.
     if flow.join.state not in {JoinState.HELD, JoinState.FAILED}:
         return TaskStatus(
             DisplayState.WAITING,

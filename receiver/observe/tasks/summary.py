@@ -1,17 +1,7 @@
 """Summarise all tasks for the dashboard's overview page and `receiver status`.
 
-`read_summary` groups the failed and stuck tasks by name and cause, and counts the unfinished tasks of each queue. Orbit
-counts the tasks that it has. Those in the outbox, and those whose result is not stored, are read and counted here.
-`decide_verdict` turns the summary and the receiver's problems into one sentence, such as "Everything works".
-
-A task is *urgent* if it does not end without an operator, and *held* if it waits for another task that has not
-succeeded. Its *place* is where its state was decided: in Orbit, in the outbox, or by a result that is not stored.
-*Announcements* are our internal tasks that report an outcome to Celery, and are not counted as the user's.
-
-`figures` is Orbit's answer with its counts. `figures.causes` counts failed tasks and those that need a review.
-`figures.kinds` counts the due, delayed and running tasks of each *kind*, which is a handler (Orbit's name of a task's
-function) with its versions. A `QueueDirectory` maps a kind to the name of its queue, or to UNKNOWN_QUEUE, and knows the
-queues' workers. A queue is *unserved* if it is certain that no worker takes its tasks.
+Orbit counts the tasks that it has. Those in the outbox, and those whose result is not stored, are read and counted
+here.
 """
 
 from __future__ import annotations

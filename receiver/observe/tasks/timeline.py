@@ -1,14 +1,9 @@
 """Build the entries of the "History" table on a task's page in the dashboard. No I/O.
 
-A task has one *run* in Orbit for each retry by Celery or an operator, and a run has an *attempt* for each time that a
-worker took it. The entries come from these, from the audit log of operators' decisions, and from the tries to store the
-result. `receiver.observe.tasks.history` reads all that, and sorts the entries by time.
+The entries come from the runs and their attempts, from the audit log of operators' decisions, and from the tries to
+store the result.
 
-The function (*body*) of an `exactly_once` task runs in the transaction that stores its result. Until that has
-committed, its run is `uncommitted`, and Orbit's "succeeded" is not shown.
-
-A run that has not succeeded can have an `error_code`, and a `cause`, such as `KeyError at shop/tasks.py:14`. If there
-is no exception to name, the cause is a code too, such as CELERY_RETRY. OVER has the states in which a run has ended.
+Until an `exactly_once` body has committed, its run is `uncommitted`, and Orbit's "succeeded" is not shown.
 """
 
 from __future__ import annotations
@@ -74,8 +69,8 @@ def orbit_timeline(
 def result_timeline(refusal: QuarantineEntry | None, cause: str, stored_at: datetime | None) -> list[TimelineEntry]:
     """Return the entries for the tries to commit a result or an `exactly_once` body.
 
-    `refusal` is the result's row in the quarantine (the dead-letter table), if a try has failed. That row only has the
-    times of the first and the last failure. `cause` describes the last one.
+    `refusal` is the result's row in the quarantine, if a try has failed. That row only has the times of the first and
+    the last failure. `cause` describes the last one.
     """
     entries = []
     if refusal is not None:
