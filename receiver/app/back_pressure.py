@@ -7,8 +7,6 @@ work: one that runs, and one that is ready. In a round, each of the receiver's c
 ones that together take `GROUP_TARGET_S` (0.25 s).
 So a body counts with its mean duration, but at most with that time.
 
-For example, with 4 transactions the limit is 2 * 4 * 0.25 s = 2 s. That is 200 bodies of 10 ms, or 8 slow ones.
-
 Two sets of bodies are counted separately, and a task waits if either has reached the limit:
 
 - `_sent_bodies`: those that this worker has handed back. Orbit can deliver one to the receiver of another process, and
@@ -45,8 +43,6 @@ _POLL_S: Final = GROUP_TARGET_S / 10
 
 
 class _PendingBody(NamedTuple):
-    """A body that has not finished. `name` is its task's, and `since` is when it was sent or received."""
-
     name: str
     since: float
 
@@ -83,7 +79,6 @@ class BackPressure:
             self._waiting -= 1
 
     def arrived(self, event: Event) -> None:
-        """Count a body that waits for its first call in this receiver."""
         if awaits_body(event.task_id, event.result):
             with self._lock:
                 self._received_bodies[event.task_id] = _PendingBody(_task_name(event), self._clock())
@@ -96,7 +91,6 @@ class BackPressure:
                 self._mean_duration_s[body.name] = mean_s + _SMOOTHING * (took_s - mean_s)
 
     def left(self, event: Event) -> None:
-        """Forget a body that has committed, or has gone back to Orbit."""
         with self._lock:
             self._received_bodies.pop(event.task_id, None)
             self._sent_bodies.pop(event.task_id, None)
@@ -118,19 +112,17 @@ class BackPressure:
         return sum(self._weight_s(body, now) for body in bodies.values()) >= self._limit_s
 
     def _weight_s(self, body: _PendingBody, now: float) -> float:
-        """Return how many seconds of a round a body takes. An overdue one counts as slow, whatever its mean is."""
         return GROUP_TARGET_S if self._is_overdue(body, now) else min(self._duration_s(body), GROUP_TARGET_S)
 
     def _is_overdue(self, body: _PendingBody, now: float) -> bool:
-        """Whether a body has been pending for longer than two rounds should take."""
         return now - body.since > _ROUNDS * max(self._duration_s(body), GROUP_TARGET_S)
 
     def _duration_s(self, body: _PendingBody) -> float:
-        """Return the mean duration of this task's bodies. A task counts as slow until its calls show otherwise."""
+        """A task counts as slow until its calls show otherwise."""
         return self._mean_duration_s.get(body.name, GROUP_TARGET_S)
 
 
 def _task_name(task: AssignedTask | Event) -> str:
-    """Return the task's own name. It is in a label if one handler runs many tasks, as Celery's does."""
+    """The task's own name is in a label if one handler runs many tasks, as Celery's does."""
     handler = task.handler or ""
     return task.labels.get(TASK_LABEL, handler) if handler in CARRIERS else handler

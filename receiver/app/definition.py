@@ -1,20 +1,8 @@
 """`App`: one definition gives a task its name, its options, its worker, and the functions for its result.
 
-    app = App()
-
-    @app.task("shop.charge", idempotent=True, max_attempts=5)
-    def charge(order: Charge) -> Receipt: ...
-
-    @charge.on_success
-    def paid(tx, event, receipt: Receipt): ...
-
-    session.execute(charge.statement(Charge(1999), key="order-17"))
-
 As a `WorkerRunner`, an App runs the tasks. Each function is registered as a *handler* under a *capability*: the task's
 name and its two *versions*, which are the options `version` and `payload_version`. Orbit only gives a task to a worker
 that has declared all three, so a new version keeps a changed task away from old workers.
-
-As a `Router`, it chooses the result function, such as `paid`.
 
 Every Celery message has the payload version `hand_backs.CELERY`, even if its task is not `exactly_once`.
 
@@ -123,7 +111,6 @@ class App(Router, WorkerRunner):
         self._bodies: dict[tuple[str | None, str], UserFunction] = {}
         """The functions of the `exactly_once` tasks, by name and versions."""
         self._celery_names: set[str] = set()
-        """The names of the handlers that run Celery's messages."""
         self._per_key_handlers = encrypted.PerKeyHandlers()
         self._resolution_functions: dict[str, UserFunction] = {}
         """By the task's name, the function to call if an operator declares a task successful after a review."""
@@ -184,11 +171,10 @@ class App(Router, WorkerRunner):
     def _group_of(self, capability: Capability) -> str | None:
         """Return the group of a handler. When tasks of several groups wait, the groups get free slots in turn.
 
-        Each of Celery's queues is a group. So is each queue of `exactly_once` tasks, because these compete for slots
-        too: while the receiver has a backlog of bodies, such a task waits in its slot before it hands back its payload
-        (see `back_pressure`).
+        The queues of `exactly_once` tasks are groups like Celery's, because such a task can wait in its slot (see
+        `back_pressure`).
 
-        All other tasks are in the one group None, because their `queue_name` only says which workers take them.
+        For all other tasks, `queue_name` only says which workers take them.
         """
         has_body = (capability.handler, exactly_once.versions_of(self._registry.handlers[capability])) in self._bodies
         takes_turns = has_body or capability.payload_version == hand_backs.CELERY
@@ -229,7 +215,6 @@ class App(Router, WorkerRunner):
         return typing.cast("_Decorator", define)
 
     def _define(self, name: str, function: Callable[..., Any], options: TaskOptions) -> Task[Any, Any, Any]:
-        """Add a task that has exactly these options."""
         task: Task[Any, Any, Any] = Task(self, name, function, options)
 
         def add(handler: RegisteredHandler, body: UserFunction | None) -> None:
@@ -310,14 +295,12 @@ class App(Router, WorkerRunner):
 
     def has_function_for_success(self, name: str) -> bool:
         """Whether a function was registered for the successes of a type of task. Not for applications."""
-        # `_routes` is the Router's table of result functions, by task name and state. OTHER_TYPES is the fallback "*".
         return self._routes.get(name, self._routes.get(OTHER_TYPES, {})).get("SUCCEEDED") is not None
 
     def needs_row_at_once(self, name: str) -> bool:
         """Whether Orbit's id for a task of this name must be written to its row without delay. Not for applications.
 
-        A task is sent as a row in the outbox table. The relay submits that row to Orbit, and writes the id that Orbit
-        returns into it. `task.result` needs this id to find the result, but the relay may delay the write for a batch.
+        `task.result` needs this id in the outbox row to find the result, but the relay may delay the write for a batch.
 
         It must not if the task has a result function or a body: the application may see that function's writes,
         conclude that the task is over, and call `task.result` at once.
@@ -330,8 +313,6 @@ class App(Router, WorkerRunner):
 
     def _function_for_outcome(self, event: Event) -> UserFunction | None:
         """Return the function for a result that carries an outcome, or None if the Celery task is not over yet.
-
-        After Celery's `retry`, for example, Orbit's task has succeeded, but a new one continues the work.
 
         Raises NoRoute for an outcome that only a later release understands, so that it waits for such a process.
         """
@@ -349,8 +330,6 @@ class App(Router, WorkerRunner):
 
     def _follow_up_writer(self) -> FollowUpWriter:
         """Return the hook that writes the outcomes of a batch of results, and releases the tasks that wait for them.
-
-        The receiver uses it if this App itself is its result handler, and calls it in the transaction of each batch.
 
         An application cannot wait for a Celery task with `after`, because it has no key for it. So for Celery's
         results, the hook need not query which tasks wait for them.
@@ -390,14 +369,12 @@ class App(Router, WorkerRunner):
         )
 
     def _cancel_task(self, name: str, key: str, queue_id: str | None) -> None:
-        """Write a revocation without a session. Only Django's App can, so this method raises TypeError."""
         raise TypeError(f"{name}: give cancel() your session; only `from receiver.django import app` needs none")
 
     async def _acancel_task(self, name: str, key: str, queue_id: str | None) -> None:
         self._cancel_task(name, key, queue_id)
 
     def _read_task(self, name: str, key: str) -> Sequence[Sequence[Any]]:
-        """Read a task's progress without a session. Only Django's App can, so this method raises TypeError."""
         raise TypeError(f"{name}: give result() your session; only `from receiver.django import app` needs none")
 
     async def _aread_task(self, name: str, key: str) -> Sequence[Sequence[Any]]:

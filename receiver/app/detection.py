@@ -10,5 +10,4 @@ if TYPE_CHECKING:
 
 
 def is_app(handler: object) -> TypeGuard[App]:
-    """Like `isinstance(handler, App)`."""
     return isinstance(handler, getattr(sys.modules.get("receiver.app.definition"), "App", ()))

@@ -65,7 +65,6 @@ class PerKeyHandlers:
     def __init__(self) -> None:
         self._add_functions: list[Callable[[str], None]] = []
         self._added_by_key: Counter[str] = Counter()
-        """For each key id, how many of the functions have been called with it."""
 
     def register(self, add_handler: Callable[[str], None]) -> None:
         self._add_functions.append(add_handler)
@@ -84,8 +83,8 @@ class PerKeyHandlers:
 def encrypt_submission(name: str, payload: object, key: str, options: Options) -> tuple[object, Options]:
     """Return the encrypted payload and the options to store. Raises InvalidRequest and InvalidConfiguration.
 
-    `key` is the task's idempotency key here, and not an encryption key. No two ciphertexts are equal, so a label gets
-    digests of the arguments, by which a repeated submission is recognised as the same task.
+    `key` is the task's idempotency key here, and not an encryption key. A label gets the digests by which a repeated
+    submission is recognised as the same task.
     """
     text = _canonical_json(payload)
     labels = {**(options.get("labels") or {}), DIGEST_LABEL: argument_digests(key, canonical_arguments(name, text))}
@@ -135,7 +134,6 @@ def read_payload(handler: RegisteredHandler, stored: bytes, labels: Mapping[str,
 
 
 def handler_for_key(handler: RegisteredHandler, key_id: str) -> RegisteredHandler:
-    """Return the same handler, under the version of the tasks that need this key."""
     version = version_with(key_id, handler.capability.handler_version)
     return dataclasses.replace(handler, capability=dataclasses.replace(handler.capability, handler_version=version))
 
@@ -150,8 +148,7 @@ def with_decryption(handler: RegisteredHandler) -> RegisteredHandler:
         plain = read_payload(handler, bytes(payload), context.labels)
         with use_encryption_scope(EncryptionScope(is_encrypted=True)), encrypting_failures(context.task_id):
             value = handler.function(plain, context) if handler.takes_context else handler.function(plain)
-        # The result of an async function can only be encrypted after it is awaited. Test the returned value for that,
-        # because a decorator can hide that a function is async.
+        # Test the returned value, because a decorator can hide that a function is async.
         return finish(value, context) if is_pending(value) else encrypt_result(value, context.task_id)
 
     async def finish(pending: Awaitable[object] | Any, context: TaskContext) -> object:
@@ -177,7 +174,6 @@ def encrypt_result(value: object, task_id: str) -> object:
 
 
 def encrypt_to_members(text: bytes) -> dict[str, object]:
-    """Encrypt a value's JSON, and return the fields that replace the value in a result."""
     return {ENCRYPTED: encrypt(text)}
 
 

@@ -1,9 +1,8 @@
 """The option `exactly_once`, for a task that only changes the receiver's own database.
 
-The worker hands the payload back as the task's result, and the receiver calls the body in the transaction that stores
-this result. Each result is stored exactly once, so the body's writes commit exactly once. Most tasks should use `@once`
-instead. This option is for a short task whose writes a separate Orbit must be able to replay after the database is
-restored from a backup.
+The body runs in the transaction that stores the handed-back payload, so its writes commit exactly once. Most tasks
+should use `@once` instead. This option is for a short task whose writes a separate Orbit must be able to replay after
+the database is restored from a backup.
 """
 
 from __future__ import annotations
@@ -55,7 +54,6 @@ def hand_back(task_id: str, versions: str, payload: object, *, quiet: bool = Fal
 
 
 def is_hand_back_value(task_id: str, value: object) -> bool:
-    """Whether a worker is about to hand the payload back with this value, which is not yet JSON."""
     return isinstance(value, dict) and str(value.get(MARKER_KEY)).startswith(task_id)
 
 
@@ -109,7 +107,7 @@ def make_worker_handler(handler: RegisteredHandler) -> RegisteredHandler:
         )
 
     async def call(payload: msgspec.Raw, context: TaskContext) -> object:
-        # The value is not needed. This call only raises WorkerFailure if the payload is invalid.
+        # Called only to raise WorkerFailure if the payload is invalid.
         encrypted.read_payload(handler, bytes(payload), context.labels)
         return hand_back(context.task_id, versions_of(handler), payload)
 
@@ -131,7 +129,6 @@ def as_result_function(body: Callable[..., Any], handler: RegisteredHandler) -> 
     @wraps(body)
     def call(tx: object, event: Event) -> object:
         enter_task(event.task_id, event.handler, event.labels)
-        # The body gets decrypted data, so the tasks that it sends must be encrypted too.
         if key_id_in(handler.capability.handler_version) is not None:
             note_decrypted()
         bound = signature.bind_partial()

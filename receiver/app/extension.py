@@ -91,10 +91,7 @@ class Extension(Generic[AppT]):
         return {}
 
     def only_sends_task(self, callback: object) -> bool:
-        """Whether a callback of Django's `on_commit` only sends a task, which would join an open transaction.
-
-        `once` calls such a callback before its COMMIT, so that the task commits with the function's rows.
-        """
+        """Whether a callback of Django's `on_commit` only sends a task, which would join an open transaction."""
         return False
 
     def prepare_worker(self, app: AppT, options: WorkOptions) -> Companion | None:

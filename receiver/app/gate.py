@@ -1,11 +1,5 @@
 """The *gate* of an App's worker: the hooks that Orbit's runner calls before and after each task.
 
-The hooks do three things:
-
-- They keep a revoked (cancelled) task from running.
-- They apply `back_pressure` to `exactly_once` tasks.
-- They tell Orbit which results nobody waits for, so that it can deliver those later, in batches.
-
 Revocations are only checked in the worker, never before a body. The reason is that bodies run again when results are
 replayed after a restore of the database. If a revocation had come after the body's first run, a check would skip the
 body in the replay, and its rows would be lost.
@@ -36,10 +30,7 @@ if TYPE_CHECKING:
 
 
 class AppGate:
-    """Implements the runner's protocol `Gate`. A `HandlerOutcome` ends the attempt, and None lets it go on.
-
-    `receiver work` sets `has_blocked`, `revoked` and `back_pressure` once its receiver has started.
-    """
+    """Implements the runner's protocol `Gate`. A `HandlerOutcome` ends the attempt, and None lets it go on."""
 
     def __init__(self, app: App) -> None:
         self._app = app
@@ -54,7 +45,7 @@ class AppGate:
         """None unless the receiver of this process runs `exactly_once` bodies."""
 
     def lookup_for(self, key: str | None, _payload_version: str, _payload: Value) -> RevocationLookup | None:
-        """Return the query for a task's revocations, or None if it cannot be revoked. Celery's gate overrides this."""
+        """Return the query for a task's revocations, or None if it cannot be revoked."""
         # With `reach_s=0`, a revocation does not apply to a task that is sent later with the same key.
         return RevocationLookup(key, (make_target("key", key),), reach_s=0) if key else None
 
@@ -63,7 +54,7 @@ class AppGate:
         return Withdrew(REVOKED, None, asks=True) if await self._revocation_of(task) else None
 
     async def admit(self, task: AssignedTask) -> HandlerOutcome | None:
-        """Let every task start. Celery's gate applies rate limits here, just before the task's function."""
+        """Let every task start."""
 
     def began(self, task: AssignedTask, call: AnyCall) -> None:
         """Do nothing. This hook notes that a task has begun, but an App's `cancel` does not stop a running task."""
@@ -89,7 +80,6 @@ class AppGate:
         return self._is_only_stored(task.handler, task, result)
 
     def _is_only_stored(self, name: str, task: AssignedTask, result: str | None) -> bool:
-        """Whether the receiver would store this success of the task `name` without running or sending anything."""
         if self._app.has_function_for_success(name):
             return False
         if result is None or not hand_backs.is_handed_back(task.task_id, result):
@@ -105,7 +95,6 @@ class AppGate:
 
 
 def gate_of(app: App) -> AppGate:
-    """Return the App's gate, which the Celery integration may have set. If it has none, give it an `AppGate`."""
     registry = registry_of(app)
     if not isinstance(registry.gate, AppGate):
         registry.gate = AppGate(app)

@@ -22,8 +22,7 @@ if TYPE_CHECKING:
 def find_ignored(variables: Mapping[str, str], project: object, handler: object) -> list[IgnoredSetting]:
     """Return a warning for each setting or task option that has no effect.
 
-    `variables` is the environment, and `project` is Django's settings or None. If `handler` is an `App`, the options of
-    its tasks are checked too.
+    `variables` is the environment, and `project` is Django's settings or None.
     """
     project_settings = {
         name: getattr(project, name) for name in dir(project) if name.isupper() and similar_setting(name)
@@ -40,14 +39,11 @@ def find_ignored(variables: Mapping[str, str], project: object, handler: object)
 def _misspelt_settings(
     environment_settings: Mapping[str, str], project_settings: Mapping[str, object]
 ) -> Iterator[IgnoredSetting]:
-    """Yield a warning for each name that only resembles one of our settings."""
     settings = {**environment_settings, **project_settings}
     for name in sorted(settings.keys() - set(SETTINGS)):
         if (intended := similar_setting(name)) is None:
             continue
-        # The similar name can be intended. For example, a project may read a variable RECEIVER_ENCRYPTION_KEY of its
-        # own, and build our RECEIVER_ENCRYPTION_KEYS from it. So if both are set, only warn if ours is empty while the
-        # similar one has a value in Django's settings.
+        # A project may read a variable with the similar name on purpose, and build our setting from it.
         if intended in settings:
             is_mistake = not settings[intended] and name in project_settings and bool(settings[name])
         else:

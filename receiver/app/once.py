@@ -1,7 +1,4 @@
-"""Recognise a task whose whole function is decorated with `once`.
-
-Such a task is safe to repeat, so its definition makes it idempotent by default.
-"""
+"""Recognise a task whose whole function is decorated with `once`."""
 
 from __future__ import annotations
 

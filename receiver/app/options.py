@@ -96,8 +96,7 @@ def submission_defaults(name: str, options: TaskOptions) -> Options:
     defaults = cast(
         "Options", {key: value for key, value in options.items() if key not in (*_SCHEDULE_OPTIONS, *_WORKER_OPTIONS)}
     )
-    # Build an outbox row for a made-up submission, and drop it. A wrong value then raises now, while the task is being
-    # defined, and not at its first call.
+    # Build a row for a made-up submission, only for its errors.
     build_row(name, None, "key", defaults)
     return defaults
 
@@ -113,10 +112,7 @@ def merge_options(defaults: Options, overrides: Options) -> Options:
 
 
 def switches_schedule_off(options: TaskOptions) -> bool:
-    """Whether a definition gives `cron` or `every_s` only as None, as `cron=settings.NIGHTLY` can.
-
-    `receiver work` then deletes the schedule of this name, whereas a definition without either option does not.
-    """
+    """Whether a definition gives `cron` or `every_s` only as None, as `cron=settings.NIGHTLY` can."""
     triggers = [options.get(name) for name in _TRIGGER_OPTIONS if name in options]
     return bool(triggers) and all(value is None for value in triggers)
 

@@ -1,8 +1,6 @@
 """Parse and check queue names, such as "mail", by which a worker process chooses the tasks that it runs.
 
-Orbit has no field for these names, and routes a task by its handler and its handler version.
-
-So to serve only "mail", a worker registers only the handlers of the tasks whose `queue_name` is "mail".
+Orbit has no field for these names, so a worker registers only the handlers of the tasks in its queues.
 """
 
 from __future__ import annotations
@@ -44,9 +42,8 @@ def parse_queue_names(value: object) -> tuple[str, ...]:
 def version_for_queue(queue_name: str) -> str:
     """Return a handler version that encodes a queue name, for a handler that is registered once for each queue.
 
-    If one handler runs the tasks of several queues, the version decides which workers get a task. For example, all
-    tasks of `django.tasks` share one handler, and those of the queue "mail" have the version "queue.mail". A name that
-    is too long for a version, or has other characters than a version allows, is hashed.
+    If one handler runs the tasks of several queues, the version decides which workers get a task. A name that is too
+    long for a version, or has other characters than a version allows, is hashed.
 
     Stored tasks have these versions, so they may never change. The default queue has v1, which releases up to 0.4.0
     gave to the tasks of all queues.

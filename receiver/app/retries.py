@@ -1,7 +1,6 @@
 """The task option `retry_on`: the exceptions after which a task has certainly failed, so that another attempt is safe.
 
-After any other exception, Orbit cannot know what the task has already done. This module wraps a task's function so that
-the listed exceptions become a retryable `WorkerFailure`, which tells Orbit that it may try again.
+After any other exception, Orbit cannot know what the task has already done.
 """
 
 from __future__ import annotations
@@ -65,7 +64,7 @@ def parse_retry_on(option: object) -> ExceptionClasses:
 
 
 def may_retry(error: BaseException, classes: ExceptionClasses) -> bool:
-    """Whether an exception is an instance of `classes`. An exception group counts if all its members are."""
+    """An exception group counts if all its members are instances of `classes`."""
     return all(is_a(member, *classes) and not is_a(member, WorkerFailure, WorkerCancelled) for member in members(error))
 
 
@@ -83,8 +82,7 @@ def with_retry_on(handler: RegisteredHandler, classes: ExceptionClasses) -> Regi
         except Exception as error:
             _raise_if_declared(error, classes, handler, context)
             raise
-        # An async function only raises when it is awaited. Like the runner, test the returned value for that, because a
-        # decorator can hide that a function is async.
+        # Test the returned value, because a decorator can hide that a function is async.
         return finish(value, context) if is_pending(value) else value
 
     async def finish(pending: Awaitable[object] | Any, context: TaskContext) -> object:
@@ -102,11 +100,7 @@ def with_retry_on(handler: RegisteredHandler, classes: ExceptionClasses) -> Regi
 def _raise_if_declared(
     error: Exception, classes: ExceptionClasses, handler: RegisteredHandler, context: TaskContext
 ) -> None:
-    """If `retry_on` lists the exception, log it as the runner logs any other, and raise a `DeclaredFailure`.
-
-    An exception group can mix WorkerFailures, which the task has raised on purpose, with other exceptions. All the
-    others must be listed in `retry_on`.
-    """
+    """If `retry_on` lists the exception, log it as the runner logs any other, and raise a `DeclaredFailure`."""
     worker_failures: list[Any] = [member for member in members(error) if is_a(member, WorkerFailure)]
     others = [member for member in members(error) if not is_a(member, WorkerFailure)]
     if not others or not all(may_retry(member, classes) for member in others):

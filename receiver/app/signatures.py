@@ -49,7 +49,6 @@ def make_handler(function: Callable[..., Any], name: str, version: str, payload_
 
     What may be a mistake, but can also work, causes a RuntimeWarning.
     """
-    # If the function has no parameters, `_accepting_payload` wraps it, and then `handler.function is not function`.
     handler = register(_accepting_payload(function), name, version, payload_version)
     if handler.takes_context:
         second_parameter = list(inspect.signature(function).parameters.values())[1]
@@ -60,7 +59,6 @@ def make_handler(function: Callable[..., Any], name: str, version: str, payload_
                 f"task {name}: {second_parameter.name} gets the task's context, because a task has only one payload;"
                 f" put {second_parameter.name} into the payload, or annotate it as TaskContext"
             )
-    # A return type that cannot be resolved yet is skipped.
     with suppress(InvalidConfiguration, TypeError):  # the annotation is only needed once something reads the result
         return_type = result_type(function)
         # Do not warn twice: `register` has already warned if the type cannot be written (`unwritable`). But if it got
@@ -176,9 +174,8 @@ def with_result_check(handler: RegisteredHandler, readers: Callable[[], Iterable
     """Wrap a handler so that `check_result` sees its return value. Only the worker has that value before encoding."""
 
     def checked(value: object) -> object:
-        # A decorator can hide that a function is async, so look at what it has returned, as Orbit's worker does. An
-        # awaitable is checked once it has finished. A coroutine that has already been started (`was_awaited`) cannot be
-        # awaited here, and is passed on unchecked.
+        # A decorator can hide that a function is async, so look at what it has returned, as Orbit's worker does. A
+        # coroutine that has already been started (`was_awaited`) cannot be awaited here, and is passed on unchecked.
         if not is_awaitable(value):
             check_result(handler.capability.handler, value, readers)
         elif not was_awaited(value):
@@ -201,7 +198,6 @@ def check_result(name: str, value: object, readers: Callable[[], Iterable[Decode
 
 
 def _find_result_change(value: object, readers: Callable[[], Iterable[Decoder]]) -> str | None:
-    """Describe the first difference between a value and what a reader would decode, or return None."""
     # Errors are not reported here. Orbit's runner reports a value that is too large or has no JSON, and a value that
     # does not fit its type fails when the result is read.
     if value is None or size_of(value) > RESULT_BYTES_MAX:
@@ -215,7 +211,6 @@ def _find_result_change(value: object, readers: Callable[[], Iterable[Decoder]])
 
 
 def _result_parameter(function: Callable[..., Any]) -> str | None:
-    """Return the name of the third positional parameter of an `on_success`, or None if it takes no result."""
     parameters = [
         parameter
         for parameter in inspect.signature(function).parameters.values()
@@ -239,7 +234,6 @@ def result_type(task_function: Callable[..., Any]) -> Any:
 
 
 def _check_result_type(owner: str, annotation: Any) -> None:
-    """Warn if the type cannot be written as JSON, or not be read from it."""
     if reason := unwritable(annotation) or unreadable(annotation) or _find_lost_field(annotation):
         warn(f"{owner}: a result of this type cannot be stored as JSON and read again ({reason})")
 
@@ -270,7 +264,6 @@ def _accepting_payload(function: Any) -> Callable[..., Any]:
 
 
 def _get_type_hint(function: Callable[..., Any], name: str, default: object) -> object:
-    """Return the annotation of a parameter or of "return", looking through partials and decorators, or `default`."""
     inner = inspect.unwrap(called(function))
     try:
         return hint_of(inner, name, default)

@@ -67,7 +67,6 @@ async def ensure_subscription(app: App, settings: ConsumeSettings) -> ConsumeSet
 async def declare_schedules(app: App, settings: ConsumeSettings) -> None:
     """Declare the app's schedules, end those that it switches off, and log each change. Safe to cancel and to repeat.
 
-    A task switches its schedule off with an explicit `cron=None` or `every_s=None`, and the schedule is then deleted.
     A schedule that the code does not mention only gets a warning, because it may belong to a newer version of the app.
     Raises OrbitError, and InvalidConfiguration.
     """
@@ -85,9 +84,8 @@ async def declare_schedules(app: App, settings: ConsumeSettings) -> None:
             elif declared.updated_at != existing[name].updated_at:
                 _log.info("schedule changed", name=name)
         for name, summary in existing.items():
-            # An app's schedule has the same name as the task that it starts, which is its `handler`. One with another
-            # name was made by hand or by another program, and is left alone. So is a paused one, so that it is still
-            # paused if a later release brings it back.
+            # A schedule that is not named after its task was made by hand or by another program, and is left alone. So
+            # is a paused one, so that it is still paused if a later release brings it back.
             if name in wanted or summary.handler != name or summary.paused:
                 continue
             if name in switched_off:
@@ -99,7 +97,6 @@ async def declare_schedules(app: App, settings: ConsumeSettings) -> None:
 
 
 async def _declare(client: OrbitClient, schedule: dict[str, Any]) -> Schedule:
-    """Create or update a schedule. Raises InvalidConfiguration if Orbit refuses its definition."""
     try:
         return await client.schedule(**schedule)
     except InvalidRequest as error:

@@ -24,8 +24,7 @@ if TYPE_CHECKING:
 async def check_tables(lanes: LanePool, feature: str, tables: Sequence[Table]) -> None:
     """Raise StartRefused if the `feature` could not write one of its tables. No data is changed.
 
-    The check runs an INSERT and an UPDATE that affect no row. Any other failure of these is raised as NotCommitted, or
-    as CommitUnconfirmed if COMMIT got no answer. Safe to cancel.
+    Any other failure is raised as NotCommitted or CommitUnconfirmed. Safe to cancel.
     """
     missing, denied = [], []
     for table in tables:

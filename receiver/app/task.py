@@ -1,12 +1,5 @@
 """`Task`: the object that `@app.task` returns for a function.
 
-The App takes two callables from it:
-
-|                     | `handler`, which the worker calls       | `body`, which the receiver calls |
-| ------------------- | --------------------------------------- | -------------------------------- |
-| an ordinary task    | runs the function                       | None                             |
-| with `exactly_once` | only returns the payload, as its result | runs the function                |
-
 Several definitions can have the same name, with different values of the option `version`.
 """
 
@@ -115,7 +108,6 @@ class Task(Generic[T, R, F]):
         """Whether the function runs in the transaction that stores the task's result, and not in a worker."""
         if self.exactly_once not in (True, False):
             raise InvalidConfiguration(f"task {name}: exactly_once must be True or False")
-        # The receiver passes the parameter `tx` to an `exactly_once` function, so it is no part of the payload's type.
         visible_function = exactly_once.without_tx(function) if self.exactly_once else function
         base_handler = make_handler(
             visible_function, name, options.get("version", "v1"), options.get("payload_version", "v1")
@@ -131,7 +123,6 @@ class Task(Generic[T, R, F]):
         if self._encrypted is not None:
             should_encrypt(name, self._encrypted)  # only to raise for an invalid value
         self._schedule = build_schedule(name, self._base_handler, options)
-        # A schedule with `payload=None` needs the same label as such a submission; see `_prepare_submission`.
         if self._schedule and options.get("payload", UNSET) is None:
             self._schedule |= label_explicit_none(self._base_handler, cast("Options", self._schedule))
         self.ends_schedule = switches_schedule_off(options)
@@ -250,11 +241,8 @@ class Task(Generic[T, R, F]):
         return function
 
     def _prepare_submission(self, payload: Any, key: str | None, overrides: Options) -> tuple[Any, str, Options]:
-        """Check a submission, and return its payload as it is stored, its key, and all its options."""
         # The options are checked first, because a common mistake is to pass a payload's fields as options.
         options = merge_options(self._defaults, overrides)
-        # Both no payload and None are stored as null. A label marks the explicit None, so that the function gets None
-        # and not its parameter's default.
         if payload is None:
             options = label_explicit_none(self._base_handler, options)
         elif payload is UNSET:
@@ -268,7 +256,6 @@ class Task(Generic[T, R, F]):
             payload, options = encrypted.encrypt_submission(self.name, payload, str(plain(key)), options)
             base_handler = encrypted.handler_for_key(base_handler, configured_keys()[0].id)
         if self.exactly_once:
-            # The payload will come back as the task's result, so it must also fit into a result.
             exactly_once.check_payload_fits(self.name, exactly_once.versions_of(base_handler), payload)
         return payload, key, options
 
@@ -306,11 +293,8 @@ class Task(Generic[T, R, F]):
         return session.execute(build_companion_statement((revocations.INSERT, build_revocation(key, queue_id))))
 
     def _read_progress(self, key: str, session: Any) -> Any:
-        """Return the rows of the task's progress, or from an async session an awaitable of them."""
         if session is None:
             return self._app._read_task(self.name, key)  # noqa: SLF001 - hidden from users only
-        # The `tx` of a result function returns rows from `fetch`. A session or connection of SQLAlchemy only has
-        # `execute`.
         if not (execute := getattr(session, "fetch", None) or getattr(session, "execute", None)):
             raise TypeError(f"{self.name}: session must be a session, a connection or the `tx` of a result function")
         parameters = progress_parameters(self._app._receiver_name(), self.name, key)  # noqa: SLF001 - hidden from users only

@@ -1,7 +1,6 @@
 """Run the worker of `receiver work`, which executes tasks, beside the receiver, which stores their results.
 
-The worker has its own thread and event loop, so that no task can hold up the results. This module passes the signals of
-a `Shutdown` between the two loops.
+The worker has its own thread and event loop, so that no task can hold up the results.
 """
 
 from __future__ import annotations

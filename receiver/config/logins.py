@@ -26,7 +26,6 @@ _login_backends: Final[dict[str, Callable[[], str]]] = {}
 
 
 def register_login_backend(dsn_text: str, get_current_dsn: Callable[[], str]) -> None:
-    """Let connections with this DSN call `get_current_dsn` for a DSN with the current credentials."""
     _login_backends[dsn_text] = get_current_dsn
 
 

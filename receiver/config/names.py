@@ -5,7 +5,6 @@ from typing import Final
 DEFAULT_NAME: Final = "task-result-view"
 """The receiver's name if RECEIVER_NAME is not set. Its rows in our tables have this as their `consumer_name`."""
 DSN_VARIABLE: Final = "ORBIT_RECEIVER_DSN"
-"""The environment variable with the URL (the DSN) of the application's database."""
 URL_SETTING: Final = "receiver_database_url"
 """The setting of Celery that can name the database instead.
 

@@ -29,7 +29,6 @@ class Retention(NamedTuple):
 
 
 EMBEDDED_RETENTION: Final = Retention(finished=timedelta(days=7), failed=timedelta(days=30))
-"""The default for an embedded Orbit, whose tables are in the application's database."""
 
 
 def parse_retention(text: str) -> Retention | Literal["off"]:
@@ -56,7 +55,6 @@ def default_message_retention(task_retention: Retention | None) -> timedelta | N
 
 
 def split_durations(text: str) -> list[str]:
-    """Split a setting into the duration for all tasks and, if it has one, the duration for failed ones."""
     return _FAILED_SEPARATOR.split(text, maxsplit=1)
 
 

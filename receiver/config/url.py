@@ -54,7 +54,7 @@ def dsn_of_url(setting: object) -> str:
         is_ipv6 = ":" in host
         url_host = f"[{host}]" if is_ipv6 else host or "localhost"
         address = f"{url_host}:{port or DEFAULT_PORT}"
-    # Our connections run no `init_command`. They only take over the time zone that it sets, or else use the server's.
+    # Our connections run no `init_command`. They only take over the time zone that it sets.
     options.setdefault("time_zone", time_zone_after(options.pop("init_command", "")))
     if mode := _implied_ssl_mode(url.drivername, options):
         options["ssl_mode"] = mode

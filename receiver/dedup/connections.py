@@ -102,7 +102,7 @@ def run_sync_of(candidate: Any) -> Callable[[Callable[[Any], bool]], Awaitable[b
 
 
 def _is_instance(candidate: object, module: str, class_name: str) -> bool:
-    """Like `isinstance`, but without importing the class's module. If that is not imported, there are no instances."""
+    """Like `isinstance`, but without importing the class's module."""
     return isinstance(candidate, getattr(sys.modules.get(module), class_name, ()))
 
 

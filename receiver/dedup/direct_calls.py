@@ -12,7 +12,6 @@ from types import FrameType
 from typing import Any, Final
 
 _TASK_CLASSES: Final = ("celery.app.task", "receiver.app.task")
-"""The modules that define a class `Task`."""
 _DJANGO_TASK_CLASSES: Final = ("django.tasks.base", "django_tasks.base")
 _BACKENDS_WITHOUT_OTHER_WORKER: Final = ("receiver.django.backend", "backends.immediate", "backends.dummy")
 """The modules of the backends of `django.tasks` whose tasks only our own worker runs, or none at all."""
@@ -32,7 +31,7 @@ def is_direct_call(caller: FrameType) -> bool:
         if state.get_current_task() is not None:
             return True
     # Celery does not know of a call of `task.run()`, of one through Flask's base class, or of a coroutine that is
-    # awaited. Nor does it know the tasks of our App or of Django. So look for a task's function on the stack.
+    # awaited. Nor does it know the tasks of our App or of Django.
     return any(_is_task(frame.f_globals.get(frame.f_code.co_name)) for frame, _ in traceback.walk_stack(caller))
 
 
@@ -47,14 +46,14 @@ def _is_celery_worker(state: Any) -> bool:
 
 
 def _running_celery_tasks(state: Any) -> list[Any]:
-    """Return Celery's running tasks. An eager call can be inside a task that a worker runs."""
+    """An eager call can be inside a task that a worker runs."""
     return list(state._task_stack.stack)  # noqa: SLF001 - only the innermost is public
 
 
 def _is_task(candidate: Any) -> bool:
     """Whether an object is a task that no other system's worker runs.
 
-    `candidate` is what a function's module has under the function's name. A task decorator puts the task there.
+    A task decorator puts the task into the module under its function's name.
     """
     if any(isinstance(candidate, _task_class_of(module)) for module in _TASK_CLASSES):
         return True
@@ -64,5 +63,4 @@ def _is_task(candidate: Any) -> bool:
 
 
 def _task_class_of(module: str) -> Any:
-    """Return the module's class `Task`, or `()`, which `isinstance` never matches, if the module is not imported."""
     return getattr(sys.modules.get(module), "Task", ())

@@ -51,8 +51,6 @@ def first_time(
     if source is _NOT_GIVEN:
         from receiver.dedup.steps import Step  # imported late, because it loads the code that runs tasks
 
-        # `Step` gets the caller's frame to note which function has made the call, and to refuse such a call from a
-        # second line.
         caller = sys._getframe(1)  # noqa: SLF001 - documented
         record = Step(() if key is _NOT_GIVEN else (key,), digest_of(content), caller).record
     elif key is _NOT_GIVEN:

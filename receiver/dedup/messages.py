@@ -27,8 +27,8 @@ _ADVICE_IF_EMPTY: Final = {
 class Message:
     """A message with its checked source and key. Raises TypeError and ValueError.
 
-    `content` is an optional digest of what the message says. If a key comes again with another digest, `record` raises
-    Conflict, because that may be a different message and not a redelivery.
+    `content` is an optional digest of what the message says. A known key with another digest is a Conflict, because
+    that may be a different message.
     """
 
     def __init__(self, source: object, key: object, content: str | None) -> None:
@@ -73,7 +73,6 @@ def _key_text(key: object) -> str:
 
 
 def _part_text(part: object, name: str) -> str:
-    """Return the stored form of a source, a key or a part of a key. `name` is what an error calls it."""
     if isinstance(part, Enum):
         part = part.value
     if isinstance(part, datetime) and part.tzinfo is not None:

@@ -1,7 +1,4 @@
-"""`first_time` without a `source`: records a step of the running task, so that a later attempt skips it.
-
-The record is a receipt: the same row in `receiver_receipts` that `once` writes (see `receiver.receipts`).
-"""
+"""`first_time` without a `source`: records a step of the running task, so that a later attempt skips it."""
 
 from __future__ import annotations
 
@@ -72,7 +69,7 @@ class Step:
         """Insert the receipt, with its note unless that is empty. Return False if the caller must skip the step."""
         key, entry = choice
         step = receipts.step_of(run.scope, key)
-        # `value` is where `once` stores the return value, as JSON. `first_time` has none.
+        # `first_time` has no return value to store.
         row = run.columns | {"step": step, "value": "null"} | note.columns(step)
         if connection.insert(receipts.INSERT_WITH_NOTE if any(note) else receipts.INSERT, row):
             if entry is not None:

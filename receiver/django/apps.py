@@ -61,7 +61,6 @@ def _create_tables_first(sender: AppConfig, using: str, plan: Sequence[tuple[Any
 
 
 def _share_transaction(call: CallScope, earlier_calls: Sequence[CallScope]) -> Awaitable[None]:
-    """Before each call of the handler, route Django's ORM to the event's transaction; see `receiver.django.lending`."""
     return _install_sharing()(call, earlier_calls)
 
 
@@ -76,7 +75,6 @@ def _install_sharing() -> Callable[[CallScope, Sequence[CallScope]], Awaitable[N
 def _refuse_statements_in_atomic() -> None:
     """Raise TypeError if the statement of `outbox.task` is built inside `atomic`.
 
-    `receiver.outbox.task` returns a SQLAlchemy INSERT that sends a task, and runs this check unless a handler calls it.
     Django cannot execute that statement, and on another connection it would not commit with the block.
     """
     if connections[database_alias()].in_atomic_block:

@@ -4,8 +4,6 @@ In Orbit, all Django tasks share one handler name, and the payload (`TaskCall`) 
 the project's App gets one "dispatcher" task for each queue, which imports the real task and calls it (`_run_attempt`).
 
 Importing this module defines the dispatcher of the default queue, on which `enqueue` falls back for an unknown queue.
-
-In this module, `api` is the package that the caller uses: Django's own or the backport.
 """
 
 from __future__ import annotations
@@ -152,7 +150,7 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
         )
         key = _make_key(call.task)
         result = ready_result(api, str(key), call)
-        # `ready_result` has imported the task by its path, as a worker will. That must lead to the same function.
+        # A worker will import the task by its path, as `ready_result` has done.
         if result.task.func is not task.func:
             raise api.InvalidTask(f"{call.task} is another task, which a worker would run instead of this one")
         not_before = task.run_after
@@ -169,8 +167,7 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
             # so those tasks go to the default queue.
             self._dispatchers.get(task.queue_name, _DISPATCHERS[DEFAULT_QUEUE]).submit(call, key=key, **options)
         except outbox.NoTransaction as no_transaction:
-            # `submit` refuses to write outside of a transaction, but Django's `enqueue` must work there too. The
-            # exception has the validated row, so commit that by itself.
+            # `submit` refuses to write outside of a transaction, but Django's `enqueue` must work there too.
             outages.retry_during_outage(partial(sending.commit, no_transaction.row))
         api.signals.task_enqueued.send(type(self), task_result=result)
         return result
@@ -180,7 +177,6 @@ class Backend(default_api().BaseTaskBackend):  # type: ignore[misc]  # - Django 
         return task_results.read_result(self._api, result_id)
 
     def _submit_options(self, path: str, queue_name: str) -> Any:
-        """Return Orbit's options for a task: the defaults, the backend's OPTIONS, and the labels that name the task."""
         labels = {"task": path[-_MAX_LABEL_LENGTH:], "queue_name": queue_name[:_MAX_LABEL_LENGTH]}
         configured = {name: value for name, value in self.options.items() if name != "retry_on"}
         return {**_DEFAULT_OPTIONS, **configured, "labels": {**(self.options.get("labels") or {}), **labels}}
@@ -194,13 +190,9 @@ def _to_app_queue(name: object) -> str:
 
 
 def _get_dispatcher(queue_name: str) -> AppTask[TaskCall, AttemptOutcome, Any]:
-    """Return the App's task that runs the Django tasks of a queue, and define it at the first call.
-
-    It does not get the App's defaults, because Django's tasks take theirs from the OPTIONS of their backend.
-    """
+    """A dispatcher does not get the App's defaults, because Django's tasks take theirs from their backend."""
     with _DISPATCHERS_LOCK:
         if queue_name not in _DISPATCHERS:
-            # The dispatchers share one handler name, so the version decides which workers get a queue's tasks.
             options: Any = {"queue_name": queue_name, "version": version_for_queue(queue_name)}
             _DISPATCHERS[queue_name] = app._define(DJANGO_TASK_HANDLER, _run_attempt, options)  # noqa: SLF001 - hidden from users only
         return _DISPATCHERS[queue_name]
@@ -209,8 +201,8 @@ def _get_dispatcher(queue_name: str) -> AppTask[TaskCall, AttemptOutcome, Any]:
 def _make_key(path: str) -> str:
     """Return the idempotency key of a new task.
 
-    The key is normally random. But after a restore, a result handler that calls `enqueue` can be called again for the
-    same result, and must not submit a second task. So there the key is derived from the event.
+    After a restore, a result handler that calls `enqueue` can be called again for the same result, and must not submit
+    a second task. So there the key is derived from the event.
 
     A handler for a batch of results has no single event, and `generate_key` raises NotDerivable. Such a handler should
     pass a key, but `enqueue` has no parameter for one. So this only warns, and returns a random key.
@@ -278,7 +270,7 @@ def _run_attempt(call: TaskCall, context: sdk.TaskContext) -> AttemptOutcome:
 def _require_storable(outcome: AttemptOutcome) -> None:
     """Raise ValueError if the return value cannot be stored.
 
-    The task then fails, as Django's users expect. Without this check, it would wait for an operator's review.
+    Without this check, the task would wait for an operator's review, but Django's users expect it to fail.
     """
     limits = sdk.Limits()
     try:
@@ -290,7 +282,6 @@ def _require_storable(outcome: AttemptOutcome) -> None:
 
 
 def _record_error(outcome: AttemptOutcome, error: BaseException) -> None:
-    """Turn `outcome` into a failure with this error and its traceback."""
     text = "".join(format_exception(error)).encode(errors="backslashreplace").decode()
     if len(text) > 2 * _TRACEBACK_EDGE_LENGTH:
         text = f"{text[:_TRACEBACK_EDGE_LENGTH]}\n[...]\n{text[-_TRACEBACK_EDGE_LENGTH:]}"

@@ -1,8 +1,5 @@
 """Translate a Django project's settings into the environment variables that the receiver reads.
 
-A setting that starts with RECEIVER_ or ORBIT_ becomes the variable of the same name, unless that is already set or is
-in `_UNEXPORTED_SETTINGS`. The project's entry in DATABASES becomes the DSN in ORBIT_RECEIVER_DSN.
-
 Django is only imported if the process already uses it, so this module also works in projects without Django.
 """
 
@@ -41,7 +38,6 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 PROJECT_APP_NAME: Final = "receiver.django:app"
-"""The import name of the project's App, as RECEIVER_HANDLER would have it."""
 
 _UNEXPORTED_SETTINGS: Final = frozenset({DEFAULTS_SETTING, KEYS_SETTING})
 """These never become variables. The first is a dict. The second has the encryption keys, which every program that a
@@ -63,10 +59,8 @@ def set_up_django_and_read_variables(
 ) -> dict[str, str]:
     """Set Django up for a command if the project has our Django app. Return the result of `from_running_django`.
 
-    A command that `stores_results` takes its handler from the variable RECEIVER_HANDLER, or else from the setting of
-    that name, or else it is the project's App if that has tasks. If there is none, raise SettingsError, because the
-    results would be stored without the user's rows. A project that wants no handler says so with
-    `RECEIVER_HANDLER = None`.
+    A command that `stores_results` raises SettingsError without a handler, because the results would be stored without
+    the user's rows. A project that wants no handler says so with `RECEIVER_HANDLER = None`.
 
     Settings that cannot be imported are only an error if the command has no DSN without them, or if they are
     `required`.
@@ -84,7 +78,6 @@ def set_up_django_and_read_variables(
 
 
 def _set_up_django(variables: Mapping[str, str], *, stores_results: bool, required: bool) -> None:
-    """Import the settings in DJANGO_SETTINGS_MODULE, and call `django.setup` if they have our Django app."""
     # Import the handler before Django's settings: its module may prepare the environment, and set Django up itself.
     with suppress(SettingsError):
         load_handler(variables.get(HANDLER_VARIABLE, ""))
@@ -97,8 +90,6 @@ def _set_up_django(variables: Mapping[str, str], *, stores_results: bool, requir
         if is_installed:
             import_module("django").setup()
     except Exception as error:  # noqa: BLE001 - the project's modules can do anything
-        # `is_installed` is true here if `django.setup` has failed. If the settings could not even be imported, a
-        # command that has a DSN of its own can go on without Django, unless they are `required`.
         if is_installed or required or Environment(variables).optional_secret(DSN_VARIABLE) is None:
             problem = f"Django cannot be set up: {class_name(error)} at {line_of(error)}; run: manage.py check"
             raise SettingsError(MODULE_VARIABLE, str(NotFound(problem, error))) from None
@@ -118,9 +109,8 @@ def from_running_django(
     `dsn` is a DSN that the caller got as an argument instead of from ORBIT_RECEIVER_DSN. Either must name the same
     database as Django's settings.
 
-    `needs_handler` has two effects. An empty RECEIVER_HANDLER setting is refused, because it usually comes from a
-    forgotten environment variable. And if there is neither such a setting nor such a variable, the project's App
-    becomes the handler, provided that it has tasks.
+    With `needs_handler`, an empty RECEIVER_HANDLER setting is refused, because it usually comes from a forgotten
+    environment variable.
     """
     if not is_django_app_ready():
         return {}
@@ -165,9 +155,6 @@ def project_variables() -> dict[str, str]:
 
 def register_database(database: Mapping[str, Any], explicit_dsn: str | None) -> dict[str, str]:
     """Return ORBIT_RECEIVER_DSN for an entry of DATABASES, and let that DSN get its login from Django's backend.
-
-    A database backend can compute a new password for each connection, such as a cloud's short-lived token. So our
-    connections ask the backend too, instead of relying on the password in the DSN.
 
     `explicit_dsn` is a DSN that is already configured; the result is then empty. If it differs from Django's, it has
     its own account, and the backend is not asked. If it is equal, as in a child process that has inherited the
@@ -225,7 +212,6 @@ def _has_option_file(database: Mapping[str, Any]) -> bool:
 
 
 def _dsn_address(database: Mapping[str, Any]) -> str:
-    """Return the part of the DSN that names the server: the quoted path of a socket, or a host and a port."""
     socket = _connection_parameter(database, None, "unix_socket")
     host = str(Path(socket).absolute()) if socket else _connection_parameter(database, "HOST", "host") or "localhost"
     port = _connection_parameter(database, "PORT", "port").strip() or "3306"
@@ -238,7 +224,6 @@ def _dsn_address(database: Mapping[str, Any]) -> str:
 
 
 def _dsn_query(database: Mapping[str, Any]) -> dict[str, str]:
-    """Return the DSN's query parameters: the session's time zone and the TLS options."""
     options = database.get("OPTIONS", {})
     query = {"time_zone": time_zone_after(_connection_parameter(database, None, "init_command"))}
     query |= {name: _connection_parameter(database, None, name) for name in _TLS_OPTIONS if options.get(name)}
@@ -272,7 +257,6 @@ def _connection_parameter(
 
 
 def _to_variable_text(name: str, value: object) -> str:
-    """Return the text that a variable needs to mean the same as this value of a setting."""
     if isinstance(value, timedelta):
         from orbit.terminal.durations import spelled_out  # it loads click, which a program may not need otherwise
 
@@ -324,12 +308,11 @@ async def get_test_dsn_async() -> str:
 
 
 def is_debug() -> bool:
-    """Return whether this process is a Django project with DEBUG."""
     return is_django_app_ready() and bool(django_settings().DEBUG)
 
 
 def _get_database_settings() -> Mapping[str, Any]:
-    """Return the entry of DATABASES that has the receiver's tables. Raises SettingsError unless it is MySQL."""
+    """Raises SettingsError unless the receiver's database is MySQL."""
     connections = import_module("django.db").connections
     if database_alias() not in connections.settings or connections[database_alias()].vendor != "mysql":
         raise SettingsError(

@@ -21,7 +21,7 @@ _log: Final = get_logger(__name__)
 
 
 def discover(project: App) -> None:
-    """Import each tasks.py, and call the extensions' hooks before and after that. Raises SettingsError."""
+    """Import each tasks.py. Raises SettingsError."""
     if not apps.ready:
         raise SettingsError(MODULE_VARIABLE, "must be set, so that the project's tasks can be found")
     for extension in EXTENSIONS:
@@ -35,7 +35,7 @@ def discover(project: App) -> None:
 
 
 def _import_tasks(module: str, *, is_library: bool) -> None:
-    """Import a tasks.py. A library's failure is only logged: its module may need Celery, which the project may lack."""
+    """A library's failure is only logged: its module may need Celery, which the project may lack."""
     try:
         # `load_named` takes `module:attribute`, and every module has `__name__`.
         load_named(f"{module}:__name__")

@@ -28,7 +28,6 @@ A worker must list the names that it can run when it connects, and Django has no
 
 
 def database_alias() -> str:
-    """Return the name in DATABASES of the database that has the receiver's tables."""
     return str(getattr(django_settings(), ALIAS_SETTING, "default"))
 
 
@@ -58,13 +57,11 @@ def configured_database_name(connection: Any) -> str:
 
 
 def is_django_app_ready() -> bool:
-    """Return whether Django is set up, and has this app."""
     apps = getattr(sys.modules.get("django.apps"), "apps", None)
     return apps is not None and apps.ready and apps.is_installed(RECEIVER_APP)
 
 
 def has_embedded_app() -> bool:
-    """Return whether Django is set up, and has the app for an embedded Orbit."""
     return is_django_app_ready() and sys.modules["django.apps"].apps.is_installed(EMBEDDED_APP)
 
 

@@ -106,8 +106,7 @@ class _ConnectionStore:
 async def _share_transaction(call: CallScope, earlier_calls: Sequence[CallScope]) -> None:
     """Give a call its `atomic` block and its thread.
 
-    `earlier_calls` have run in the same transaction, and wait for its outcome. With a plugin, this call takes over
-    their block and their thread. Otherwise, it gets its own.
+    `earlier_calls` have run in the same transaction, and wait for its outcome.
     """
     if earlier_calls and earlier_calls[0].django_state.is_shared:
         block = earlier_calls[0].django_state
@@ -129,16 +128,11 @@ async def _share_transaction(call: CallScope, earlier_calls: Sequence[CallScope]
 
 
 def _is_defined_by_django(method: object) -> bool:
-    """Return whether a method is Django's own, and not that of a plugin."""
     return bool(getattr(method, "__globals__", {}).get("__name__", "").startswith("django."))
 
 
 class _DatabaseInfo:
-    """The entry of DATABASES that has the receiver's tables. Looking it up is slow, so a transaction does it once.
-
-    `is_receiver_database` is true if the entry leads to the database of the transaction. `has_plugin` is true if a
-    plugin has replaced one of Django's methods that begin and end transactions.
-    """
+    """The entry of DATABASES that has the receiver's tables. Looking it up is slow, so a transaction does it once."""
 
     def __init__(self, application: Application) -> None:
         self.alias = database_alias()
@@ -154,9 +148,7 @@ class _DatabaseInfo:
 class _AtomicBlock:
     """The `atomic` block that stands for the event's transaction in Django.
 
-    `call` is the call that uses the block now. `is_shared` is true if a plugin makes all calls of the transaction use
-    the same block. `hooks` has the `on_commit` functions of each call. `is_leaving` becomes true when `_leave` begins,
-    and tells Django's own call of `commit` from one by the handler.
+    `is_leaving` becomes true when `_leave` begins, and tells Django's own call of `commit` from one by the handler.
 
     Without a plugin, the block is only entered when the handler first uses Django's connection, and only left if there
     are `on_commit` functions. Nothing can observe the difference, and it saves time.
@@ -175,7 +167,6 @@ class _AtomicBlock:
 
     @property
     def wrapper(self) -> Any:
-        """The DatabaseWrapper for the handler. The first use creates it and enters the block."""
         if self._wrapper is None:
             if not self._database.is_receiver_database:
                 self.call.dbapi.refuse(_OTHER_DATABASE)
@@ -398,7 +389,6 @@ class _Cursor(Cursor):
 
 
 def _convert_times(row: Sequence[Any], time_columns: set[int]) -> tuple[Any, ...]:
-    """Return the row with a `time` instead of the driver's `timedelta` in each of these columns."""
     values = list(row)
     for index in time_columns:
         if values[index] is not None:

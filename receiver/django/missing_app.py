@@ -27,7 +27,6 @@ _log: Final = get_logger(__name__)
 
 
 def warn_of_missing_app(handler: object, dsn: DSN, mistakes: Mistakes) -> None:
-    """Log what `describe_missing_app` finds."""
     if problem := describe_missing_app(handler, dsn, mistakes):
         reason, todo = problem
         _log.warning("django app missing", reason=reason, todo=todo)

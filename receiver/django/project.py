@@ -1,8 +1,4 @@
-"""The App of a Django project: `from receiver.django import app`. Its tasks are in each installed app's tasks.py.
-
-`DjangoApp` overrides the methods with which an `App` reaches the database, so that they use Django's connection, and so
-its open transaction.
-"""
+"""The App of a Django project: `from receiver.django import app`. Its tasks are in each installed app's tasks.py."""
 
 from __future__ import annotations
 
@@ -34,16 +30,10 @@ class DjangoApp(App):
     _discovered = False
 
     def write_task(self, name: str, payload: object, key: str, options: Options) -> None:
-        """Write a task into the outbox, as part of the caller's `atomic` block.
-
-        If the outbox already has this key, the INSERT fails unless both rows are the same task. For that, their
-        payloads must agree, but not their options, because a deploy may change those. With a key that was derived from
-        another task's result, even the payloads may differ; see `with_payload_comparison`.
-        """
+        """Write a task into the outbox, as part of the caller's `atomic` block."""
         outbox.write(with_payload_comparison(outbox.build_project_row(name, payload, key, options), key))
 
     def _cancel_task(self, _name: str, key: str, queue_id: str | None) -> None:
-        """Write a revocation with Django's connection, in its transaction if it has one."""
         values = build_revocation(key, queue_id, getattr(settings, QUEUE_VARIABLE, None))
         outbox.execute([(revocations.INSERT, values)], connections[database_alias()])
 

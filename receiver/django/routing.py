@@ -49,13 +49,11 @@ def describe_routed_writes(alias: str, models: list[str]) -> tuple[str, str]:
 
 
 def advice_to_migrate(alias: str) -> str:
-    """Return how another database than the receiver's gets `receiver_messages`."""
     command = f"run `python manage.py migrate --database {alias}`"
     return command if _allows_migrate(alias) else f"let allow_migrate accept the app 'receiver' there, and {command}"
 
 
 def may_have_messages(alias: str) -> bool:
-    """Return whether this is another MySQL database than the receiver's, in which our tables are allowed."""
     return alias != database_alias() and _vendor_of(alias) == "mysql" and _allows_migrate(alias)
 
 

@@ -1,7 +1,6 @@
 """Create the receiver's tables as a step of Django's `migrate`.
 
-The tables have no Django models. Each migration of this app calls `create_tables`, which runs the same SQL as `receiver
-init` and `receiver migrate`.
+The tables have no Django models.
 """
 
 from __future__ import annotations

@@ -53,7 +53,6 @@ def calling_api() -> TasksApi:
 
 
 def find_api(task: object) -> TasksApi | None:
-    """Return the package of a Task, and None for any other object."""
     for package in (_DJANGO_PACKAGE, _BACKPORT_PACKAGE):
         if isinstance(task, getattr(sys.modules.get(f"{package}.base"), "Task", ())):
             return _load_api(package)

@@ -52,8 +52,7 @@ class TaskCall(msgspec.Struct, kw_only=True):
 class AttemptOutcome(msgspec.Struct, kw_only=True, omit_defaults=True):
     """The result of an attempt. `error` has the fields of Django's TaskError.
 
-    `exception` is the name of the exception's class, and `line` is where it was raised. Orbit groups failed tasks by
-    these two.
+    Orbit groups failed tasks by `exception` and `line`.
     """
 
     attempt: int
@@ -102,7 +101,6 @@ def ready_result(api: TasksApi, result_id: str, call: TaskCall) -> TaskResult:
 
 
 def running_result(api: TasksApi, result: TaskResult, attempt: int, started_at: datetime | None) -> TaskResult:
-    """Return a result as it is during an attempt."""
     workers = [UNKNOWN_WORKER] * attempt
     return replace(
         result,
@@ -114,7 +112,6 @@ def running_result(api: TasksApi, result: TaskResult, attempt: int, started_at: 
 
 
 def finished_result(api: TasksApi, result: TaskResult, outcome: AttemptOutcome) -> TaskResult:
-    """Return a result as it is after an attempt."""
     result = replace(
         running_result(api, result, outcome.attempt, outcome.started_at),
         status=api.base.TaskResultStatus.FAILED if outcome.error else api.base.TaskResultStatus.SUCCESSFUL,
@@ -126,7 +123,6 @@ def finished_result(api: TasksApi, result: TaskResult, outcome: AttemptOutcome) 
 
 
 def error_fields(path: str, text: str) -> dict[str, str]:
-    """Return the fields of a TaskError."""
     return {"exception_class_path": path, "traceback": text}
 
 
@@ -136,7 +132,6 @@ def read_result(api: TasksApi, result_id: str) -> TaskResult:
     Raises TaskResultDoesNotExist, and what `import_task` and `decrypt_payload` raise.
     """
     key = str(result_id)
-    # The result's id is the task's key in the outbox.
     task_progress = progress.furthest_progress(read_progress(_RESULT_QUERY, DJANGO_TASK_HANDLER, key))
     if task_progress is None:
         raise api.TaskResultDoesNotExist(result_id)

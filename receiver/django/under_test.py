@@ -14,7 +14,7 @@ from receiver.records.testing import DELETE_ALL
 
 
 def create_test_tables(using: str, **_: object) -> None:
-    """Create the receiver's tables if tests run without migrations. Django then only creates the tables of models."""
+    """Create the receiver's tables if tests run without migrations."""
     if is_under_test(using):
         from receiver.django.tables import create_unless_migrated  # it loads SQLAlchemy
 
@@ -32,7 +32,6 @@ def empty_test_outbox(using: str, **_: object) -> None:
 
 
 def is_under_test(using: str) -> bool:
-    """Whether this is the alias of the receiver's database, and Django's tests have replaced that."""
     return using == database_alias() and _is_mysql_test_database(using)
 
 
@@ -54,5 +53,5 @@ def _is_sqlite_test_database(using: str) -> bool:
 
 
 def _is_testing() -> bool:
-    # Only Django's test environment sets `mail.outbox`, its list of sent emails. That is unrelated to our outbox table.
+    # Only Django's test environment sets `mail.outbox`, its list of sent emails.
     return hasattr(sys.modules.get("django.core.mail"), "outbox")

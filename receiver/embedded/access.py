@@ -42,9 +42,8 @@ def may_be_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
 def is_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
     """Whether the database's embedded Orbit is to be used.
 
-    `asked_for` is true in a Django project that has the embedded app in INSTALLED_APPS. The database is only queried if
-    no setting names a separate Orbit. This blocks. Raises EmbeddedFailed, DatabaseError, and the errors of wrong
-    settings.
+    `asked_for` is true in a Django project that has the embedded app in INSTALLED_APPS. This blocks. Raises
+    EmbeddedFailed, DatabaseError, and the errors of wrong settings.
     """
     if not may_be_embedded(variables, asked_for=asked_for):
         return False
@@ -53,7 +52,7 @@ def is_embedded(variables: Mapping[str, str], *, asked_for: bool) -> bool:
         # Orbit's tables without the record can mean that a backup is being loaded, which has not reached
         # `receiver_state` yet. Returning False would lead to an error about wrong settings, after which a supervisor
         # does not restart a worker. With `check`, `migrate` changes nothing, but raises EmbeddedFailed until the backup
-        # is loaded. If it passes, read the record again.
+        # is loaded.
         migrate(variables, check=True)
         is_recorded = read_embedded_queue_id(variables) is not None
     if asked_for and not is_recorded:

@@ -1,8 +1,7 @@
 """Start and stop the child process of an embedded Orbit.
 
-The child gets one request: to migrate Orbit's tables (see `install`), or to serve (see `node`). The request and its
-answer pass through a socket pair, the *link*. The child exits when the link is closed, so it also ends when this
-process dies.
+The request and its answer pass through a socket pair, the *link*. The child exits when the link is closed, so it also
+ends when this process dies.
 """
 
 from __future__ import annotations
@@ -31,10 +30,9 @@ if TYPE_CHECKING:
     from orbit.protocol.embedded import Request
 
 _STOP_TIMEOUT_S: Final = 3.0
-"""How long `stop` waits before it kills the child. The child exits sooner by itself, unless it is frozen."""
+"""The child exits sooner than this by itself, unless it is frozen."""
 _POLL_INTERVAL_S: Final = 0.1
 _PARENT_ONLY_VARIABLES: Final = ("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", *KEYS_VARIABLES)
-"""The child does not inherit these: systemd's variables for reporting readiness and health, and the encryption keys."""
 
 _sockets_to_close_in_forks: Final[WeakSet[socket.socket]] = WeakSet()
 
@@ -143,8 +141,7 @@ class ServerProcess:
 def _start_login_thread(link: socket.socket, dsn: DSN) -> None:
     """Start a thread that tells the child how to log in to MySQL, each time that it asks.
 
-    This is for credentials that come from Django's database backend, because the child has no Django. The thread closes
-    the socket when the child has ended.
+    This is for credentials that come from Django's database backend, because the child has no Django.
     """
     link.setblocking(True)
     threading.Thread(target=_answer_login_requests, args=[link, dsn], name="receiver-node-logins", daemon=True).start()

@@ -21,6 +21,6 @@ _log: Final = get_logger(__name__)
 
 
 def halt_after_restore() -> NoReturn:
-    """Log why, and exit now. The Orbit server and the other child processes end too. Any thread can call this."""
+    """Log why, and exit now. The child processes end too. Any thread can call this."""
     _log.error("ended by a restore", reason=_RESTORE_REASON)
     exit_now(FAILURE)

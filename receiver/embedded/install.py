@@ -48,7 +48,6 @@ _STILL_SENDING: Final = (
 
 
 def refuse_separate_url(variables: Mapping[str, str]) -> None:
-    """Raise SettingsError if the settings also name a separate Orbit."""
     if Environment(variables).optional(URL_VARIABLE) is not None:
         raise SettingsError(
             URL_VARIABLE, "names a separate Orbit, but an embedded one is asked for; choose one of them"
@@ -98,7 +97,6 @@ def forget_embedded(variables: Mapping[str, str]) -> None:
 
 
 async def _refuse_separate(transaction: Transaction) -> None:
-    """Raise EmbeddedFailed if the database receives the results of a separate Orbit."""
     if await transaction.fetch(RECEIVED_QUEUES) and await read_embedded_queue(transaction) is None:
         raise EmbeddedFailed(_HAS_SEPARATE_ORBIT, wrong_setting=True)
 

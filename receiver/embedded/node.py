@@ -22,15 +22,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
 RESTART_PAUSE_S: Final = 1.0
-"""The pause after a failed restart, for example because the database is unavailable."""
 
 _log: Final = get_logger(__name__)
 
 
 class EmbeddedNode:
-    """A supervised node. The methods block. A thread restarts the node whenever it exits, until `stop` is called.
+    """A supervised node. The methods block.
 
-    If the node has exited because its database was restored from a backup, that thread ends this process instead.
+    If the node has exited because its database was restored from a backup, this process ends too.
     """
 
     def __init__(self, variables: Mapping[str, str], *, background: bool, log_level: str, connections: int) -> None:
@@ -105,7 +104,6 @@ class EmbeddedNode:
             self._restart()
 
     def _restart(self) -> None:
-        """Try to start the node until that succeeds or `stop` is called. A repeated error is logged only once."""
         logged_reason = None
         while not self._stopping.is_set():
             try:

@@ -1,7 +1,7 @@
 """Encrypt and decrypt the arguments and results of tasks with `encrypted=True`, using the keys in the settings.
 
 A *ciphertext* is ASCII: the id of its key, a colon, and in base64 a nonce followed by the cipher's output. Stored tasks
-have this format, so it may never change. The cipher is AES-256-SIV, which stays safe if a nonce is repeated.
+have this format, so it may never change. The cipher is AES-256-SIV.
 """
 
 from __future__ import annotations
@@ -37,9 +37,8 @@ class Damaged(ValueError):
 def encrypt(plaintext: bytes, *, repeatable_for: str | None = None) -> str:
     """Encrypt with the first configured key, and return the ciphertext. Raises InvalidConfiguration.
 
-    The nonce is random, so equal plaintexts have different ciphertexts. With `repeatable_for`, it is derived from that
-    name instead, so that the same name and plaintext give the same ciphertext. A schedule's payload needs that, or each
-    restart of a worker would change the schedule.
+    With `repeatable_for`, the nonce is derived from that name, so that the same name and plaintext give the same
+    ciphertext.
     """
     key = _require_keys()[0]
     if repeatable_for is None:
@@ -57,11 +56,9 @@ def decrypt(ciphertext: str) -> bytes:
     key = next((candidate for candidate in configured_keys() if candidate.id == key_id), None)
     if key is None:
         missing = KeyMissing(f"{KEYS_SETTING}: lacks the key {key_id!a}, with which this was encrypted")
-        # If a result cannot be stored because of an exception, the receiver does not log the exception's message. It
-        # only logs a note of the type `Advice`, a text that is known to have no user data.
+        # The receiver does not log an exception's message, but only its `Advice`.
         missing.add_note(Advice(f"it needs the encryption key {key_id!a}"))
-        # The receiver also tells Orbit the `subject`. A damaged ciphertext can begin with anything, so only a plausible
-        # id is shown.
+        # The `subject` is sent to Orbit, and a damaged ciphertext can begin with anything.
         missing.subject = key_id if key_id.isalnum() else ""
         raise missing
     try:

@@ -91,7 +91,7 @@ def encrypts_all() -> bool:
 
 
 def should_encrypt(name: str, option: object) -> bool:
-    """Whether the task `name` is encrypted, given the value of its option `encrypted`. Raises InvalidConfiguration."""
+    """Whether the task `name` is encrypted, given its option `encrypted`. Raises InvalidConfiguration."""
     if option is None:
         return encrypts_all()
     if not isinstance(option, bool):
@@ -111,7 +111,6 @@ def _from_environment(values: tuple[str, ...]) -> tuple[Key, ...]:
 
 
 def _from_django(name: str) -> object:
-    """Return a setting of Django, or None if it is not set or this process does not use Django."""
     settings = getattr(sys.modules.get("django.conf"), "settings", None)
     is_loaded = settings is not None and (settings.configured or os.environ.get("DJANGO_SETTINGS_MODULE"))
     return getattr(settings, name, None) if is_loaded else None

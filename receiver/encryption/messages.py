@@ -3,8 +3,8 @@
 A message is a JSON object, and can have two ciphertexts: one for its secret fields, such as the arguments, and one for
 its field `end`. Only internal messages have that field, to report how a task has ended, with its value or exception.
 
-Each ciphertext is under the key "encrypted" (`ENCRYPTED`): `{"encrypted": "...", "end": {"encrypted": "..."}, ...}`.
-In a decrypted message, the same key is just `True`. `receiver.celery.messages.encrypted` writes this format.
+Each ciphertext is under the key "encrypted" (`ENCRYPTED`): `{"encrypted": "...", "end": {"encrypted": "..."}, ...}`. In
+a decrypted message, the same key is just `True`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from orbit.protocol.encrypted import ENCRYPTED
 from receiver.encryption.cipher import decrypt
 
 _CIPHERTEXT: Final = re.compile(rf'"{ENCRYPTED}":"([0-9a-f]{{8}}:[\w+/=]+)"'.encode())
-"""Finds a ciphertext in JSON text: the id of its encryption key, a colon, and Base64."""
 
 
 def decrypt_message(stored: Mapping[str, Any], loads: Callable[[bytes], Any] = json.loads) -> dict[str, Any]:
@@ -40,6 +39,5 @@ def append_plaintexts(stored: bytes) -> bytes:
 
 
 def find_ciphertext(part: object) -> str | None:
-    """Return the ciphertext of a stored message or of its `end`, or None if that is not encrypted."""
     value = part.get(ENCRYPTED) if isinstance(part, Mapping) else None
     return value if isinstance(value, str) else None

@@ -4,8 +4,6 @@ The transaction first inserts a receipt: a row that commits with the user's rows
 If that INSERT finds a duplicate key (error 1062), an earlier attempt has committed, and the function is skipped. A task
 with several transactions gives each a key, and each is then called a step.
 
-The modules of this package:
-
 decorator        `once` itself, which decides whether a call needs a receipt
 call             one call with a receipt: skip it, commit it, or repeat it
 stale_sessions   kills the MySQL session of an earlier attempt that still locks a receipt

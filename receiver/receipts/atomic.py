@@ -34,7 +34,6 @@ class AtomicTransaction:
         " atomic"
     )
     sleep_on_loop: Callable[[float], None] | None = None
-    """Django's transactions never run on an event loop."""
 
     def __init__(self, connection: Any = None) -> None:
         warn_of_routed_writes("once")
@@ -49,22 +48,19 @@ class AtomicTransaction:
 
     @staticmethod
     def is_outage(error: Exception) -> bool:
-        """Whether the server takes no writes now. Django's errors have the same arguments as the driver's."""
+        """Django's errors have the same arguments as the driver's."""
         return outages.is_outage(error)
 
     @property
     def is_open(self) -> bool:
-        """Whether the connection has a transaction, whoever has begun it."""
         return has_transaction(self.connection)
 
     @property
     def is_broken(self) -> bool:
-        """Whether Django would roll back, because of an error that somebody has caught, or a closed connection."""
         return bool(self.connection.needs_rollback) and not self.wants_rollback
 
     @property
     def caught_error(self) -> BaseException | None:
-        """The last error of this transaction for which Django wanted a rollback, if it has noted one."""
         error: BaseException | None = self.connection.rollback_exc
         return error
 
@@ -89,7 +85,6 @@ class AtomicTransaction:
             del connection.set_rollback  # removes the wrapper, so that the class's own method applies again
 
     def is_part_of(self, outer: object) -> bool:
-        """Whether an outer call of `once` has the same connection. Each thread has its own."""
         return isinstance(outer, AtomicTransaction) and outer.connection is self.connection
 
     def call_without_receipt(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -97,7 +92,7 @@ class AtomicTransaction:
             return function(*args, **kwargs)
 
     def begin(self) -> None:
-        """Open the transaction, and clear `rollback_exc`, so that `caught_error` cannot return an older error."""
+        """Also clear `rollback_exc`, so that `caught_error` cannot return an older error."""
         atomic = transaction.atomic(self.connection.alias)
         atomic.__enter__()
         self._atomic, self.connection.rollback_exc = atomic, None

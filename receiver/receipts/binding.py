@@ -1,8 +1,7 @@
 """Makes the application's SQLAlchemy sessions use the connection of `once` while its function runs.
 
-The function's rows must commit in the same transaction as its receipt. A session that uses this connection is called
-covered. Importing this module registers the listeners at its end for all sessions and engines. They do nothing outside
-of `once`.
+A session that uses this connection is called covered. Importing this module registers the listeners at its end for all
+sessions and engines. They do nothing outside of `once`.
 
 The connection takes the place of its engine after a session has chosen that engine. So `get_bind` can be anything, and
 a scoped session stays covered when `remove()` or another app context of Flask replaces it.
@@ -48,10 +47,8 @@ class Binding:
         self._other_connections: WeakSet[Connection] = WeakSet()
         """The connections that covered sessions have to other engines."""
         self._inner_transactions: set[SessionTransaction] = set()
-        """The transactions of sessions that began inside another session's, when that one had only read. See
-        `on_transaction_end`."""
+        """The transactions of sessions that began inside another session's, when that one had only read."""
         self._added: WeakSet[InstanceState[Any]] = WeakSet()
-        """The ORM instances that covered sessions have added in this call. A real rollback moves them to `stale`."""
         self._stale = stale
 
     @contextmanager
@@ -75,10 +72,7 @@ class Binding:
             SESSION_CONNECTIONS.discard(self.guard.connection)
 
     def can_cover(self, session: Session, engine: object) -> bool:
-        """Whether an inner call of `once` can use the connection with this session.
-
-        It needs the same engine, thread and asyncio task, and its session must not have a transaction elsewhere.
-        """
+        """Whether an inner call of `once` can use the connection with this session."""
         is_free = session in self._sessions or not session.in_transaction()
         return is_free and engine is self._engine and _thread_and_task() == self._owner
 
@@ -90,10 +84,7 @@ class Binding:
             self._registries.add(source)
 
     def reset_after_rollback(self) -> None:
-        """After the real rollback, make the sessions forget what they believe they have committed.
-
-        The instances that they have added are removed from them, and all others are read anew at their next use.
-        """
+        """After the real rollback, make the sessions forget what they believe they have committed."""
         for state in self._added:
             self._stale.add(state)
             if state.session is not None and (instance := state.obj()) is not None:
@@ -104,8 +95,8 @@ class Binding:
     def on_instance_added(self, session: Session, state: InstanceState[Any]) -> None:
         """Track an instance that a session adds, and refuse one that was added by a call that was rolled back.
 
-        Suppose that the caller passes a new `Order`, the function adds it, and a deadlock follows. SQLAlchemy regards
-        the order as saved, because it was flushed. So the repeated call would add it without sending an INSERT.
+        SQLAlchemy regards such an instance as saved, because it was flushed. So the repeated call would add it without
+        sending an INSERT.
         """
         if state in self._stale:
             raise logged_error(
@@ -120,8 +111,7 @@ class Binding:
     ) -> Any:
         """Return the connection that a session's transaction uses for an engine.
 
-        `_on_begin` puts this method in the place of SQLAlchemy's own, which is `default_connect`. Covered sessions all
-        get the guard's connection, on which they nest:
+        Covered sessions all get the guard's connection, on which they nest:
 
         - The first is the *outer* session. It commits and rolls back the connection, which the guard intercepts.
         - One that begins while another is open is an *inner* session. SQLAlchemy gives it a savepoint of its own
@@ -201,7 +191,6 @@ def _thread_and_task() -> tuple[int, object]:
 
 @event.listens_for(Session, "after_transaction_create")
 def _on_begin(_session: Session, transaction: SessionTransaction) -> None:
-    # Let `Binding.connect` choose the connections of a session's outermost transaction. Only this object is patched.
     if transaction.parent is None and (binding := current_binding()):
         default_connect = transaction._connection_for_bind  # noqa: SLF001 - no event lets us choose the connection
         vars(transaction)["_connection_for_bind"] = partial(binding.connect, transaction, default_connect)

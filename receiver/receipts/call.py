@@ -39,7 +39,6 @@ if TYPE_CHECKING:
     from receiver.receipts.transaction import Transaction
 
 MAX_CALLS: Final = 5
-"""How often one call of `once` calls its function at most."""
 _MAX_PAUSE_S: Final = 0.1
 
 _NO_ANSWER: Final = 2013
@@ -83,22 +82,16 @@ class OnceCall:
         self._keyless_function = note.function
         self._select_receipt(Choice(key), note)
         self._has_sent_commit = False
-        """Whether this call has sent a COMMIT that has succeeded, or may have.
-
-        It is set just before the COMMIT, and cleared if the next INSERT finds no receipt, which proves a rollback.
-        """
-        # An interruption is an exception that a signal has raised in the task, as for a soft time limit. One from
-        # before this call is remembered, so that `_interruption` can ignore it.
+        """Whether this call has sent a COMMIT that has succeeded, or may have."""
+        # An interruption from before this call, as by a soft time limit, must be ignored.
         self._earlier_interruption = run.attempt.interruption
         self._last_result: values.Stored | None = None
-        """What the function has returned in its latest call."""
 
     def _select_receipt(self, choice: Choice, note: Note) -> None:
         self._key, self._entry, self._note = choice.key, choice.entry, note
         self._step = receipts.step_of(self._run.scope, self._key)
         self._parameters = self._run.columns | {"step": self._step, "value": None} | note.columns(self._step)
         self._stored_note = NO_NOTE
-        """The note of the committed receipt, once that has been read."""
 
     def call_or_skip(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Return the function's value, from a call that has committed now or in an earlier attempt."""
@@ -107,8 +100,6 @@ class OnceCall:
             raise self._usage_error(
                 f"was called inside a transaction, so it cannot commit; {self._transaction.advice_if_open}"
             )
-        # After its first duplicate key, an attempt caches the receipts of earlier attempts. So a task that resumes
-        # after 1000 steps does not need a transaction for each step that it skips.
         cache = self._run.receipt_cache
         if self._key and (cached_value := cache.value_of(self._step)) is not None:
             # Notes are rows of the same table, and their `step` begins with a hyphen, so the cache, which is filled in
@@ -146,10 +137,7 @@ class OnceCall:
         return self._last_result.value
 
     def _commit_within_attempt(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
-        """Call `_commit_with_retries`, and roll back whatever is still open afterwards.
-
-        Meanwhile, the attempt counts this call among its open transactions. It refuses a new one after it has ended.
-        """
+        """The attempt counts this call among its open transactions. It refuses a new one after it has ended."""
         try:
             with self._run.attempt.transactions.one_open(is_async=self._transaction.sleep_on_loop is not None):
                 try:
@@ -200,16 +188,13 @@ class OnceCall:
         return (interruption := self._interruption) is not None and interruption.is_in_database
 
     def _commit_with_retries(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> receipts.Receipt:
-        """Return the committed receipt, whoever has written it.
-
-        Call the function again after a deadlock, an outage, or a COMMIT that has turned out to have failed.
-        """
+        """Return the committed receipt, whoever has written it."""
         failures: list[Exception] = []
         while (receipt := self._begin_with_retries()) is None:
             self._has_sent_commit = False
-            # The INSERT has found no receipt. But if this worker was frozen for long, another attempt may have finished
-            # the task, and retention may have deleted its receipt. That is impossible while this attempt still has its
-            # lease on the task, so check that after the INSERT.
+            # If this worker was frozen for long, another attempt may have finished the task, and retention may have
+            # deleted its receipt. That is impossible while this attempt still has its lease on the task, so check that
+            # after the INSERT.
             self._run.check_before_commit()
             # Give up only here, because only the successful INSERT proves that the last call has not committed.
             if len(failures) == MAX_CALLS:
@@ -218,7 +203,6 @@ class OnceCall:
                 return self._call_and_commit(args, kwargs)
             except Exception as error:
                 errno = self._transaction.errno_of(error)
-                # The function's own exceptions (no `errno`) and time limits are never retried.
                 if errno is None or self._interruption is not None:
                     raise
                 can_retry = self._has_sent_commit or errno == DEADLOCK or self._transaction.is_outage(error)
@@ -297,7 +281,6 @@ class OnceCall:
         return outages.waiting_out_outages(outages.OutageWaiter(self._sleep))
 
     def _begin_with_retries(self) -> receipts.Receipt | None:
-        """Repeat `_begin_and_insert` after temporary errors, until it succeeds or the attempt must stop."""
         with self._stoppable_waits():
             try:
                 return outages.retry_during_outage(self._begin_and_insert, self._is_temporary)
@@ -320,13 +303,12 @@ class OnceCall:
             return self._insert_receipt()
         except Exception as error:
             self._transaction.roll_back(reconnect=self._transaction.is_outage(error))
-            # The INSERT has waited in vain. The session of an earlier attempt, whose host has died, may hold the lock.
+            # The session of an earlier attempt, whose host has died, may hold the lock.
             if self._transaction.errno_of(error) in {LOCK_WAIT_TIMEOUT, _NO_ANSWER}:
                 kill_stale_session(self._transaction, self._parameters, name_of(self._function))
             raise
 
     def _insert_receipt(self) -> receipts.Receipt | None:
-        """Return None if the INSERT succeeds, and otherwise the committed receipt."""
         has_note = any(self._note)  # a Note is a tuple, and an empty one is not stored
         try:
             self._transaction.execute(receipts.INSERT_WITH_NOTE if has_note else receipts.INSERT, self._parameters)
@@ -373,7 +355,6 @@ class OnceCall:
 
     @reraising_interruption()
     def _skip_call(self, stored_value: str) -> Any:
-        """Return the value that an earlier attempt has stored, after checking that it belongs to the same call."""
         # Nothing is committed here. But an attempt that must stop may not go on to the code after this step either.
         self._run.check_before_commit()
         if not self._run.receipt_cache.mark_used(self._step):  # this attempt has already skipped a call with this key

@@ -1,7 +1,4 @@
-"""Warns about a function that calls SQLAlchemy's `commit()` inside `once`, where that only sets a savepoint.
-
-The real COMMIT comes after the function has returned, so the function's own may not do what its author expects.
-"""
+"""Warns about a function that calls SQLAlchemy's `commit()` inside `once`, where that only sets a savepoint."""
 
 from __future__ import annotations
 
@@ -33,7 +30,6 @@ _standard_log: Final = getLogger("receiver.once")
 
 @contextmanager
 def attribute_commits_to(function: Callable[..., Any]) -> Iterator[None]:
-    """Record which function `once` runs in this block, so that `warn_about_commit` can name it."""
     token = _CURRENT_FUNCTION.set(function)
     try:
         yield
@@ -50,10 +46,10 @@ def warn_about_commit() -> None:
         return
     user_frames = []
     # From the inside out, the stack has our hook, then SQLAlchemy and the user's code, and then our code that has
-    # called the function. Collect the middle part.
+    # called the function.
     for frame in dropwhile(is_ours, _caller_frames()):
         if is_ours(frame):
-            # Our own code has made this commit, as at the end of an inner call of `once`, so the user is not to blame.
+            # Our own code has made this commit, as at the end of an inner call of `once`.
             if frame.f_globals["__name__"] in _OUR_COMMITTING_MODULES:
                 return
             break
@@ -102,6 +98,5 @@ def _package_of(frame: FrameType) -> str:
 
 
 def _definition_of(function: Callable[..., Any]) -> str:
-    """Return the `file:number` at which a function is defined."""
     code = getattr(inspect.unwrap(called(function)), "__code__", None)
     return "an unknown place" if code is None else f"{code.co_filename}:{code.co_firstlineno}"

@@ -1,8 +1,7 @@
 """Compares the return value of a function of `once` with the value that is read back from its stored form. No I/O.
 
 A later attempt of the task skips the function and gets the stored value, so that must be the same value. A *conversion*
-is a difference that the manual allows. For example, an OrderedDict that comes back as a dict is a conversion, but a
-tuple that comes back as a list is not.
+is a difference that the manual allows.
 
 `==` cannot tell: a class can leave fields out of it, NaN differs from itself, and a float equals a Decimal. So the two
 values are compared part by part. This is stricter than for a task's result, for which a list counts as a tuple.
@@ -37,19 +36,17 @@ class Change(NamedTuple):
 def changes(original: object, loaded: object, hint: object) -> Iterator[Change]:
     """Yield the differences. `hint` is the function's return annotation.
 
-    Comparing calls the values' own methods, such as `__eq__`, and so can raise whatever those raise. With
-    `name_keys=False`, no path shows the keys of a dict, which can be the user's data.
+    Comparing calls the values' own methods, such as `__eq__`, and so can raise whatever those raise. No path shows the
+    keys of a dict, which can be the user's data.
     """
     return _compare(original, loaded, Place("$", alternatives(hint), converted=False, name_keys=False))
 
 
 def is_record(value: object) -> bool:
-    """Whether a value is an instance of a dataclass, an attrs class, a Struct or a Pydantic model."""
     return fields_of(type(value)) is not None
 
 
 def parts_of(value: Any) -> dict[Any, Any]:
-    """Return the members of a record, a dict or a collection, by name, key or position. Other values have none."""
     if is_record(value):
         fields = {name: getattr(value, name, None) for name in fields_of(type(value)) or ()}
         return fields | ((value.model_extra or {}) if is_model(type(value)) else {})
@@ -80,8 +77,6 @@ def _compare(original: Any, loaded: Any, place: Place) -> Iterator[Change]:
         yield from _compare_records(original, loaded, place)
         return
     if type(original) is not type(loaded):
-        # A subclass that comes back as its base class is a conversion, and the comparison goes on with the contents.
-        # That does not hold for a NamedTuple that the annotation names, which must come back as itself.
         needs_own_class = isinstance(original, tuple) and place.declares(original)
         if needs_own_class or type(base := as_base(original)) is not type(loaded):
             yield _class_change(original, loaded, place, is_conversion=_is_declared_conversion(original, loaded, place))
@@ -110,10 +105,7 @@ def _compare_dicts(original: dict[Any, Any], loaded: dict[Any, Any], place: Plac
 
 
 def _pair_items(original: Any, loaded: Any) -> Iterator[tuple[Any, Any]]:
-    """Pair the items of two sets, or the keys of two dicts, of one length.
-
-    An item is paired with the loaded one that equals it. The rest, such as NaN, are paired in the order of iteration.
-    """
+    """Pair the items of two sets, or the keys of two dicts, of one length."""
     equals = {item: item for item in loaded}
     others = (item for item in loaded if item not in original)
     for item in original:
@@ -124,11 +116,9 @@ def _compare_records(original: Any, loaded: Any, place: Place) -> Iterator[Chang
     cls = type(loaded)
     if type(original) is not cls:
         if not is_record(loaded):
-            # The record has come back as plain JSON, which is only allowed if the annotation names no record class.
             needs_record = any(isinstance(hint, type) and fields_of(hint) is not None for hint in place.hints)
             yield _class_change(original, loaded, place, is_conversion=not needs_record)
             return
-        # A record that comes back as a base class is a conversion, unless the annotation names its own class.
         if place.declares(original) or not isinstance(original, cls):
             yield _class_change(original, loaded, place, is_conversion=_is_declared_conversion(original, loaded, place))
             return
@@ -148,8 +138,7 @@ def _compare_records(original: Any, loaded: Any, place: Place) -> Iterator[Chang
 def _is_declared_conversion(original: Any, loaded: Any, place: Place) -> bool:
     """Whether a value has only changed its class because the annotation asks for that, and has lost nothing.
 
-    An example is an `int` in a record's field of type `float`. This only applies to a record or to a value inside of
-    one.
+    This only applies to a record or to a value inside of one.
     """
     if not (place.converted or is_record(original)) or place.is_open() or place.declares(original):
         return False
@@ -161,7 +150,6 @@ def _class_change(original: object, loaded: object, place: Place, *, is_conversi
 
 
 def _is_same(original: Any, loaded: Any) -> bool:
-    """Compare two values of one class that have no parts."""
     if isinstance(original, float | Decimal) and str(original) == str(loaded):
         return True  # also for NaN
     if isinstance(original, datetime | time) and original.isoformat() == loaded.isoformat():

@@ -117,9 +117,6 @@ def once(
         with suppress(ValueError):
             vars(wrapper)["__signature__"] = inspect.signature(function)
     if not step_key:
-        # By this mark, a task's definition sees that its whole function is inside `once`, and so is safe to repeat.
-        # The mark refers to the wrapper itself. Another decorator around it copies the attribute, but can have side
-        # effects of its own, and can be told apart because the copy does not refer to it.
         vars(wrapper)[MARKER_ATTRIBUTE] = wrapper
     return wrapper
 
@@ -148,7 +145,6 @@ def _dispatch_call(
     key: str,
     digest: str | None,
 ) -> Any:
-    """Call the function with a receipt if this is the outermost `once` of a running task, and otherwise without one."""
     run, outer = current_run(), CURRENT_TRANSACTION.get()
     if run is None:
         _warn_under_celery_worker(function)
@@ -168,7 +164,7 @@ def _dispatch_call(
             note = KeylessCalls.of(run).begin(identity_of(function), digest)
         return OnceCall(run, transaction, function, key, note).call_or_skip(args, kwargs)
     elif key or not transaction.is_part_of(outer):
-        # An inner call can only join the outer transaction. It cannot be a step, which must commit by itself.
+        # An inner call cannot be a step, which must commit by itself.
         raise logged_error(
             f"once: {name_of(function)} was called inside another once, with a key or in another thread, asyncio task"
             " or engine, so it cannot commit by itself; remove the outer once, and give each step a key"
@@ -184,7 +180,6 @@ def _create_session_source(session: object, function: Callable[..., Any]) -> Ses
 
 @cache
 def _atomic_class() -> Callable[[], Transaction]:
-    """Return the class of transactions for Django. Raises RuntimeError if the process does not use Django."""
     if "django.db" not in sys.modules and not is_django_app_configured():
         raise RuntimeError(
             'once needs session=... for SQLAlchemy, or a Django project with "receiver.django" in INSTALLED_APPS'
@@ -208,7 +203,6 @@ def _refuse_iterators(function: Callable[..., Any], arguments: tuple[object, ...
 
 
 def _warn_under_celery_worker(function: Callable[..., Any]) -> None:
-    """Warn if Celery's own worker runs the current task, because `once` writes no receipts there."""
     if (state := sys.modules.get("celery._state")) is None or (task := state.get_current_worker_task()) is None:
         return
     if not task.request.is_eager and not getattr(task, "exactly_once", False):

@@ -1,7 +1,6 @@
 """Finds the engine of a SQLAlchemy session to which `once` and `first_time` write their own rows.
 
-A session can have several engines (binds), such as one for each model, or a primary and a replica. Rows of
-another engine do not commit with ours, which `warn_of_other_binds` reports.
+A session can have several engines (binds), such as one for each model, or a primary and a replica.
 """
 
 from __future__ import annotations
@@ -84,7 +83,6 @@ def _warn(mapper: Any, table: TableClause) -> None:
 
 
 def _bound_elsewhere(session: Any, engine: Engine) -> Iterator[tuple[Any, Any]]:
-    """Yield the mapper, if there is one, and the table of all that `binds` gives to other engines."""
     for target, bind in _declared_binds(session).items():
         if bind is engine:
             continue

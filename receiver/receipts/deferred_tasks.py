@@ -1,8 +1,7 @@
 """Collects the tasks that a function of `once(session=...)` sends, so that they are written just before its COMMIT.
 
-The function's own `session.commit()` only ends a savepoint, because `once` makes the real COMMIT. Suppose that the
-function runs `session.commit(); task.delay(order.id); session.close()`. If the task's row were written at once through
-the session, `close()` would roll it back.
+Suppose that the function runs `session.commit(); task.delay(order.id); session.close()`. If the task's row were written
+at once through the session, `close()` would roll it back.
 """
 
 from __future__ import annotations
@@ -29,7 +28,6 @@ _DEFERRED: Final[ContextVar[_DeferredTasks | None]] = ContextVar("receiver_held_
 
 @contextmanager
 def deferring_tasks() -> Iterator[list[Writer]]:
-    """Yield the list of the tasks that this block sends."""
     deferred = _DeferredTasks()
     token = _DEFERRED.set(deferred)
     try:

@@ -29,7 +29,6 @@ def is_outermost_call() -> bool:
 
 
 def check_call_without_key(function: Callable[..., Any]) -> None:
-    """Warn if the task has already called another function without a key."""
     identity = identity_of(function)
     if (first := _first_function_by_request.setdefault(_eager_request(), identity)) != identity:
         _warn(describe_two_functions(first, identity))
@@ -58,7 +57,6 @@ def _warn(text: str) -> None:
 
 
 def _eager_request() -> object:
-    """Return Celery's request of the running task if that is eager and not `exactly_once`, and otherwise None."""
     if (state := sys.modules.get("celery._state")) is None or (task := state.get_current_worker_task()) is None:
         return None
     return task.request if task.request.is_eager and not getattr(task, "exactly_once", False) else None

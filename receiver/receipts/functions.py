@@ -21,7 +21,6 @@ def identity_of(function: Callable[..., Any]) -> str:
 
 
 def identity_of_frame(frame: FrameType) -> str:
-    """Like `identity_of`, for the function that is running in a frame."""
     return f"{frame.f_globals.get('__name__')}:{_name_of(frame.f_code)}"
 
 
@@ -54,7 +53,6 @@ def _name_of(code: CodeType) -> str:
 
 
 def _functions_in(code: CodeType) -> Iterator[CodeType]:
-    """Yield the code of all functions and classes that are defined in this code, at any depth."""
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
             yield constant

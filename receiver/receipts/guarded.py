@@ -6,8 +6,8 @@ it runs, a COMMIT only sets a savepoint, and a ROLLBACK returns to that.
 This happens below the session, so `commit()`, `rollback()` and `close()` do everything else as usual: they flush,
 expire instances, and call listeners.
 
-Importing this module adds an error listener to all engines of SQLAlchemy. It tells a guard about a deadlock or a lost
-connection even if the function catches that error, and ignores connections without a guard.
+Importing this module adds an error listener to all engines of SQLAlchemy, so that a guard learns of a deadlock or a
+lost connection even if the function catches that error.
 """
 
 from __future__ import annotations
@@ -34,9 +34,7 @@ _NO_SUCH_SAVEPOINT: Final = 1305
 _REPLACEMENTS: Final = dict.fromkeys(("BEGIN", "START TRANSACTION", "COMMIT"), SAVEPOINT) | {
     "ROLLBACK": ROLLBACK_TO_SAVEPOINT
 }
-"""The SQL that is sent instead, if the function sends one of these statements as text."""
 _GUARDS: Final[dict[Connection | None, CommitGuard]] = {}
-"""The guard of each connection on which a function of `once` is running now."""
 
 
 def errno_of(error: BaseException | None) -> int | None:
@@ -53,7 +51,6 @@ class CommitGuard:
     def __init__(self, connection: Connection, *, had_autocommit: bool) -> None:
         self.connection = connection
         self.fatal_error: BaseException | None = None
-        """The first deadlock or lost connection."""
         self._pooled = connection.connection
         self._had_autocommit = had_autocommit
 
@@ -66,9 +63,7 @@ class CommitGuard:
     def installed(self) -> Iterator[None]:
         """Replace `commit`, `rollback` and `close` on the Connection, and on its pooled connection, for a block.
 
-        The Connection is SQLAlchemy's object. It passes these calls on to the pooled connection, its wrapper of the
-        driver's connection, which the application can also use directly. The replacements are instance attributes,
-        which hide the methods of the class.
+        The Connection passes these calls on to the pooled connection, which the application can also use directly.
 
         Both objects only last until the connection returns to its pool, so the listeners need not be removed.
         """
@@ -134,7 +129,6 @@ class CommitGuard:
             self._pooled.dbapi_connection.rollback()
 
     def _check_statement(self, _connection: object, _cursor: object, sql: str, values: Any, *_: object) -> Any:
-        """Replace a BEGIN, COMMIT or ROLLBACK that is sent as SQL text, and refuse statements in a lost transaction."""
         # This listener outlasts the guard. And a rollback to a savepoint writes nothing, so it is never refused.
         if self.connection not in _GUARDS or sql.startswith("ROLLBACK TO "):
             return sql, values

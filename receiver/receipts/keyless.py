@@ -154,7 +154,6 @@ class KeylessCalls:
 
 
 def describe_two_functions(first: str, second: str) -> str:
-    """Return the warning for a task that calls two functions without keys."""
     return (
         f"once: this task calls {first} and {second} without keys, so a crash or a retry can stop it for a review;"
         " give alternatives the same key=, and separate work different ones. Let open tasks finish before that"

@@ -20,7 +20,7 @@ class Note(NamedTuple):
     follows_failure: bool | None = None
     """Whether the call was made in an `except` block, or after another function had been rolled back."""
     content: str | None = None
-    """The digest of the argument `content`, by which a later attempt notices that the same key now means other data."""
+    """The digest of the argument `content`."""
     attempt_failed: bool | None = None
     """Whether the failure that the function followed has ended its attempt. It is stored later, in its own row."""
 
@@ -35,11 +35,9 @@ class Note(NamedTuple):
         return {"note_step": note_step_of(step), "note": self.text()} if any(self) else {}
 
     def text(self) -> str:
-        """Return the stored form."""
         return json.dumps({name: value for name, value in self._asdict().items() if value})
 
     def is_of_other_function(self, stored: Note) -> bool:
-        """Whether both notes name a function, and not the same."""
         return None not in {self.function, stored.function} and self.function != stored.function
 
 

@@ -1,7 +1,5 @@
 """A local cache of the receipts that earlier attempts of a task have left, so that skipping a step needs no query.
 
-When an attempt finds its first committed step, it copies the other attempts' receipts here, if their values are short.
-
 The cache also remembers which receipts this attempt has used. Otherwise, a key that a task uses twice would be an error
 in the first attempt, and be skipped in silence in the second. It is a temporary SQLite database, whose memory is
 bounded for any number of steps: what exceeds SQLite's own cache goes to a file without a name.
@@ -29,10 +27,7 @@ class ReceiptCache:
         self._needs_copy = True
 
     def load(self, pages: Iterable[list[tuple[str, str]]]) -> None:
-        """Fill the cache from pages of pairs: the id of a step, and the return value in its receipt.
-
-        `pages` queries MySQL as it is iterated. Only the first call iterates it, unless that call fails.
-        """
+        """`pages` queries MySQL as it is iterated. Only the first call iterates it, unless that call fails."""
         with self._lock:
             database = self._open_database()
             if not self._needs_copy:
@@ -62,7 +57,7 @@ class ReceiptCache:
             return self._open_database().execute("INSERT OR IGNORE INTO used VALUES (?)", (step,)).rowcount == 1
 
     def _open_database(self) -> sqlite3.Connection:
-        """Return the database, and create it at the first call. The caller must hold the lock."""
+        """The caller must hold the lock."""
         import sqlite3  # most workers never skip a step
 
         if self._database is None:

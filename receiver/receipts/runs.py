@@ -70,11 +70,9 @@ class Run:
         self.celery_id: str | None = None
         self.receipt_cache = ReceiptCache()
         self.is_wholly_in_once = False
-        """Whether `@once` is known to wrap the task's whole function. No other function can then claim the receipt
-        without a key, so `once` need not store the function's name with it. Only Celery's subclass sets this."""
+        """Whether `@once` is known to wrap the task's whole function."""
         self.places_without_key: dict[str, object] = {}
-        """Maps `scope` to the first place that has called `first_time` without a key, as (code object, line number).
-        A call from another place is refused, because it would find the first one's receipt and skip its own work."""
+        """Maps `scope` to the first place that has called `first_time` without a key, as (code object, line number)."""
 
     @cached_property
     def scope(self) -> str:
@@ -88,7 +86,6 @@ class Run:
 
     @cached_property
     def columns(self) -> dict[str, Any]:
-        """The values that all receipts of this run have."""
         return {
             "task_key": self.task_key,
             "queue_id": self.attempt.queue_id,
@@ -124,8 +121,7 @@ class Run:
     def require_same_content(self, stored: str | None, given: str | None, call: str) -> None:
         """Raise Conflict if this call's content differs from that of the committed call with the same key.
 
-        `stored` and `given` are digests of the two contents, and `call` describes the call for the message. A
-        difference means that the work is now divided into other steps, so any further step could repeat rows. The
+        A difference means that the work is now divided into other steps, so any further step could repeat rows. The
         attempt therefore commits nothing more, and cannot succeed.
         """
         if differs(stored, given):
@@ -171,7 +167,7 @@ class Run:
 
         Nothing can interrupt a thread from outside, so a task that runs in one only stops through this check.
         """
-        # An earlier stop still holds. But GaveWay only forbids new calls, and lets running ones commit.
+        # GaveWay only forbids new calls, and lets running ones commit.
         if self.attempt.stop not in {None, GaveWay}:
             return self.attempt.stop
         if self.context.cancelled.reason is StopReason.CANCEL_REQUESTED:
@@ -185,11 +181,9 @@ class Run:
         return Stopped if self.context.cancelled.is_set() or self.attempt.is_overdue() else None
 
     def _variables(self) -> Mapping[str, str]:
-        """Return the environment variables that name the database. Celery's subclass overrides this."""
         return os.environ
 
     def _can_resume_elsewhere(self) -> bool:
-        """Whether the task has an attempt left, in which another worker can go on."""
         return self.context.attempt_number < self.context.max_attempts
 
 

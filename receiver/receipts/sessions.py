@@ -64,7 +64,6 @@ class SessionTransaction:
         self.sleep_on_loop: Callable[[float], None] | None = _sleep if source.is_async else None
         self._source, self._passed_session = source, passed
         self._owns_session = passed is None and not source.is_scoped
-        """Whether this object makes the session from a sessionmaker, and so must close it."""
         self._session_argument = passed
         """The session that the function gets. It can be async, while `_session` is always the blocking one."""
         self._connection: Connection | None = None
@@ -73,7 +72,6 @@ class SessionTransaction:
         self._had_autocommit = False
         self._task_writers: list[deferred_tasks.Writer] = []
         self._stale_instances: WeakSet[Any] = WeakSet()
-        """The ORM instances that rolled-back tries have added."""
 
     @property
     def is_open(self) -> bool:
@@ -103,7 +101,6 @@ class SessionTransaction:
         )
 
     def is_part_of(self, outer: Transaction) -> bool:
-        """Whether the outer call has the same engine, thread and asyncio task."""
         return isinstance(outer, SessionTransaction) and self._outer_binding() is not None
 
     def call_without_receipt(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -180,7 +177,7 @@ class SessionTransaction:
 
     @reraising_interruption()
     def roll_back(self, *, reconnect: bool = False) -> None:
-        """Roll back, and return the connection to its pool. With `reconnect`, close the connection instead.
+        """Roll back, and return the connection to its pool.
 
         A session that this object has made is closed, so the next try of the function gets a new one.
         """
@@ -229,7 +226,6 @@ class SessionTransaction:
         return isinstance(self._bind, Engine) and self._bind.dialect.name == "mysql"
 
     def _outer_binding(self) -> Binding | None:
-        """Return the Binding of an enclosing call of `once`, if this call's session can share its connection."""
         binding = current_binding()
         return binding if binding is not None and binding.can_cover(self._session, self._bind) else None
 
@@ -237,8 +233,7 @@ class SessionTransaction:
     def _in_session(self, *, is_nested: bool) -> Iterator[None]:
         """Run a block without a receipt in the session's own transaction, or in a savepoint of the caller's.
 
-        The function can call `commit()` itself, which ends the savepoint too. `innermost` therefore checks afterwards
-        what is left to commit or roll back. `is_nested` says that the caller is another `once`.
+        The function can call `commit()` itself, which ends the savepoint too.
         """
         session = self._session
         is_mysql = self._bind.dialect.name == "mysql"
@@ -264,10 +259,7 @@ class SessionTransaction:
             raise
 
     def _release(self, connection: Connection, *, is_unfinished: bool, discard: bool) -> None:
-        """Roll back and return a connection to its pool. With `discard`, or after any error, close it for good.
-
-        `is_unfinished` says that the function was called on this connection, and that no COMMIT was confirmed.
-        """
+        """`is_unfinished` says that the function was called on this connection, and that no COMMIT was confirmed."""
         is_clean = False
         try:
             with suppress(SQLAlchemyError):
@@ -305,7 +297,7 @@ def _statement(sql: str, database: str | None) -> TextClause:
 
 @lru_cache(256)
 def _warn_if_other_database(session_database: str | None, receiver_database: str | None) -> None:
-    """Warn if the receipts go into another database than the receiver's. The cache keeps the warning from repeating.
+    """Warn if the receipts go into another database than the receiver's.
 
     It is no error, because the receipts still commit with their rows, and a proxy can rename a database.
     """

@@ -38,7 +38,6 @@ class SessionSource:
         self.signature: inspect.Signature | None = None
         """The function's signature without `session`, which is what callers see. None with a `scoped_session`."""
         self._position: int | None = None
-        """The index of the parameter `session`, if it can be passed by position."""
         if not self.is_scoped:
             self._find_parameter(function)
 
@@ -62,8 +61,7 @@ class SessionSource:
     def call(self, function: Callable[..., Any], session: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Call the function with its session.
 
-        For an async function, `once` runs this method in a greenlet of SQLAlchemy. `await_only` hands the coroutine
-        from there to the caller's asyncio task, and waits for its value.
+        An async function is awaited from SQLAlchemy's greenlet.
         """
         if self._position is not None and self._position <= len(args):
             args = (*args[: self._position], session, *args[self._position :])
@@ -78,7 +76,6 @@ class SessionSource:
         parameters = dict(signature.parameters)
         if _PARAMETER_NAME not in parameters:
             raise TypeError(f"once: {name_of(function)} needs a parameter named session, by which it gets its session")
-        # The kinds that sort before VAR_POSITIONAL are the two that can be passed by position.
         if parameters.pop(_PARAMETER_NAME).kind < inspect.Parameter.VAR_POSITIONAL:
             self._position = list(signature.parameters).index(_PARAMETER_NAME)
         self.signature = signature.replace(parameters=list(parameters.values()))

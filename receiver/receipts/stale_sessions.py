@@ -23,9 +23,6 @@ _standard_log: Final = getLogger("receiver.once")
 def kill_stale_session(transaction: Transaction, row: Mapping[str, Any], function_name: str) -> None:
     """Kill the session that has inserted this row's receipt, but has not committed it.
 
-    `row` has the values of the receipt that this attempt has tried to insert. Nothing is returned: the caller repeats
-    its INSERT, which shows whether the other transaction has committed after all.
-
     Two attempts can both be alive, so only the later one kills the other. Their ids begin with the time, and so sort by
     it.
     """

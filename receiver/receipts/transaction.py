@@ -42,10 +42,7 @@ class Transaction(Protocol):
         """For a `once` inside another `once`: whether this call would write in the transaction of the `outer` one."""
 
     def call_without_receipt(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Call a function in an ordinary transaction, or in a savepoint if one is open.
-
-        This is for a call that needs no receipt of its own, as when the receipt of an outer `once` covers it.
-        """
+        """Call a function in an ordinary transaction, or in a savepoint if one is open."""
 
     def begin(self) -> None:
         """Open the transaction."""

@@ -36,7 +36,6 @@ def unset_fields(original: Any, loaded: Any) -> Tree:
 
 
 def mark_unset(value: Any, tree: Tree) -> None:
-    """Mark the fields in `tree` as unset again, in a value that has been read back."""
     if is_model(type(value)):
         value.model_fields_set.difference_update(tree.get(_OWN_FIELDS, ()))
     for path, part in _parts_by_path(value).items():
@@ -45,7 +44,6 @@ def mark_unset(value: Any, tree: Tree) -> None:
 
 
 def _parts_by_path(value: object) -> dict[str, Any]:
-    """Return the fields, items or entries of a value, each under a path such as `.name` or `.0`."""
     if isinstance(value, set | frozenset):
         return {}  # its order differs between processes
     return {f".{key}": part for key, part in parts_of(value).items()}

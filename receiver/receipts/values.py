@@ -23,8 +23,7 @@ forms in turn, and takes the first from which the value can be read back:
 dataclass, an attrs class, a Struct or a Pydantic model. In the third form, these parts are `["enum", module, class,
 name]` and `["record", class or null, its JSON]`.
 
-Two tags wrap another form: `["encrypted", ciphertext]`, and `["unset", tree, form]`. That tree lists the fields of
-Pydantic models that were never set, because Pydantic would take each field in the JSON as set.
+Two tags wrap another form: `["encrypted", ciphertext]`, and `["unset", tree, form]`. For that tree, see `unset`.
 
 A reader fails on an unknown tag. The stored text cannot name code to run: a record's class must be in the annotation,
 and an enum is only searched in the modules that are already imported, and in the annotation.
@@ -75,7 +74,6 @@ _CODECS: Final[dict[type, tuple[Callable[[Any], object], Callable[[Any], object]
     time: (time.isoformat, time.fromisoformat),
     timedelta: (lambda value: value // _MICROSECOND, lambda count: count * _MICROSECOND),
 }
-"""The functions that encode and decode each plain type that JSON lacks."""
 _DECODERS: Final = {cls.__name__: decode for cls, (_, decode) in _CODECS.items()}
 
 
@@ -84,10 +82,7 @@ class Unreadable(ValueError):
 
 
 class Stored(NamedTuple):
-    """A value's stored form in `text`, and in `value` what the first call returns.
-
-    That is the value as it is read back, so that the first attempt and later ones get the same.
-    """
+    """A value's stored form in `text`, and in `value` what the first call returns."""
 
     text: str
     value: Any
@@ -147,11 +142,7 @@ def declared_class(function: Callable[..., object]) -> type | None:
 
 
 def difference_in_worker(value: object, function: Callable[..., object]) -> str | None:
-    """Return the end of a sentence about what a worker would do to this value, or None if it would keep it.
-
-    An eager task stores no receipt, and just gets the original value. So a test could pass although a worker would
-    refuse, lose or convert the value.
-    """
+    """Return the end of a sentence about what a worker would do to this value, or None if it would keep it."""
     reader = _Reader(function)
     try:
         stored = _serialize(value, reader)
@@ -172,7 +163,6 @@ class _Reader:
 
     @cached_property
     def hint(self) -> Any:
-        """The return annotation, or Any if it cannot be resolved."""
         with suppress(InvalidConfiguration):
             return result_type(self._function)
         return Any
@@ -236,10 +226,7 @@ class _Reader:
 
 
 def _serialize(value: object, reader: _Reader) -> Stored:
-    """Return the stored form of a value, without encryption. Raises ValueError."""
     with suppress(TypeError, RecursionError):
-        # Try the plain form. `_refuse` raises TypeError at the first part that is not plain, and the value then goes to
-        # `_serialize_complex`.
         form = _tag(value, _refuse)
         if not _fits_size_limit(_compact_json(form, ensure_ascii=False)):
             raise ValueError(_TOO_LARGE)
@@ -249,10 +236,6 @@ def _serialize(value: object, reader: _Reader) -> Stored:
 
 
 def _serialize_complex(value: object, reader: _Reader) -> Stored:
-    """Store a value that is not plain in the first form that gives it back, or else store why it is lost.
-
-    Raises ValueError.
-    """
     forms = _candidate_forms(value, reader)
     if reader.returns_nothing:  # the function says `-> None`, so its annotation cannot tell how to read this value
         raise ValueError(_UNREADABLE)
@@ -267,7 +250,7 @@ def _serialize_complex(value: object, reader: _Reader) -> Stored:
             if isinstance(outcome := _check_round_trip(value, form, reader), Stored):
                 return outcome
             loss = outcome.text
-    # `_sa_instance_state` marks an object of SQLAlchemy's ORM. That is refused, instead of being stored as lost.
+    # An object of SQLAlchemy's ORM is refused, instead of being stored as lost.
     if any(is_record(part) and hasattr(part, "_sa_instance_state") for part in parts):
         raise ValueError("it has an instance of a mapped class")
     return Stored(_compact_json(["lost", loss]), value, loss)
@@ -292,7 +275,6 @@ def _candidate_forms(value: object, reader: _Reader) -> list[object]:
 
 
 def _check_round_trip(value: object, form: object, reader: _Reader) -> Stored | Change:
-    """Return the stored value if this form gives it back, or else what would change."""
     try:
         loaded = reader.read(json.loads(_compact_json(form)))
         for change in changes(value, loaded, reader.hint):
@@ -309,7 +291,7 @@ def _check_round_trip(value: object, form: object, reader: _Reader) -> Stored | 
 
 
 def _tag(value: Any, tag_other: Callable[[Any], object]) -> object:
-    """Return the tagged form of a value. `tag_other` is called for each part that is not plain.
+    """Return the tagged form of a value.
 
     A subclass of dict, list, str or int, such as Counter, becomes its base.
     """
@@ -338,13 +320,11 @@ def _tag_complex(value: Any, reader: _Reader) -> object:
         return ["enum", cls.__module__, cls.__qualname__, value.name]
     if not is_record(value) and (base := as_base(value)) is not value:
         return _tag(base, lambda part: _tag_complex(part, reader))
-    # A record is read back as its nearest class that the return annotation names, or else as plain JSON.
     names = [base.__qualname__ for base in cls.__mro__[:-1] if reader.classes.get(base.__qualname__) is base]
     return ["record", names[0] if names else None, payload_of(value).decode()]
 
 
 def _written_parts(value: Any) -> Iterator[object]:
-    """Yield a value and all its nested parts, except the fields that a Pydantic model excludes from its JSON."""
     yield value
     fields = type(value).model_fields if is_model(type(value)) else {}
     for key, part in parts_of(value if is_record(value) else as_base(value)).items():

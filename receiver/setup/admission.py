@@ -1,7 +1,7 @@
 """Check, on each new connection and in each transaction that stores events, that this receiver may still store them.
 
-The answer can change while a receiver runs. The DSN can start to point to another database, a backup can be restored,
-the receiver can be renamed or get a handler, and old tasks can be pruned.
+While a receiver runs, the DSN can start to point to another database, a backup can be restored, the receiver can be
+renamed or get a handler, and old tasks can be pruned.
 
 An instance or a command that changes the name or the handler, or prunes tasks, first commits a *note* about this, which
 is a named value in `receiver_state`. A storing transaction reads the notes after its events have arrived, so it sees
@@ -54,13 +54,7 @@ class Refusal(NotCommitted):
 
 
 class Admission:
-    """The checks of one process. Until `prepare`, they admit everything, so that the start can test the database.
-
-    They run at two points:
-
-    - Each new connection runs `admit_connection`: is this still the right database?
-    - Each transaction of a `Store` that was made with `for_store` runs `_admit_events` at its end.
-    """
+    """The checks of one process. Until `prepare`, they admit everything, so that the start can test the database."""
 
     def __init__(
         self, settings: ConsumeSettings, require_fence: Callable[[Transaction], None], check_server: Check | None = None
@@ -70,7 +64,7 @@ class Admission:
         self._require_fence = require_fence
         self._check_server = check_server
         self._has_state = False
-        """Whether the table `receiver_state` can be used. If not, there are no notes to check."""
+        """Whether the table `receiver_state` can be used."""
         self._binding: Binding | None = None
         self._requested: set[str | None] = set()
         self.earlier_names: Sequence[str] = ()
@@ -124,7 +118,6 @@ class Admission:
         return pruned_until
 
     async def _admit_events(self, transaction: Transaction, events: Sequence[Event]) -> dict[str, Exception]:
-        """Run `check`, and return an error by event id for each event that is too old to be stored."""
         pruned_until = await self.check(transaction)
         if pruned_until is None or self._settings.handler is None:
             return {}
@@ -150,9 +143,8 @@ class Admission:
         if settings.handler is None and notes.get((name, HANDLER_NOTE)) == "true":
             raise Refusal("another instance has a handler, so your rows would not be written: set RECEIVER_HANDLER")
         if text := notes.get((SHARED_OWNER, names_note)):
-            # This note has the subscription's current receiver name and its earlier ones. An earlier name that this
-            # process does not know shows a rename since its start, even if the name was then changed back. The store
-            # would not look under that name for events that the handler has already had.
+            # An earlier name that this process does not know shows a rename since its start, even if the name was then
+            # changed back. The store would not look under that name for events that the handler has already had.
             recorded_names = msgspec.json.decode(text, type=names.ReceiverNames)
             knows_all_earlier_names = set(recorded_names.others) <= set(self.earlier_names)
             if recorded_names.current != name or not knows_all_earlier_names:

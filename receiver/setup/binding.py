@@ -40,7 +40,6 @@ if TYPE_CHECKING:
     from receiver.settings import ConsumeSettings, Settings
 
 HANDLER_NOTE: Final = "handler"
-"""The name in `receiver_state` of the value that says whether the receiver uses a handler."""
 REBIND_ADVICE: Final = (
     "a further receiver needs `receiver init --subscribe`; if the change is intended, run: receiver bind"
 )
@@ -142,7 +141,7 @@ async def bind(
     """Check as `check_binding` does, and bind the subscription if it is not bound yet.
 
     Return the binding that the database must match from now on. If `receiver_state` cannot be used, this only compares
-    the existing binding, with a warning. The result is then the binding that Orbit already has, or None.
+    the existing binding, with a warning.
     """
     bound, database = _binding_of(subscription), await read_database_identity(lane, settings)
     _require_match(bound, database, settings)
@@ -176,8 +175,6 @@ async def rebind(
 ) -> Subscription | None:
     """Replace the subscription's binding with these settings, and return the changed subscription.
 
-    `before` is the subscription as the caller has read it.
-
     If Orbit is too old to have bindings, only update the records in the database, and return None.
     """
     database = await read_database_identity(lane, settings)
@@ -210,9 +207,7 @@ async def _store_names(
 ) -> None:
     """Store the receiver's earlier names, and move their quarantined events to the current name.
 
-    The inbox stores events under the receiver's name, so after a rename, the earlier names tell which results are
-    already handled. Instances that still run under one of them pause once it is stored. `also` are earlier names that
-    neither Orbit nor the database has yet.
+    Instances that still run under an earlier name pause once it is stored.
     """
     queue_id = settings.scope["queue_id"]
     all_names = await names.read_names(lane, settings.scope, subscription, also)
@@ -246,8 +241,6 @@ async def _require_own_name(lane: Lane | LanePool, settings: ConsumeSettings) ->
 
 
 async def _store_identity(lane: Lane, settings: Settings, proposed_id: str, *, handler: bool | None) -> str:
-    """Store `proposed_id` unless the database has an id, and `handler` unless it is None. Return the database's id."""
-
     async def work(transaction: Transaction) -> str:
         stored = await state.setdefault(transaction, settings.scope, state.DATABASE_ID, proposed_id)
         if handler is not None:
@@ -284,7 +277,6 @@ async def none_if_unsupported(call: Awaitable[T]) -> T | None:
 
 
 def _require_match(bound: Binding | None, database: DatabaseIdentity, settings: ConsumeSettings) -> None:
-    """Raise BindingRefused for what `find_mismatch` finds, or if the settings bypass the database's embedded Orbit."""
     if database.embedded and not settings.embedded:
         raise BindingRefused(
             "the database has an embedded Orbit, but ORBIT_URL names another one, and two cannot share an outbox",

@@ -61,7 +61,6 @@ def advice_for_limit(limit: int, own: int, slots: int, *, fewest: int, chosen: b
     """
     if limit == 0 or (own + slots) * (1 if chosen else 2) < limit:
         return None
-    # The highest value of `own` with which two processes stay below the limit, but at least `fewest`.
     fitting = max(fewest, (limit - 1) // 2 - slots)
     raise_limit = "raise the account's MAX_USER_CONNECTIONS"
     if fitting + slots >= limit:

@@ -61,7 +61,6 @@ async def _refuse_existing_tables(lane: Lane) -> None:
     """
     present = {row[0] for row in await RowReader(lane, {}, CALL_TIMEOUT_S).fetch(_TABLE_NAMES)}
     if existing := [name for name in metadata.tables if name in present]:
-        # If either table of SHAPES is missing, the installation is incomplete, and does not count as installed.
         error_class = AlreadyInstalled if present >= SHAPES.keys() else InstallRefused
         raise error_class(f"the table {existing[0]} already exists; run init only once for a database")
     # An embedded Orbit is not refused here, because its tables have the prefix `orbit_`.

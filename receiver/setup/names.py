@@ -1,7 +1,7 @@
 """Record and read the earlier names of a receiver that was renamed.
 
-A receiver stores events under its own name. After a rename, the old rows keep the old name. So the earlier names are
-needed to recognise a result that was handled under one of them, and not to handle it again.
+After a rename, the stored events keep the old name. So the earlier names are needed to recognise a result that was
+handled under one of them, and not to handle it again.
 
 Orbit remembers the names, because the receiver's database can be restored to a time before a rename. The database
 remembers them too, in a value of `receiver_state` for each subscription, because Orbit can be restored as well, and
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from orbit.sdk import Subscription
 
 NOTE_PREFIX: Final = "names:"
-"""A subscription's value in `receiver_state` (a *note*) is named with this prefix and the subscription's id."""
 _MAX_SUBSCRIPTIONS: Final = 1000
 
 

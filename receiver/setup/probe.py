@@ -1,7 +1,6 @@
 """Test whether the database can store and commit events: at the start, for `doctor`, and during an outage.
 
-The tests leave the tables as they were. `rehearse` stores fake events and rolls back, and `prove_commit` commits a
-transaction whose two changes cancel each other out.
+The tests leave the tables as they were.
 """
 
 from __future__ import annotations
@@ -51,7 +50,6 @@ class Probe:
         self.lane = lane
         self.store = Store(lane, **for_store)
         self._proof_row: dict[str, str] | None = None
-        """The key of the row that an unfinished or failed `prove_commit` has used. The next one uses it again."""
 
     def checks(self) -> Mapping[str, Callable[[], Awaitable[object]]]:
         """Return everything that is checked in the database before the first delivery, in this order.
@@ -68,7 +66,7 @@ class Probe:
         """Return whether an outage is over, and log the reason if it is not. Safe to cancel.
 
         `in_doubt` is the last event whose COMMIT was not confirmed. It is stored as the test of a COMMIT if no inbox
-        row is available for `prove_commit`. `probes` is the number of tests so far, and is only logged.
+        row is available for `prove_commit`.
         """
         # The lane checks each new connection for whether it leads to the right database. Have it repeat that on its
         # present one, because another database's dump may have been loaded meanwhile.
@@ -77,7 +75,6 @@ class Probe:
             await check_essentials(self.lane)
             await self.rehearse()
             if not await self.prove_commit() and in_doubt is not None:
-                # The outage began with the first events, so there is no row for a test COMMIT. Commit one of them.
                 with suppress(EventRefused):
                     await self.store.apply(in_doubt)
         except (NotCommitted, CommitUnconfirmed) as error:
@@ -107,7 +104,6 @@ class Probe:
             await self.store.write([new], None, transaction, compare=False)
             await self.store.write([stale], None, transaction, compare=True)
             await self.store.write(batch, None, transaction, compare=False)
-            # Also try the query with which the store looks up events that are stored already.
             await transaction.fetch_last(sql.SELECT_MANY, {**self.store.scope, "event_ids": [new.event_id]})
 
         try:

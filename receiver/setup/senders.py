@@ -40,7 +40,6 @@ TAKE_OVER_ADVICE: Final = (
 
 
 def describe_other_senders(names: Sequence[str]) -> str:
-    """Say why a receiver submits no tasks."""
     return f"this receiver leaves the outbox to another Orbit application, that of {', '.join(names)}"
 
 

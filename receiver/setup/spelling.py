@@ -35,7 +35,6 @@ make another word, as in RECEIVER_HTTPS or RECEIVER_AGE."""
 
 
 def similar_setting(name: str) -> str | None:
-    """Return the setting that a name is or resembles, or None."""
     if name in SETTINGS:
         return name
     prefix, rest = _split_prefix(re.sub(r"REC(?:IE|E|I)VER_", "RECEIVER_", name.strip().upper().replace("-", "_")))
@@ -47,17 +46,14 @@ def similar_setting(name: str) -> str | None:
     # with another prefix only counts if it is unlikely to be the application's own. One with a single word, such as
     # RECEIVER_URL, or one with a common ending, such as RECEIVER_QUEUE_ID, may well be.
     is_distinctive = prefix == "ORBIT_RECEIVER" or ("_" in rest and not rest.endswith(("_ID", "_FILE")))
-    # If two settings fit, `max` takes the later in the alphabet, so RECEIVER_ wins over ORBIT_.
     return max(same_prefix or (similar if is_distinctive else ()), default=None)
 
 
 def similar_option(name: str, options: Iterable[str]) -> str | None:
-    """Return the option that a name is or resembles, or None."""
     return next((option for option in options if _resembles(name.upper(), option.upper())), None)
 
 
 def _split_prefix(name: str) -> tuple[str, str]:
-    """Split a setting's name into its prefix and the rest. Both are empty if it has none of our prefixes."""
     match = _NAME.fullmatch(name)
     return (match[1], match[2]) if match else ("", "")
 
@@ -79,5 +75,4 @@ def _is_same_word(candidate: str, ours: str) -> bool:
 
 
 def _deletion_variants(word: str) -> set[str]:
-    """Return the word itself, and each word that results from deleting one of its letters."""
     return {word, *(word[:index] + word[index + 1 :] for index in range(len(word)))}

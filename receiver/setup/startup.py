@@ -1,8 +1,8 @@
 """Check that the MySQL server does not lose confirmed commits, and that the receiver's tables are as expected.
 
-There are two checks. `check_at_start` refuses everything that is not as intended. `check_essentials`, which runs after
-an outage and before maintenance commands, only refuses what would store events wrongly or not at all. Both accept
-columns, indexes and triggers that somebody has added.
+`check_at_start` refuses everything that is not as intended. `check_essentials`, which runs after an outage and before
+maintenance commands, only refuses what would store events wrongly or not at all. Both accept columns, indexes and
+triggers that somebody has added.
 
 Triggers are only visible with the TRIGGER privilege, which the receiver's account does not have. This is no problem,
 because the code that stores events does not rely on any value that a trigger can change.
@@ -61,10 +61,7 @@ class DatabaseRefused(Exception):
 
 
 async def check_at_start(lane: Lane) -> None:
-    """Raise DatabaseRefused if the server or the tables are not as intended, or NotCommitted if it does not answer.
-
-    Log a warning for harmless additions to the tables, and one if the quarantine cannot be used.
-    """
+    """Raise DatabaseRefused if the server or the tables are not as intended, or NotCommitted if it does not answer."""
     # Only this check advises `init`, because a table that goes missing later may be about to come back from a dump.
     settings, tables = await lane.read(lambda tx: check_database(tx, "run: receiver init"), budget_s=CALL_TIMEOUT_S)
     # A `breaking` difference would store events wrongly. An `unwelcome` one, an added foreign key, would not,
@@ -91,8 +88,7 @@ async def find_time_zone_mismatch(transaction: Transaction) -> tuple[str, str] |
     Raises DatabaseRefused if the server does not know the zone of the DSN.
     """
     try:
-        # `DO 0` does nothing. But running it like a handler's statement makes the session switch to the DSN's time
-        # zone.
+        # Running any statement like a handler's makes the session switch to the DSN's time zone.
         await transaction.run_as_application(b"DO 0")
     except StatementFailed as error:
         if error.errno != _UNKNOWN_ZONE:
@@ -132,7 +128,6 @@ async def check_database(transaction: Transaction, to_create: str = "") -> tuple
 
     `to_create` is the advice for a table that is missing.
     """
-    # The defaults of `Requirements`, such as the oldest version of MySQL, are those of a receiver.
     settings = await check_settings(transaction, Requirements())
     return settings, judge_shape(SHAPES, await read_tables(transaction, SHAPES), to_create)
 

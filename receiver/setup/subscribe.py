@@ -1,7 +1,5 @@
 """Create the subscription through which Orbit delivers a queue's results to a receiver, and find it again.
 
-`receiver init --subscribe` creates one for each receiver name and queue.
-
 All processes with one name share one subscription, and a receiver with another name gets its own copy of the results.
 
 Until its first start has made a binding, a receiver's name is only known from the idempotency key with which the
@@ -48,8 +46,8 @@ async def subscribe(settings: Settings) -> Subscription:
 async def _subscribe(settings: Settings, client: OrbitClient) -> Subscription:
     queue_id = settings.credentials.queue_id
     # If a subscription was already created with this idempotency key, Orbit returns it instead of creating another. So
-    # the key's form must never change. Orbit answers IDEMPOTENCY_CONFLICT if our request differs from the original one.
-    # If an operator has changed the window since, that causes no conflict, and the window stays as it is.
+    # the key's form must never change. If an operator has changed the window since, that causes no conflict, and the
+    # window stays as it is.
     key = f"{_KEY_PREFIX}{settings.consumer_name}.{queue_id}"
     types = [event_type for event_type in EventType if event_type.value in RESULT_EVENT_TYPES]
     request = CreateSubscription(queue_id=queue_id, event_types=types)
@@ -76,10 +74,7 @@ async def list_other_receivers(settings: Settings) -> list[str]:
 
 
 async def _list_visible_subscriptions(client: OrbitClient) -> SubscriptionPage:
-    """Return the subscriptions, or none if the credential lacks the permission events:read.
-
-    Subscribing does not need that permission, so it must not fail for lack of it.
-    """
+    """Subscribing does not need the permission events:read, so it must not fail for lack of it."""
     try:
         return await client.list_subscriptions()
     except HTTPError as error:
@@ -109,7 +104,6 @@ async def with_subscription(settings: ConsumeSettings, client: OrbitClient | Non
     matching = [subscription_id for subscription_id, receiver in names.items() if receiver == name]
     if len(matching) == 1:
         return dataclasses.replace(settings, subscription_id=matching[0])
-    # There are several or none. Each `reason` ends the message below, so "set it" refers to ORBIT_SUBSCRIPTION_ID.
     if matching:
         reason = f"the receiver {name} has several subscriptions; set it to one of {', '.join(matching)}"
     # An older Orbit does not send the subscriptions' idempotency keys.
@@ -127,7 +121,6 @@ async def with_subscription(settings: ConsumeSettings, client: OrbitClient | Non
 
 
 def _receiver_names(page: SubscriptionPage, queue_id: str) -> dict[str, str]:
-    """Map subscription ids to receiver names: the name in the binding, or else the name in the idempotency key."""
     names = {}
     for subscription in page.subscriptions:
         key = (page.keys or {}).get(subscription.subscription_id, "")

@@ -20,8 +20,6 @@ __all__ = ["register"]
 
 
 class _TasksAdmin(admin.ModelAdmin):  # type: ignore[misc]  # - Django ships no types
-    """Serves the dashboard's pages instead of the admin's usual list and forms."""
-
     def get_urls(self) -> list[Any]:
         # `admin_view` asks for the login, forbids caching, and checks the CSRF token even without the middleware.
         view = self.admin_site.admin_view(require_http_methods(["GET", "HEAD", "POST"])(self._page))

@@ -26,7 +26,6 @@ class EmbeddedConfig(AppConfig):  # type: ignore[misc]  # - Django ships no type
     verbose_name = "Embedded Orbit"
 
     def ready(self) -> None:
-        """Install the hook for migrations. Raise ImproperlyConfigured without the app that has the outbox."""
         if not self.apps.is_installed(RECEIVER_APP):
             raise ImproperlyConfigured(f'"{EMBEDDED_APP}" also needs "{RECEIVER_APP}" in INSTALLED_APPS')
         advice.program, advice.embedded = advice.program or advice.IN_DJANGO, True

@@ -1,7 +1,6 @@
 """The base class of `manage.py receiver` and `manage.py orbit`.
 
-These are not ordinary management commands. Each passes its arguments to the program of the same name, which takes over
-the process. So a project runs the usual commands with Django's settings already loaded.
+Each passes its arguments to the program of the same name, which takes over the process.
 """
 
 import os
@@ -23,7 +22,6 @@ class DelegatingCommand(BaseCommand):  # type: ignore[misc]  # - Django ships no
     """Runs the program in this process with the given arguments, and never returns to manage.py."""
 
     name: ClassVar[str]
-    """The name of the program, and of the management command."""
     library_alternative: ClassVar[str]
     """What to use instead of `call_command`."""
     launch: Callable[[], NoReturn]
@@ -47,7 +45,6 @@ class DelegatingCommand(BaseCommand):  # type: ignore[misc]  # - Django ships no
         self.launch()
 
     def print_help(self, prog_name: str, subcommand: str) -> NoReturn:
-        """Answer `manage.py help`."""
         self.run_from_argv([prog_name, subcommand, "--help"])
 
     def create_parser(self, *_: object, **__: object) -> NoReturn:

@@ -5,8 +5,6 @@ from receiver.django.management.delegation import DelegatingCommand
 
 
 class Command(DelegatingCommand):
-    """Runs the command line program `orbit`."""
-
     help = "Show, cancel and repeat this project's tasks."
     name = "orbit"
     library_alternative = "orbit.sdk.OrbitClient"

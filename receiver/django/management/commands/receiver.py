@@ -5,8 +5,6 @@ from receiver.django.management.delegation import DelegatingCommand
 
 
 class Command(DelegatingCommand):
-    """Runs the command `receiver`."""
-
     help = "Write Orbit's task results into this project's database, each exactly once."
     name = "receiver"
     library_alternative = "receiver.Receiver"
