@@ -53,5 +53,5 @@ def blocked_rows_check(
 
 
 def awaited_tasks(settings: ConsumeSettings) -> Callable[[str], bool]:
-    """Return whether, by a task's name, the relay must record its id at once, because its result may be looked up."""
+    """Return the function that tells the relay which tasks' ids it must record at once; see `Relay`."""
     return settings.handler.needs_row_at_once if is_app(settings.handler) else lambda _: False

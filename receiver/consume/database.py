@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Database(NamedTuple):
-    """The probe and the quarantine have lanes of their own, so that they never wait for a handler."""
+    """The probe and the quarantine's writer have lanes of their own, so that they never wait for a handler."""
 
     lanes: LanePool
     quarantine_lane: Lane

@@ -65,7 +65,10 @@ class FlowCommitHook:
 
 
 def add_outcome(transaction: Transaction, event: Event, outcome: TaskOutcome) -> None:
-    """Have an outcome written before the COMMIT. A later call for the same event replaces it."""
+    """Have an outcome written before the COMMIT. A later call for the same event replaces it.
+
+    This is also called for an `exactly_once` task, because its outcome only arises in this transaction.
+    """
     _pending_writes_of(transaction).outcomes[event.event_id] = event, outcome
 
 
@@ -218,6 +221,8 @@ def _step_statements(outcomes: Sequence[tuple[Event, TaskOutcome]]) -> Iterator[
 
 
 def _row_of(step: OutboxStep, event: Event) -> dict[str, Any]:
+    # A step has a `reason` if a replay has made it. The same work may have been sent before under another key, so its
+    # row is written as refused; see `receiver.records.outbox.replayed`.
     return {
         **{name: getattr(step, name) for name in step.__struct_fields__},
         "queue_id": event.queue_id,

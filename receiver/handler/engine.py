@@ -57,7 +57,7 @@ class _Dialect(MySQLDialect_aiomysql):
     supports_statement_cache = True
 
     def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
-        # A savepoint that the handler has left open has ended with MySQL's transaction, so there is nothing to send.
+        # Once MySQL's transaction is over, so is any savepoint that the handler has left open, and nothing is sent.
         if not connection.dbapi.is_reporting_outcome:
             super().do_rollback_to_savepoint(connection, name)  # type: ignore[no-untyped-call]
 

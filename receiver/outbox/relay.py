@@ -117,7 +117,7 @@ class Relay:
 
     async def run(self) -> Never:
         """Relay until this is cancelled. Rows that are claimed at that moment wait until their claim expires."""
-        # Repeat the warning at each start, until an operator dismisses these tasks.
+        # At each start, warn again of tasks whose payloads differed in a replay, until an operator dismisses them.
         with suppress(NotCommitted):  # the receiver reports an outage of its database itself
             changed_payloads.warn(await self._outbox.changed_keys())
         with self.poll_timer.listening():
@@ -303,7 +303,7 @@ class Relay:
         """Send the due rows once, while a lock of the application keeps their claims and outcomes from being stored.
 
         As no row can be marked as submitted, all are sent again every LEASE_S seconds (`repeat`). In between, only new
-        rows are sent, which have no reason yet.
+        rows are sent, which have no `reason` yet; see `claims.InPlaceClaim`.
         """
         self._log_wait_reason(LOCKED_REASON)
         in_place = claims.InPlaceClaim(repeat=time.monotonic() >= self._resend_at.get(queue_id, 0))

@@ -102,9 +102,8 @@ class OnceCall:
             )
         cache = self._run.receipt_cache
         if self._key and (cached_value := cache.value_of(self._step)) is not None:
-            # Notes are rows of the same table, and their `step` begins with a hyphen, so the cache, which is filled in
-            # the order of `step`, gets them before any receipt. If it has this receipt but no note, then none was
-            # stored.
+            # Notes are in the receipts' table, and their `step` begins with a hyphen. The cache is filled in the order
+            # of `step`, so it gets them before any receipt. If it has this receipt but no note, then none was stored.
             if self._note.content is not None:
                 self._stored_note = Note.parse(cache.value_of(receipts.note_step_of(self._step)))
             return self._skip_call(cached_value)
@@ -203,6 +202,7 @@ class OnceCall:
                 return self._call_and_commit(args, kwargs)
             except Exception as error:
                 errno = self._transaction.errno_of(error)
+                # The function's own exceptions (no `errno`) and time limits are never retried.
                 if errno is None or self._interruption is not None:
                     raise
                 can_retry = self._has_sent_commit or errno == DEADLOCK or self._transaction.is_outage(error)

@@ -1,7 +1,7 @@
 """Run an ordinary Celery task with Celery's tracer and its time limits, and translate the outcome for Orbit.
 
 Withdrawn ends a task without a success or a failure, because it was ignored, or because a new task goes on with its
-work. After an exception other than that or WorkerFailure, it is unknown whether the work was done.
+work. WorkerFailure reports a failure. After any other exception, it is unknown whether the work was done.
 
 If a task has failed, and Celery's settings for late acknowledgement ask for a requeue, we report the failure as
 retryable, so that Orbit may make another attempt.
@@ -51,7 +51,7 @@ class TaskExecution(TracedRun):
         Raises Withdrawn if the message is sent again, and WorkerFailure if the key cannot be computed.
         """
         celery, key = self._task.app, context.key or context.task_id
-        # An `exactly_once` task goes on even with a key, so that `concurrency_key_of` warns that the key is ignored.
+        # An `exactly_once` task is checked even with a key, so that `concurrency_key_of` warns that the key is ignored.
         if context.concurrency_key is not None and find_exactly_once_task(celery, self._message) is None:
             return
         try:

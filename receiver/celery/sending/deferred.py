@@ -6,7 +6,7 @@
 - In listeners of `after_commit` and `after_rollback`, a session refuses statements. A task that they send commits by
   itself, or with the enclosing transaction if only a savepoint has ended.
 
-A task that a later listener of the same commit sends is inserted at once. But while the COMMIT is awaited, another
+If a listener sends a task after our `before_commit`, it is inserted at once. But while the COMMIT is awaited, another
 coroutine can send a task through the same session. That *late* task commits afterwards, in a transaction of its own.
 
 SQLAlchemy runs each awaited call of a session in a new greenlet. So the current greenlet tells a listener from another
@@ -101,6 +101,7 @@ class _TransactionState:
 
 _BY_SESSION: Final[WeakKeyDictionary[Session, _TransactionState]] = WeakKeyDictionary()
 _BY_CONNECTION: Final[WeakKeyDictionary[Connection, ref[_TransactionState]]] = WeakKeyDictionary()
+"""`_on_error` needs the states by connection, because its event names no session."""
 
 
 def send(

@@ -58,7 +58,8 @@ _IS_DUE: Final = (
 # Texts are read as bytes, because those of an edited row need not be valid UTF-8.
 _KEY_AND_DIGEST: Final = "operation_key, CAST(request_sha256 AS BINARY)"
 _REQUEST: Final = f"LEFT(CAST(request AS BINARY), {MAX_BATCH_BYTES})"
-# This serves the rows with `after`. A chord's row never matches, because its `due_at` is decades ahead.
+# In a blocked row with `after`, `due_at` is the time of the next check, which is always within a day. A chord's row
+# never matches, because its `due_at` is decades ahead.
 _ANY_BLOCKED_WITH_DUE_AT: Final = (
     "SELECT 1 FROM receiver_outbox FORCE INDEX (by_state)"
     f" WHERE state = '{RowState.BLOCKED}' AND queue_id IN ($own, '') AND due_at"

@@ -95,6 +95,8 @@ class Sweep(Cleanup):
         pass starts at a stored position: the first event that an earlier pass found due, but had to leave. This
         position can be weeks behind: each retry by Celery is a task of its own, and if the last one fails, the earlier
         ones are kept for as long as it is.
+
+        A pass that skips ahead to the last LOOK_BACK must not move the position, because earlier events may still wait.
         """
         scope, cutoffs = {**self._scope, "consumer_name": name}, self._cutoffs
         await self._remove_between(scope, LONG_AGO, cutoffs.failed)
@@ -284,7 +286,7 @@ class Sweep(Cleanup):
         - `removed_until` is how far Orbit has deleted its tasks. An acknowledged event that the inbox lacks is normally
           reported as lost by a restore from a backup. One that is older than this time, and gone from Orbit, is not.
         - `pruned_until` makes a receiver with a handler refuse older events, because the inbox cannot recognise them as
-          duplicates any more. It can be the earlier time; see `settled_until`.
+          duplicates any more. It can be earlier than `removed_until`; see `settled_until`.
         """
         # Before the first deletion, record the events that a restore has lost for good. Afterwards, they could not be
         # told from those that retention has removed.
