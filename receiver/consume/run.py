@@ -94,7 +94,7 @@ async def consume(
             _log.info("page", url=f"http://{address}/")
         retention = settings.retention if applies_retention else None
         checked = await shutdown.unless(_run_startup_checks(client, settings, database, retention, services.relay))
-        if not (checked and await services.start(shutdown)):
+        if not (checked and await services.start(shutdown, applies_retention=applies_retention)):
             _log.info("stopped before any delivery was taken")
             return
         _log.info(
@@ -107,7 +107,7 @@ async def consume(
         )
         try:
             async with while_ready(services.monitor):
-                await _run(path.consumer, services.relay, services.loops(applies_retention=applies_retention), shutdown)
+                await _run(path.consumer, services.relay, services.loops(), shutdown)
         finally:
             _log_totals(path.consumer.counts, path.tally.outcomes)
 

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from orbit.runtime.shutdown import Shutdown
     from receiver.inbox.health import Health
+    from receiver.repair.prune.retention import RetentionJob
     from receiver.settings import ConsumeSettings
 
 
@@ -63,12 +64,21 @@ class Services:
         )
         self._loss_watch = self._create_loss_watch(loss_check)
         self.monitor = self._create_monitor()
+        self._retention: RetentionJob | None = None
 
-    async def start(self, shutdown: Shutdown) -> bool:
+    async def start(self, shutdown: Shutdown, *, applies_retention: bool) -> bool:
         """Do what must precede the first delivery. Return False if a signal comes first."""
+        if applies_retention:
+            # `receiver consume` does not need this. A worker loads it now, before any task can run.
+            from receiver.repair.prune.retention import RetentionJob
+
+            database = self._database
+            self._retention = RetentionJob(
+                self._client, database.lanes, self._settings, database.fence.check, database.admission.earlier_names
+            )
         return await shutdown.unless(self._loss_watch.start()) and await shutdown.unless(self._early_retry.start())
 
-    def loops(self, *, applies_retention: bool) -> list[Coroutine[Any, Any, Never]]:
+    def loops(self) -> list[Coroutine[Any, Any, Never]]:
         """Return the loops to run beside the consumer."""
         settings, database, path = self._settings, self._database, self._path
         lanes, fence = database.lanes, database.fence
@@ -84,11 +94,8 @@ class Services:
             fence.follow_storing(lanes),
             settings.allowance.close_spare(),
         ]
-        if applies_retention:
-            from receiver.repair.prune.retention import RetentionJob  # `receiver consume` deletes nothing
-
-            job = RetentionJob(self._client, lanes, settings, fence.check, database.admission.earlier_names)
-            loops.append(job.run(settings.retention))
+        if self._retention is not None:
+            loops.append(self._retention.run(settings.retention))
         return loops
 
     async def aclose(self) -> None:
