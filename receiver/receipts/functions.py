@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterator
-from importlib.machinery import SourceFileLoader
-from importlib.util import find_spec
+from collections.abc import Callable
 from types import CodeType, FrameType
 from typing import Any
 
+from orbit.sdk.usercode.compiled import read_code_objects
 from orbit.sdk.usercode.functions import called
 
 
@@ -29,18 +28,13 @@ def short_name(identity: str) -> str:
     return identity.partition(":")[2].rpartition(".")[2][:48]
 
 
-def still_exists(identity: str) -> bool:
-    """Whether the application has this function. Its module is read, but not run."""
+def is_gone(identity: str) -> bool:
+    """Whether the application is known not to have this function."""
     module, _, name = identity.partition(":")
     try:
-        spec = find_spec(module)
-        if spec is None or spec.origin is None:
-            return False
-        loader: Any = spec.loader if hasattr(spec.loader, "get_code") else SourceFileLoader(spec.name, spec.origin)
-        code = loader.get_code(spec.name)
-    except (ImportError, OSError, ValueError):  # its package or its file is gone, or it is a script
+        return name not in map(_name_of, read_code_objects(module))
+    except Exception:  # noqa: BLE001 - a loader can raise anything, and code that cannot be read proves nothing
         return False
-    return code is not None and name in map(_name_of, _functions_in(code))
 
 
 def _name_of(code: CodeType) -> str:
@@ -50,10 +44,3 @@ def _name_of(code: CodeType) -> str:
     """
     used = (*code.co_names, *code.co_freevars) if code.co_name == "<lambda>" else ()
     return " ".join((code.co_qualname, *used))
-
-
-def _functions_in(code: CodeType) -> Iterator[CodeType]:
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield constant
-            yield from _functions_in(constant)

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.sdk.runner.ending import on_failure
 from orbit.sdk.runner.review import NeedsReview
-from receiver.receipts.functions import short_name, still_exists
+from receiver.receipts.functions import is_gone, short_name
 from receiver.receipts.notes import SEPARATE_KEY_PREFIX, Note
 from receiver.records import receipts
 
@@ -167,7 +167,7 @@ def _log_two_functions(first: str, second: str) -> None:
 
 
 def _is_renamed(committed: Note, call: Note) -> bool:
-    return not (committed.follows_failure or call.follows_failure or still_exists(str(committed.function)))
+    return not (committed.follows_failure or call.follows_failure) and is_gone(str(committed.function))
 
 
 def _declared_causes(error: BaseException) -> Iterator[BaseException]:

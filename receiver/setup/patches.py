@@ -9,15 +9,14 @@ from __future__ import annotations
 import inspect
 import pkgutil
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import cache
-from importlib.machinery import SourceFileLoader
-from importlib.util import find_spec
 from types import CodeType
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from orbit.runtime.exceptions import class_name
 from orbit.runtime.logs import get_logger
+from orbit.sdk.usercode.compiled import read_code_objects
 
 _log: Final = get_logger(__name__)
 
@@ -54,23 +53,8 @@ def _is_in_closure(target: str) -> bool:
 
 def _any_function(module: str, matches: Callable[[CodeType], bool]) -> bool:
     """Search the module's own code, because a library such as Sentry can have replaced its functions."""
-    try:
-        if (spec := find_spec(module)) is None:
-            return False
-    except ImportError:
-        return False
-    loader: Any = spec.loader
-    if not hasattr(loader, "get_code") and spec.origin is not None:  # an import hook has wrapped it
-        loader = SourceFileLoader(module, spec.origin)
-    return any(map(matches, _functions_in(loader.get_code(module))))
-
-
-def _functions_in(code: CodeType) -> Iterator[CodeType]:
-    if code.co_flags & inspect.CO_OPTIMIZED:  # not the body of a module or a class
-        yield code
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _functions_in(constant)
+    # Only functions have this flag, and not the body of a module or a class.
+    return any(matches(code) for code in read_code_objects(module) if code.co_flags & inspect.CO_OPTIMIZED)
 
 
 TRACER_FUNCTION: Final = Patch(
