@@ -16,6 +16,7 @@ project       the project's App, `app`
 discovery     finds each tasks.py
 outbox        submits a task inside `atomic`
 sending       writes a task of Celery or of `django.tasks`, with or without `atomic`
+own_pool      chooses between the connections of `sending` and those of a DSN
 tasks         names the backend for `django.tasks`, and can be imported with any version of Django
 backend       enqueues and runs the tasks of `django.tasks`
 task_results  their payloads and results, and `get_result`

@@ -29,7 +29,7 @@ from orbit.runtime.settings import Environment
 from orbit.sdk.runner.current import ATTEMPT, RUNNING, CancelledOnRequest, GaveWay, Stopped
 from orbit.sdk.runner.handlers import StopReason, WorkerInterrupted
 from receiver.config.names import DSN_VARIABLE
-from receiver.django.installed import is_django_app_configured
+from receiver.django.own_pool import get_pool
 from receiver.handler.hand_backs import CELERY
 from receiver.handler.origin import ORIGIN
 from receiver.receipts.content import Conflict, differs
@@ -105,13 +105,7 @@ class Run:
 
     def own_connections(self) -> OwnConnections:
         """Return a pool for a write outside of the application's transactions. Raises SettingsError."""
-        if is_django_app_configured():
-            from receiver.django.sending import DjangoConnections
-
-            return DjangoConnections()
-        from receiver.outbox.dsn_connections import DSNConnections
-
-        return DSNConnections(self._variables())
+        return get_pool(self._variables)
 
     def check_can_have_receipt(self, used_by: str = "once") -> None:
         """Raise RuntimeError if a call cannot have a receipt now."""

@@ -4,8 +4,6 @@ The connections come from a pool of our own, which connects with Django's settin
 environment or in Celery's settings.
 
 A lost connection raises kombu's OperationalError, which is what Celery raises when a broker cannot be reached.
-
-Each kind of pool is imported only when used: a sender with Django should not load SQLAlchemy, and others lack Django.
 """
 
 from __future__ import annotations
@@ -22,6 +20,7 @@ from orbit.runtime.settings import SettingsError
 from orbit.sdk.runner.current import reraising_interruption
 from receiver.celery.database import database_variables
 from receiver.celery.sending import outages
+from receiver.django import own_pool
 from receiver.django.installed import database_alias, is_django_app_configured
 
 if TYPE_CHECKING:
@@ -33,13 +32,7 @@ _ADVICE_FOR_TESTS: Final = 'For tests without MySQL, add this line to their sett
 
 def get_pool() -> OwnConnections:
     """Return the pool of this process. Its methods alone do not wait for an outage to end. Raises SettingsError."""
-    if is_django_app_configured():
-        from receiver.django.sending import DjangoConnections
-
-        return DjangoConnections()
-    from receiver.outbox.dsn_connections import DSNConnections
-
-    return DSNConnections(database_variables())
+    return own_pool.get_pool(database_variables)
 
 
 @reraising_interruption()
