@@ -10,7 +10,8 @@ errors, limits        the error codes and exceptions, and all limits
 result, trace         the canonical text of a result, and the trace context of a task
 backoff, retry        the pause before the next connection, and that before a task's next attempt
 schemas               the published JSON Schemas
-celery, celery_names  what pages and commands read in the tasks of Celery, and the names of these tasks in Orbit
+celery                what pages and commands read in the tasks of Celery
+celery_names          the names that the tasks of Celery and `django.tasks` have in Orbit
 encrypted             what can be known of an encrypted task without its key
 assignment_v1, attempt_v1, event, history_v1, http_v1, worker_v1  import paths for programs of an earlier release
 

@@ -1,11 +1,21 @@
-"""The names that Celery's tasks have in Orbit. A sender imports this, so it must stay light."""
+"""The names that the tasks of Celery and `django.tasks` have in Orbit. A sender imports this, so it must stay light."""
 
 import hashlib
 import re
 from typing import Final
 
-CARRIERS: Final = ("celery.other-queue", "celery.large")
+OTHER_QUEUE_HANDLER: Final = "celery.other-queue"
+"""The handler of all calls that name another queue than their task's route. A worker can only ask for 1,000 kinds of
+task, which would not be enough for each task in each queue."""
+LARGE_HANDLER: Final = "celery.large"
+"""The handler of all calls whose message is too large for a payload, and is kept in `receiver_bodies`."""
+CARRIERS: Final = (OTHER_QUEUE_HANDLER, LARGE_HANDLER)
 """These handlers run calls of any task. The label TASK_LABEL has that task's name in Orbit."""
+DJANGO_TASK_HANDLER: Final = "django.task"
+"""The handler that all tasks of `django.tasks` share.
+
+A worker must list the names that it can run when it connects, and Django has no list of its tasks.
+"""
 TASK_LABEL: Final = "task"
 
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast,
 
 from msgspec import UNSET
 
+from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.current import reraising_interruption
 from orbit.sdk.usercode.standins import plain
@@ -32,7 +33,7 @@ from receiver.encryption.keys import configured_keys, should_encrypt
 from receiver.flows.outcome import strip_outcome
 from receiver.handler.encryption_scope import has_decrypted
 from receiver.handler.router import STATES
-from receiver.outbox.keys import DJANGO_TASK, generate_key
+from receiver.outbox.keys import generate_key
 from receiver.outbox.progress import build_task_result
 from receiver.outbox.request import build_revocation, build_row, with_payload_comparison
 from receiver.records.outbox.progress import progress_parameters
@@ -266,9 +267,9 @@ class Task(Generic[T, R, F]):
 
         This does not apply if the application has chosen the idempotency key. Other code could submit the same key
         unencrypted, and the outbox would refuse the second of the two as a different task. The backend for
-        `django.tasks` (DJANGO_TASK) also passes a key, but one that we have made.
+        `django.tasks` (DJANGO_TASK_HANDLER) also passes a key, but one that we have made.
         """
-        return self._encrypted is None and (key is None or self.name == DJANGO_TASK) and has_decrypted()
+        return self._encrypted is None and (key is None or self.name == DJANGO_TASK_HANDLER) and has_decrypted()
 
     def _result_readers(self) -> list[Decoder]:
         """Return a decoder for each type as which this task's result is read.

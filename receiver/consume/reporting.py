@@ -5,11 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, Kind, NotCommitted
-from orbit.protocol.celery_names import CARRIERS, TASK_LABEL
+from orbit.protocol.celery_names import CARRIERS, DJANGO_TASK_HANDLER, TASK_LABEL
 from orbit.runtime.logs import get_logger, log_each
 from orbit.runtime.task_logs import escaped, id_label
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
-from receiver.django.installed import DJANGO_TASK_HANDLER
 from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
 from receiver.handler.hand_backs import USE_ONCE_ADVICE, awaits_body
 from receiver.inbox.decision import Acknowledge, Pause, Release

@@ -11,7 +11,10 @@ from base64 import b64decode
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit.protocol.celery_names import LARGE_HANDLER
 from orbit.protocol.encrypted import key_id_in
+from orbit.runtime.exceptions import class_name
+from orbit.runtime.logs import get_logger
 from receiver.observe.tasks.reader import QUERY_TIMEOUT_S, format_arguments
 from receiver.records.access import RowReader, pyformat_sql
 from receiver.records.bodies.parts import READ_PARTS
@@ -21,16 +24,17 @@ if TYPE_CHECKING:
     from receiver.observe.tasks.history import TaskHistory
     from receiver.observe.tasks.reader import TaskReader
 
-_LARGE_HANDLER: Final = "celery.large"
 _TITLES: Final = {"argsrepr": "Arguments as JSON", "kwargsrepr": "Keyword arguments as JSON"}
 _REPR_LEVELS: Final = (*range(3, 33), 0)
 """The values of `task_repr_maxlevels` that show at least as much as Celery's default. 0 means no limit."""
+
+_log: Final = get_logger(__name__)
 
 
 def is_large(history: TaskHistory) -> bool:
     """Whether the task's message can have megabytes, so that a page should only read it on request."""
     run = history.task.facts.run
-    return run is not None and run.task.handler == _LARGE_HANDLER
+    return run is not None and run.task.handler == LARGE_HANDLER
 
 
 async def read_whole_arguments(reader: TaskReader, history: TaskHistory) -> dict[str, str]:
@@ -56,8 +60,7 @@ async def _read_large_message(reader: TaskReader, reference: bytes) -> bytes:
 def format_whole_arguments(payload: bytes, call: CeleryCall) -> dict[str, str]:
     """Return the arguments in a stored message that its sender has not hidden, by their titles. No I/O."""
     documents = {}
-    # Anybody can submit a payload, an application's JSON decoders can raise anything, and Celery may not be installed.
-    with suppress(Exception):
+    try:
         message = json.loads(payload)
         for (header, title), arguments in zip(_TITLES.items(), _split_body(message), strict=False):
             # Celery does not pass the sender's headers on to a retry, but `call` has those of the first run.
@@ -65,6 +68,8 @@ def format_whole_arguments(payload: bytes, call: CeleryCall) -> dict[str, str]:
             # An argument can be a signature that hides its own arguments.
             if arguments not in {"[]", "{}"} and 'argsrepr"' not in arguments and _is_default_repr(shown, arguments):
                 documents[title] = _indent(arguments)
+    except Exception as error:  # noqa: BLE001 - anybody can submit a payload, and Celery may not be installed
+        _log.warning("whole arguments not shown", reason=class_name(error))
     return documents
 
 

@@ -21,6 +21,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
 from orbit import sdk
+from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
 from orbit.protocol.http.tasks import LABELS_MAX
 from orbit.protocol.json.values import new_id
 from orbit.runtime.exceptions import class_name, portable_line
@@ -36,7 +37,6 @@ from receiver.django.installed import RECEIVER_APP
 from receiver.django.project import app
 from receiver.django.task_apis import calling_api, default_api
 from receiver.django.task_results import (
-    DJANGO_TASK_HANDLER,
     AttemptOutcome,
     TaskCall,
     error_fields,

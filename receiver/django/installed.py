@@ -20,11 +20,6 @@ RECEIVER_APP: Final = "receiver.django"
 EMBEDDED_APP: Final = "receiver.django.embedded"
 ALIAS_SETTING: Final = "RECEIVER_DATABASE"
 DEFAULTS_SETTING: Final = "RECEIVER_TASK_DEFAULTS"
-DJANGO_TASK_HANDLER: Final = "django.task"
-"""The handler name that all tasks of `django.tasks` share in Orbit.
-
-A worker must list the names that it can run when it connects, and Django has no list of its tasks.
-"""
 
 
 def database_alias() -> str:

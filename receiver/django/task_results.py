@@ -14,8 +14,8 @@ from django.conf import settings
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
+from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
 from receiver.app.encrypted import decrypt_payload
-from receiver.django.installed import DJANGO_TASK_HANDLER as DJANGO_TASK_HANDLER  # noqa: PLC0414 - exported
 from receiver.django.outbox import read_progress
 from receiver.django.task_apis import TasksApi, find_api
 from receiver.flows.outcome import strip_outcome

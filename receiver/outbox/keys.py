@@ -12,6 +12,7 @@ import hashlib
 import re
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
 from orbit.protocol.encrypted import ENCRYPTED
 from orbit.protocol.json import strict
 from orbit.protocol.json.values import new_id
@@ -29,10 +30,6 @@ only hexadecimal digits, so that the key still has the format of an id. `django.
 task's result.
 """
 _DERIVED_KEY: Final = re.compile(DERIVED_PREFIX + "[0-9a-f]{24}")
-
-DJANGO_TASK: Final = "django.task"
-"""The handler name of all `django.tasks` tasks. Besides the arguments, their payload has times that a replay changes.
-"""
 
 
 class DerivedKey(str):
@@ -90,6 +87,7 @@ def has_same_arguments(replayed: SubmitTask, first: Task) -> bool:
 def canonical_arguments(handler: str, text: bytes) -> bytes:
     """Return the part of a payload that is the same in a replay, as canonical JSON."""
     payload: Any = strict.parse(text, max_bytes=len(text))
-    if handler == DJANGO_TASK and isinstance(payload, dict) and ENCRYPTED not in payload:
+    # Besides the arguments, a payload of `django.tasks` has times that a replay changes.
+    if handler == DJANGO_TASK_HANDLER and isinstance(payload, dict) and ENCRYPTED not in payload:
         payload = [payload.get(name) for name in ("task", "args", "kwargs")]
     return strict.canonical(payload)

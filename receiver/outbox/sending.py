@@ -16,11 +16,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias
 import msgspec
 
 from orbit import tracing
+from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
 from orbit.protocol.errors import InvalidJSON
 from orbit.protocol.json.values import parse_time
 from orbit.protocol.trace import TraceContext
 from orbit.sdk import OrbitError
-from receiver.outbox.keys import DJANGO_TASK, is_derived
+from receiver.outbox.keys import is_derived
 from receiver.outbox.outcome import AMBIGUOUS_QUEUE, DAMAGED, OLDER_THAN_RETENTION, classify_answer
 from receiver.outbox.request import decode_request
 from receiver.records.outbox.claims import SendResult
@@ -136,7 +137,7 @@ class Sender:
             outcomes[row] = classify_answer(
                 result, is_only_task=len(tasks) == 1, has_derived_key=is_derived(row.key), digest=digest
             )
-            if digest is None and task.handler == DJANGO_TASK:
+            if digest is None and task.handler == DJANGO_TASK_HANDLER:
                 # Without a digest of the arguments, Orbit has compared the whole payload. That of a Django task has
                 # times, which always differ in a replay.
                 outcomes[row] = outcomes[row]._replace(other_payload=False)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from orbit.mysql.statement import Statement
 from orbit.protocol.celery import HANDED_BACK, WITH_END, continuation_in
-from orbit.protocol.celery_names import CARRIERS, TASK_LABEL, name_of
+from orbit.protocol.celery_names import CARRIERS, DJANGO_TASK_HANDLER, TASK_LABEL, name_of
 from orbit.protocol.http.causes import TaskCause, TaskCauses
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import format_time
@@ -54,7 +54,6 @@ _SAID: Final = "a.outcome, " + ", ".join(
 )
 _FACTS: Final = f"t.error_code, {_SAID}"
 _RETRY: Final = f"FROM {audit} FORCE INDEX (ix_audit_object) WHERE object_id = t.task_id AND action = 'task.retry'"
-_DJANGO_HANDLER: Final = "django.task"
 
 OF_TASKS: Final = Statement(
     f"""
@@ -105,7 +104,10 @@ COUNT: Final = Statement(_by_cause(f"SUM((SELECT 1 {_RETRY} LIMIT 1) IS NOT NULL
 HORIZON: Final = Statement(f"SELECT updated_at {_IN_STATE} {_NEWEST} LIMIT 1 OFFSET {COUNTED - 1}", _STREAM)
 COUNT_OPEN: Final = Statement(
     _by_cause(
-        "0", f"AND updated_at >= %s AND (SELECT 1 {_RETRY} LIMIT 1) IS NULL", OPEN_COUNTED, (*CARRIERS, _DJANGO_HANDLER)
+        "0",
+        f"AND updated_at >= %s AND (SELECT 1 {_RETRY} LIMIT 1) IS NULL",
+        OPEN_COUNTED,
+        (*CARRIERS, DJANGO_TASK_HANDLER),
     ),
     (*_STREAM, "since"),
 )
@@ -166,7 +168,7 @@ async def _open_rows(tx: Transaction, stream: Mapping[str, str]) -> tuple[list[t
 def _groups_of(state: TaskState, rows: Sequence[tuple[Any, ...]]) -> list[TaskCause]:
     groups: dict[tuple[str, str], TaskCause] = {}
     for number, retried, newest, own, label, code, *facts in sorted(rows, key=lambda row: row[2]):
-        carried = name_of(label) if label and own == _DJANGO_HANDLER else label
+        carried = name_of(label) if label and own == DJANGO_TASK_HANDLER else label
         handler = carried if carried and name_of(carried) == carried else own  # a label can be any text
         cause, at = cause_of(code or state.value, *facts), format_time(newest)
         none = TaskCause(handler=handler, state=state, cause=cause, open=0, retried=0, newest_at=at)

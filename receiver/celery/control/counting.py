@@ -18,10 +18,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kombu.exceptions import OperationalError
 
+from orbit.protocol.celery_names import LARGE_HANDLER, OTHER_QUEUE_HANDLER
 from orbit.runtime.settings import SettingsError
 from receiver.app.queues import version_for_queue
 from receiver.celery.apps import celery_apps
-from receiver.celery.messages.conversion import LARGE_HANDLER, OTHER_QUEUE_HANDLER, PAYLOAD_VERSION
+from receiver.celery.messages.conversion import PAYLOAD_VERSION
 from receiver.celery.sending.own_connection import get_pool
 from receiver.celery.sending.refused import NotOffered
 from receiver.celery.sending.writing import configured_queue

@@ -31,7 +31,7 @@ from kombu.message import Message as KombuMessage
 from kombu.utils import json
 from msgspec import Raw
 
-from orbit.protocol.celery_names import TASK_LABEL, name_of
+from orbit.protocol.celery_names import OTHER_QUEUE_HANDLER, TASK_LABEL, name_of
 from orbit.protocol.encrypted import ENCRYPTED, key_id_in, version_with
 from orbit.protocol.limits import Limits
 from orbit.sdk.errors import InvalidRequest
@@ -48,12 +48,7 @@ from receiver.outbox.request import Options
 from receiver.records.outbox.inserts import DIGEST_LABEL
 
 PAYLOAD_VERSION: Final = hand_backs.CELERY
-OTHER_QUEUE_HANDLER: Final = "celery.other-queue"
-"""The handler of all calls that name another queue than their task's route. A worker can only ask for 1,000 kinds of
-task, which would not be enough for each task in each queue."""
 ANNOUNCE_HANDLER: Final = "celery.announce"
-LARGE_HANDLER: Final = "celery.large"
-"""The handler of all calls whose message is too large for a payload, and is kept in `receiver_bodies`."""
 LARGE_ANNOUNCE_HANDLER: Final = "celery.announce-large"
 REFERENCE_FIELD: Final = "stored"
 """The field by which a payload refers to such a message; see `large`."""

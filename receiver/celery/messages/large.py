@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kombu.utils import json
 from msgspec import Raw
 
-from orbit.protocol.celery_names import TASK_LABEL, name_of
+from orbit.protocol.celery_names import LARGE_HANDLER, OTHER_QUEUE_HANDLER, TASK_LABEL, name_of
 from orbit.protocol.encrypted import version_with
 from orbit.protocol.limits import KIB, Limits
 from receiver.app.queues import version_for_queue
@@ -26,8 +26,6 @@ from receiver.celery.messages import encrypted, envelope, first_sent, steps
 from receiver.celery.messages.conversion import (
     ANNOUNCE_HANDLER,
     LARGE_ANNOUNCE_HANDLER,
-    LARGE_HANDLER,
-    OTHER_QUEUE_HANDLER,
     REFERENCE_FIELD,
     Submission,
     parse_stored_message,

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from celery.utils.time import rate
 from celery.worker.state import REVOKE_EXPIRES
 
+from orbit.protocol.celery_names import LARGE_HANDLER, OTHER_QUEUE_HANDLER
 from orbit.protocol.json import strict
 from orbit.protocol.worker.attempt import RETRY_AFTER_MS_MAX
 from orbit.runtime.logs import get_logger
@@ -29,8 +30,6 @@ from receiver.celery.messages import envelope, first_sent
 from receiver.celery.messages.conversion import (
     ANNOUNCE_HANDLER,
     LARGE_ANNOUNCE_HANDLER,
-    LARGE_HANDLER,
-    OTHER_QUEUE_HANDLER,
     PAYLOAD_VERSION,
     parse_stored_message,
 )

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from celery.app import trace
 
-from orbit.protocol.celery_names import name_of
+from orbit.protocol.celery_names import LARGE_HANDLER, OTHER_QUEUE_HANDLER, name_of
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.handlers import register
@@ -40,9 +40,7 @@ from receiver.celery.messages.conversion import (
     ANNOUNCE_HANDLER,
     ANY_WORKER_VERSION,
     LARGE_ANNOUNCE_HANDLER,
-    LARGE_HANDLER,
     MAP_TASKS,
-    OTHER_QUEUE_HANDLER,
     PAYLOAD_VERSION,
     backend_version_of,
     is_exactly_once,

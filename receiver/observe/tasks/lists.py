@@ -30,12 +30,11 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from orbit.protocol.celery import is_hashed
-from orbit.protocol.celery_names import CARRIERS, name_of
+from orbit.protocol.celery_names import CARRIERS, DJANGO_TASK_HANDLER, name_of
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.search import FOUND_MAX, KINDS_MAX
 from orbit.protocol.http.tasks import DeliveryState, TaskState
 from orbit.protocol.json.values import format_time, parse_time
-from receiver.django.installed import DJANGO_TASK_HANDLER
 from receiver.inbox.attempts import RETRYING
 from receiver.observe.flow_problems import HELD
 from receiver.observe.tasks.reader import SHARED_HANDLERS

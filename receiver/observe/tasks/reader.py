@@ -13,13 +13,12 @@ from typing import TYPE_CHECKING, Any, Final, Self
 import msgspec
 
 from orbit.protocol.celery import ANNOUNCEMENTS, ID_LABEL, PAYLOAD_VERSION, call_in
-from orbit.protocol.celery_names import CARRIERS, TASK_LABEL, name_of
+from orbit.protocol.celery_names import CARRIERS, DJANGO_TASK_HANDLER, TASK_LABEL, name_of
 from orbit.protocol.http.search import SearchTasks
 from orbit.protocol.http.tasks import OVER, DeliveryState, TaskState
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import OrbitError
 from orbit.sdk.dashboard import search_tasks
-from receiver.django.installed import DJANGO_TASK_HANDLER
 from receiver.flows.reading import FlowReader
 from receiver.observe.find import EventSummary
 from receiver.observe.tasks.queues import QueueDirectory, TaskKind

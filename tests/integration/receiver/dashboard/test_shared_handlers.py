@@ -2,8 +2,8 @@
 
 import asyncio
 
+from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
 from orbit.sdk import WorkerFailure, WorkerRunner
-from receiver.django.installed import DJANGO_TASK_HANDLER
 from tests.support.receiver.fixtures.dashboard import desk  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - the fixture

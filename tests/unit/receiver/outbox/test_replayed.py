@@ -4,7 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from receiver.outbox.keys import DJANGO_TASK, has_same_arguments
+from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
+from receiver.outbox.keys import has_same_arguments
 from receiver.records.outbox.inserts import DIGEST_LABEL
 
 
@@ -14,7 +15,8 @@ def task(payload, handler="mail", digest=None):
 
 def enqueued(argument, at):
     return task(
-        f'{{"task":"a.b","args":[{argument}],"kwargs":{{}},"run_after":"{at}","enqueued_at":"{at}"}}', DJANGO_TASK
+        f'{{"task":"a.b","args":[{argument}],"kwargs":{{}},"run_after":"{at}","enqueued_at":"{at}"}}',
+        DJANGO_TASK_HANDLER,
     )
 
 

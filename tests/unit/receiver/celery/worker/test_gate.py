@@ -4,17 +4,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from orbit.protocol.celery_names import LARGE_HANDLER, OTHER_QUEUE_HANDLER
 from orbit.protocol.limits import Limits
 from orbit.sdk.usercode.results import text_of
 from receiver import App
 from receiver.app import exactly_once
-from receiver.celery.messages.conversion import (
-    ANNOUNCE_HANDLER,
-    LARGE_ANNOUNCE_HANDLER,
-    LARGE_HANDLER,
-    OTHER_QUEUE_HANDLER,
-    PAYLOAD_VERSION,
-)
+from receiver.celery.messages.conversion import ANNOUNCE_HANDLER, LARGE_ANNOUNCE_HANDLER, PAYLOAD_VERSION
 from receiver.celery.worker.gate import CeleryGate
 from receiver.flows.outcome import BackendState, MemberReport, NewChord, OutboxStep, TaskOutcome, build_result
 from receiver.handler import hand_backs
