@@ -78,6 +78,10 @@ class EventConsumer:
     that it has already processed. Within one consumer, it is never called for a delivery that it is working on or has
     finished.
 
+    `concurrency` plus `prefetch` is limited to 1,000. A prefetched delivery is handed back when 5 s of its lease
+    remain. `stop(drain_s)` reserves up to a second for acknowledgements. It can overrun by two seconds if the
+    connection and a handler both hang.
+
     `on_invalid` is called for each invalid event. Other deliveries are not affected. Call all methods in the event loop
     that runs `run()`.
     """

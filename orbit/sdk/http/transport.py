@@ -2,6 +2,9 @@
 
 It does not follow redirects, use proxies or netrc, keep cookies, accept compression or retry. All times and sizes have
 limits. The token is sent in a header, and appears in no URL, error or log.
+
+httpx keeps its own transport. With aiohttp behind it, a connection lost after a request looks like one that never
+existed, so a task could exist without its producer knowing.
 """
 
 from __future__ import annotations

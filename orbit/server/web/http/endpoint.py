@@ -154,6 +154,7 @@ class Endpoint:
     path: str
     name: str
     summary: str
+    description: str = ""
     permission: Permission | None
     also: tuple[Permission, ...] = ()
     instead: Permission | None = None

@@ -47,6 +47,7 @@ REPLAY: Final = (
         path="/v1/subscriptions/{subscription_id}/events/read",
         name="readEvents",
         summary="Read the frozen texts of events. No delivery changes.",
+        description="The answer has up to 768 KiB.",
         permission=Permission.EVENTS_CONSUME,
         handler=lambda call: replay.read(call.platform, call.caller, call.id, call.request.event_ids),
         request=ReadEvents,

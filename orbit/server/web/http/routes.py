@@ -98,6 +98,10 @@ ENDPOINTS: Final = (
         path="/v1/worker-list",
         name="listWorkers",
         summary="List the workers of the credential's queue, and the application's queue names.",
+        description=(
+            "A worker stays listed until it has drained, or for 45 s after its last heartbeat. Its `name` is Celery's"
+            " node name, or `host:pid`. The list has up to 1,000 workers and 768 KiB; their tasks are dropped first."
+        ),
         permission=Permission.TASKS_READ,
         handler=lambda call: list_workers(call.platform, call.caller),
         response=WorkerList,
@@ -148,6 +152,10 @@ ENDPOINTS: Final = (
         path="/v1/queues/{queue_id}/removal",
         name="removeTasks",
         summary="Remove one page of the queue's old tasks for good.",
+        description=(
+            "It covers the tasks of all applications. Orbit does not remember the cutoffs. Compute them from `now` in"
+            " the answer to GET, and not from your own clock."
+        ),
         permission=Permission.QUEUES_MANAGE,
         handler=lambda call: removal.remove(call.platform, call.caller, call.id, call.request),
         request=RemoveTasks,
@@ -257,6 +265,11 @@ ENDPOINTS: Final = (
         path="/v1/subscriptions/{subscription_id}/acknowledged",
         name="listAcknowledged",
         summary="List the ids of the events that were acknowledged since a checkpoint.",
+        description=(
+            "Acknowledgements arrive out of order, so the checkpoint tracks up to 3,000 open deliveries."
+            " Acknowledgements of any others are only listed once at most 1,500 are open, and all later ones are then"
+            " repeated."
+        ),
         permission=Permission.EVENTS_READ,
         handler=lambda call: acknowledged.list_page(call.platform, call.caller, call.id, call.request),
         request=Checkpoint,
@@ -267,6 +280,7 @@ ENDPOINTS: Final = (
         path="/v1/subscriptions/{subscription_id}/failures",
         name="listFailures",
         summary="Count the unfinished deliveries that consumers have released with a cause, by cause.",
+        description="It lists 100 causes, from 50,000 deliveries.",
         permission=Permission.EVENTS_READ,
         handler=lambda call: failures.count(call.platform, call.caller, call.id),
         response=Failures,
@@ -276,6 +290,7 @@ ENDPOINTS: Final = (
         path="/v1/subscriptions/{subscription_id}/failures/retry",
         name="retryFailures",
         summary="Make the waiting failures due now, all or those of one cause. This try uses no attempt.",
+        description="A page has 1,000 deliveries. The SDK's `retry_failed` describes the rules.",
         permission=Permission.EVENTS_CONSUME,
         instead=Permission.EVENTS_MANAGE,
         handler=lambda call: failures.retry(call.platform, call.caller, call.id, call.request),

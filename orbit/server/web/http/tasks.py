@@ -128,6 +128,7 @@ TASKS: Final = (
         path="/v1/task-causes",
         name="listTaskCauses",
         summary="Count the application's tasks that need review or have failed, by handler and cause.",
+        description="It lists 100 causes for each state, from its newest 10,000 tasks.",
         permission=Permission.TASKS_READ,
         handler=lambda call: listing.count_causes(call.platform, call.caller),
         response=TaskCauses,
@@ -137,6 +138,7 @@ TASKS: Final = (
         path="/v1/celery-history",
         name="getCeleryHistory",
         summary="Read the application's tasks with one id of Celery, with their call and their last exception.",
+        description="It returns up to 50 tasks, with 2,000 characters of a message and 16,000 of a traceback.",
         permission=Permission.TASKS_READ,
         handler=_get_celery_history,
         response=CeleryHistory,
@@ -147,6 +149,10 @@ TASKS: Final = (
         path="/v1/due-tasks",
         name="countDueTasks",
         summary="Count the tasks that wait for a worker of the credential's queue, by handler and versions.",
+        description=(
+            "It counts up to 10,000 tasks for each of 1,000 kinds. It only scans 10,000 of a kind's tasks with a"
+            " concurrency key, due or not."
+        ),
         permission=Permission.WORKERS_CONSUME,
         handler=lambda call: listing.count_due(call.platform, call.caller),
         response=DueTasks,
@@ -156,6 +162,7 @@ TASKS: Final = (
         path="/v1/task-search",
         name="searchTasks",
         summary="List the last runs of the application's tasks, the newest first, with their calls and deliveries.",
+        description="One request scans 2,000 tasks of each state.",
         permission=Permission.TASKS_READ,
         also=(Permission.EVENTS_READ,),
         handler=lambda call: search.search(call.platform, call.caller, call.request),
@@ -168,6 +175,10 @@ TASKS: Final = (
         path="/v1/task-figures",
         name="getTaskFigures",
         summary="Count the queue's tasks that have not ended by kind, and those of the last hour and day by period.",
+        description=(
+            "It counts up to 1,000 due, delayed and running tasks of each kind, and 500 open failures and 500"
+            " reviews, from the newest 10,000 of each."
+        ),
         permission=Permission.WORKERS_CONSUME,
         handler=lambda call: search.get_figures(call.platform, call.caller),
         response=TaskFigures,
@@ -188,6 +199,9 @@ TASKS: Final = (
         path="/v1/tasks/{task_id}/attempts",
         name="listAttempts",
         summary="List a task's attempts with their reports, oldest first.",
+        description=(
+            "Each attempt has its first 64 late or premature reports, 4 of them with results. Orbit stores them all."
+        ),
         permission=Permission.TASKS_READ,
         handler=lambda call: listing.list_attempts(call.platform, call.caller, call.id, *place(call, None)),
         response=AttemptPage,
