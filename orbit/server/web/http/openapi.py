@@ -130,7 +130,7 @@ def _operation(endpoint: Endpoint, schemas: dict[Any, dict[str, Any]]) -> dict[s
     operation: dict[str, Any] = {
         "operationId": endpoint.name,
         "summary": endpoint.summary,
-        "description": f"{endpoint.description} Permission: {permission}.".lstrip(),
+        "description": f"Permission: {permission}.\n\n{endpoint.description}".rstrip(),
         "responses": _responses(endpoint, schemas),
     }
     parameters = [
