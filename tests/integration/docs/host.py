@@ -63,7 +63,7 @@ class Host:
             (root / folder).mkdir(parents=True)
         for name in _SOURCES:
             subprocess.run(["cp", "-R", ROOT / name, self.checkout], check=True)
-        for file in (ROOT / "deploy").iterdir():
+        for file in filter(Path.is_file, (ROOT / "deploy").iterdir()):
             (self.checkout / "deploy" / file.name).write_text(self._local(file.read_text()))
         login = f"--host=127.0.0.1 --port={mysql_port} --user={admin.user}"
         client, dump = (
