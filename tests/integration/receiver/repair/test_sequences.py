@@ -91,7 +91,8 @@ def test_the_cut_off_that_an_earlier_release_has_stored_keeps_its_effect(shop):
     keys, waiting = handled(shop, 2), shop.results(1)
     shop.rename("b")
     shop.orbit.sql("UPDATE subscriptions SET earlier_names = NULL")
-    shop.ours.sql("DELETE FROM receiver_state WHERE name = 'configured_handler'")  # that release had no such note
+    # That release had no such notes.
+    shop.ours.sql("DELETE FROM receiver_state WHERE name IN ('configured_handler', 'outbox_senders')")
     shop.ours.sql(
         "UPDATE receiver_state SET consumer_name = 'b', name = 'pruned_until',"
         " value = DATE_FORMAT(UTC_TIMESTAMP(6), '%Y-%m-%dT%H:%i:%s.%fZ') WHERE consumer_name = ''"
