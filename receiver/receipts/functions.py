@@ -7,6 +7,7 @@ from collections.abc import Callable
 from types import CodeType, FrameType
 from typing import Any
 
+from orbit.sdk.runner.current import reraising_interruption
 from orbit.sdk.usercode.compiled import read_code_objects
 from orbit.sdk.usercode.functions import called
 
@@ -28,6 +29,7 @@ def short_name(identity: str) -> str:
     return identity.partition(":")[2].rpartition(".")[2][:48]
 
 
+@reraising_interruption()
 def is_gone(identity: str) -> bool:
     """Whether the application is known not to have this function."""
     module, _, name = identity.partition(":")
