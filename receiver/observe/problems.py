@@ -170,7 +170,10 @@ def find_problems(
 
 def _advise_on_handler(has_plain_handler: bool) -> str:
     or_task = "" if has_plain_handler else ", or the task itself if it has exactly_once"
-    return f"Fix the function that handles the results{or_task}. If you change code, restart the workers or receivers."
+    return (
+        f"Correct your data, or fix the function that handles the results{or_task}. If you change code, restart the"
+        " workers or receivers."
+    )
 
 
 def _handler_problem(failure: str, has_plain_handler: bool) -> Problem:
