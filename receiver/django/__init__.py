@@ -5,6 +5,7 @@ tables, and tasks commit with Django's transactions.
 
 apps          installs the hooks and checks when Django starts
 lending       makes Django's ORM use the event's transaction inside a handler
+cursor        the cursor that Django gets there
 installed     whether and where the project has installed the receiver
 routing       what the project's routers declare about its other databases
 missing_app   warns if Django is set up without this app

@@ -17,30 +17,28 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
-from datetime import datetime
 from functools import cache, partial
 from inspect import iscoroutinefunction
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from weakref import WeakKeyDictionary
 
-import pymysql
 from asgiref.sync import AsyncToSync, SyncToAsync, ThreadSensitiveContext
 from django.core.exceptions import SynchronousOnlyOperation
 from django.db import DatabaseError, connections
 from django.db.transaction import Atomic, TransactionManagementError
 from django.db.utils import load_backend
-from pymysql.constants import FIELD_TYPE
 
 from orbit.mysql.errors import LOCK_WAIT_TIMEOUT
 from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.exceptions import line_of
 from orbit.sdk.usercode.functions import called
 from receiver.django.config import get_database_name
+from receiver.django.cursor import DjangoCursor
 from receiver.django.installed import database_alias
 from receiver.django.outbox import NoTransaction
 from receiver.handler.current import CURRENT_CALL
-from receiver.handler.dbapi import OPEN_SAVEPOINTS, Cursor
+from receiver.handler.dbapi import OPEN_SAVEPOINTS
 from receiver.handler.ending import log_callback_error
 from receiver.handler.guard import WHY_NO_COMMIT, Advice, NotAllowed
 from receiver.handler.mistakes import Mistake, MistakeKind
@@ -50,7 +48,6 @@ if TYPE_CHECKING:
 
     from orbit.mysql.connection.session import Application
     from orbit.mysql.transaction import Transaction
-    from receiver.handler.dbapi import GuardedConnection
     from receiver.handler.guard import Savepoint
     from receiver.handler.scope import CallScope
     from receiver.inbox.calls import TransactionOutcome
@@ -68,7 +65,6 @@ _ASYNC_HOOK: Final = "on_commit() does not await an async function: pass async_t
 _OTHER_DATABASE: Final = "Django's database is not the receiver's, so its rows cannot commit with the event"
 _load_backend: Final = cache(load_backend)
 _databases: Final[WeakKeyDictionary[Transaction, _DatabaseInfo]] = WeakKeyDictionary()
-_MIDNIGHT: Final = datetime.min  # noqa: DTZ901 - only the time of day is used
 
 _log: Final = get_logger(__name__)
 
@@ -349,8 +345,8 @@ class _DriverConnection:
     def __init__(self, block: _AtomicBlock, driver: Any) -> None:
         self._block, self._driver = block, driver
 
-    def cursor(self) -> _Cursor:
-        return _Cursor(self._block.call.dbapi, self._driver)
+    def cursor(self) -> DjangoCursor:
+        return DjangoCursor(self._block.call.dbapi, self._driver)
 
     def autocommit(self, _on: bool) -> None:
         """Do nothing, because the receiver has already begun the transaction."""
@@ -365,32 +361,3 @@ class _DriverConnection:
         CURRENT_CALL.set(None)
 
     rollback = close = commit
-
-
-class _Cursor(Cursor):
-    """A cursor that behaves as Django expects: it raises its driver's exceptions, and returns TIME as `time`."""
-
-    def __init__(self, dbapi: GuardedConnection, driver: Any) -> None:
-        super().__init__(dbapi)
-        self._driver = driver
-        escape = dbapi.escape
-        # Django writes `_binary` before a binary parameter itself, so it must not appear twice.
-        self.escape = self.literal = lambda value: escape(value).removeprefix("_binary ")
-
-    def query(self, sql: str | bytearray) -> None:
-        try:
-            super().query(sql)
-        except pymysql.Error as error:
-            raise getattr(self._driver, type(error).__name__)(*error.args) from None
-        result: Any = self._result
-        time_columns = {index for index, column in enumerate(result.description or ()) if column[1] == FIELD_TYPE.TIME}
-        if time_columns:
-            result.rows = tuple(_convert_times(row, time_columns) for row in result.rows)
-
-
-def _convert_times(row: Sequence[Any], time_columns: set[int]) -> tuple[Any, ...]:
-    values = list(row)
-    for index in time_columns:
-        if values[index] is not None:
-            values[index] = (_MIDNIGHT + values[index]).time()
-    return tuple(values)

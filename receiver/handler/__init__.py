@@ -22,6 +22,7 @@ scope              the state of one call, from its beginning to the transaction'
 engine             creates SQLAlchemy's engine, connection and session, which refuse to end the transaction
 statements         runs what `execute` and `fetch` are given
 dbapi              the DB-API connection under them: the one place where a handler's SQL leaves for MySQL
+cursor             that connection's cursor, which fills in parameters
 encryption_scope   whether a call or a task has got decrypted data, and so must encrypt what it sends
 mistakes           problems of a handler that are reported although its event is stored
 errors             the exception that a failed statement raises

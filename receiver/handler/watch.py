@@ -19,7 +19,7 @@ from orbit.runtime.exceptions import line_among
 from receiver.handler.awaits import install_unawaited_hook
 from receiver.handler.background_work import BACKGROUND_WORK, install_thread_hooks, stack_lines
 from receiver.handler.current import CURRENT_CALL
-from receiver.handler.dbapi import Cursor
+from receiver.handler.cursor import Cursor
 from receiver.handler.guard import NotAllowed, is_write
 from receiver.handler.mistakes import Mistake, MistakeKind
 
