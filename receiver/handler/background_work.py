@@ -71,7 +71,7 @@ def install_thread_hooks() -> None:
     @wraps(submit)
     def submit_marked(pool: ThreadPoolExecutor, /, *arguments: Any, **options: Any) -> Any:
         # Python 3.14 has a subclass that pickles its jobs for other interpreters.
-        if (call := _active_call()) is not None and type(pool).__module__ != "concurrent.futures.interpreter":
+        if (call := active_call()) is not None and type(pool).__module__ != "concurrent.futures.interpreter":
             arguments = (BackgroundWork(call).run, *arguments)
         return submit(pool, *arguments, **options)
 
@@ -79,7 +79,7 @@ def install_thread_hooks() -> None:
     def start_marked(self: Thread) -> None:
         # The receiver's own threads for handlers (THREAD_NAME) already get the call's context. A thread with an `ident`
         # was started before, and `start` is about to refuse it.
-        if (call := _active_call()) is not None and self.name != THREAD_NAME and self.ident is None:
+        if (call := active_call()) is not None and self.name != THREAD_NAME and self.ident is None:
             # A pool's thread is not marked, because it later runs the jobs of other callers too.
             target = getattr(self, "_target", None)
             if getattr(target, "__module__", None) != ThreadPoolExecutor.__module__:
@@ -90,7 +90,8 @@ def install_thread_hooks() -> None:
     Thread.start = start_marked  # type: ignore[method-assign]
 
 
-def _active_call() -> CallScope | None:
+def active_call() -> CallScope | None:
+    """Return the call to which the running code or its thread belongs, unless that call has ended."""
     call = CURRENT_CALL.get()
     if call is None and (work := BACKGROUND_WORK.get()) is not None:
         call = work.call

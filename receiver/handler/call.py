@@ -3,10 +3,12 @@
 The user names it with `RECEIVER_HANDLER=package.module:function`.
 
     async def on_result(transaction: Transaction, event: Event) -> None:
-        await transaction.execute(
-            "UPDATE orders SET state = :state WHERE order_key = :key AND state <> 'SUCCEEDED'",
+        found = await transaction.execute(
+            "UPDATE orders SET state = IF(state = 'SUCCEEDED', state, :state) WHERE order_key = :key",
             {"key": event.key, "state": event.state},
         )
+        if not found:  # as after a restore; the result would otherwise count as applied
+            raise LookupError("no such order")
 
 The function is called when the event is newer than its task's view, unless that view had a success. It runs after the
 inbox and the view were written, and before COMMIT. So your rows are committed together with the event, once, or not at
@@ -49,6 +51,7 @@ from receiver.handler.origin import ORIGIN, NotDerivable, Origin
 from receiver.handler.router import NoRoute, Router, follow_up_writer_of, line_of_router, prepare_events, route
 from receiver.handler.scope import begin_call
 from receiver.handler.transaction import OnResult, Transaction
+from receiver.handler.unwritten import OwnSessions, install_session_hooks
 from receiver.handler.watch import install_hooks, report_late_write
 from receiver.inbox.outcome import HandlerFailed
 from receiver.records.outbox.inserts import outbox_advice
@@ -149,6 +152,7 @@ class Handler:
             except ValueError as error:  # the result is encrypted, and waits for a process that has its key
                 raise _to_handler_failed(function, events[0], error) from None
         install_hooks()
+        install_session_hooks()
         moved: dict[UserFunction, Exception | None] = {}
         while True:
             call = await begin_call(transaction, events[0], self._mistakes)
@@ -228,9 +232,10 @@ async def _run_in_own_task(
         try:
             for prepare in BEFORE_CALL_HOOKS:
                 await prepare(call, waiting)
-            with tracing.within_storage(events[0]):
+            with tracing.within_storage(events[0]), OwnSessions(call) as own_sessions:
                 await running.run(function, call, list(events))
                 await call.prepare()
+                await own_sessions.check(function)
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:  # noqa: BLE001 - SystemExit would end the event loop

@@ -53,6 +53,10 @@ def create_session(connection: AsyncConnection, dbapi: GuardedConnection) -> Asy
     return session
 
 
+def is_handler_session(session: Session) -> bool:
+    return isinstance(session, _Session)
+
+
 class _Dialect(MySQLDialect_aiomysql):
     supports_statement_cache = True
 

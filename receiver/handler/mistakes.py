@@ -23,11 +23,15 @@ class MistakeKind(StrEnum):
     """The kinds of mistake. The values are stored in `receiver_state`, so they must not change."""
 
     OUTSIDE_WRITE = "outside_write"
+    UNWRITTEN_CHANGE = "unwritten_change"
     LATE_WRITE = "late_write"
     LATE_TASK = "late_task"
     SAME_HANDLER = "same_handler"
     LEFT_OUT = "left_out"  # the receiver has run without the handler
 
+
+ACCEPTABLE_KINDS: Final = frozenset({MistakeKind.OUTSIDE_WRITE, MistakeKind.UNWRITTEN_CHANGE})
+"""The kinds that `ACCEPT_VARIABLE` switches off."""
 
 _TEXTS: Final = {
     MistakeKind.OUTSIDE_WRITE: (
@@ -36,6 +40,14 @@ _TEXTS: Final = {
             "These rows do not commit with the result, so they can be doubled or lost. Write them through"
             ' `transaction`, or with Django, install the app "receiver.django" and start threads only with'
             f" sync_to_async. If it is intended, set {ACCEPT_VARIABLE}=1."
+        ),
+    ),
+    MistakeKind.UNWRITTEN_CHANGE: (
+        "Your handler leaves unwritten changes in a session of your own",
+        (
+            "The result is stored without them. Make them in `transaction.session`, or bind your session to"
+            " `transaction.connection` and commit it, as the manual's page on handlers shows for Flask-SQLAlchemy. If"
+            " you mean to discard them, call the session's rollback()."
         ),
     ),
     MistakeKind.LATE_WRITE: (

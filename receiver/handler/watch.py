@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     from receiver.handler.function import UserFunction
     from receiver.handler.scope import CallScope
 
+SERVER_AND_DATABASE: Final = f"SELECT {SERVER_ID}, DATABASE()"
+
 _OUTSIDE_WRITE_MESSAGE: Final = (
     "a write through another connection would not commit with the event: use the handler's transaction."
     " A task with exactly_once must write and send in the thread that runs it. For a session of your own, replace"
@@ -48,7 +50,7 @@ def install_hooks() -> None:
 def report_late_write(call: CallScope, function: UserFunction) -> None:
     """Report a use of the transaction after the handler has returned. A failed call needs no such report."""
     if call.succeeded:
-        line = _find_user_line(call)
+        line = find_user_line(call)
         # In the thread of Django's async methods, the stack has no user code, so name the handler's definition.
         call.report(Mistake(MistakeKind.LATE_WRITE, (function.line or line) if "/asgiref/" in line else line))
 
@@ -99,7 +101,7 @@ def _check_outside_write(cursor: Any, sql: str) -> None:
     # other connection for its server's id and its database.
     server = database = None
     with suppress(Exception):  # after an error, the server is not MySQL, or the statement itself will fail too
-        cursor.execute(f"SELECT {SERVER_ID}, DATABASE()")
+        cursor.execute(SERVER_AND_DATABASE)
         ((server, database),) = cursor.fetchall()
     ours = call.dbapi.application
     if server != ours.server_id:
@@ -110,7 +112,7 @@ def _check_outside_write(cursor: Any, sql: str) -> None:
     if work is None:
         if call.strict and not call.succeeded:
             call.dbapi.refuse(_OUTSIDE_WRITE_MESSAGE)
-        call.report(Mistake(MistakeKind.OUTSIDE_WRITE, _find_user_line(call)))
+        call.report(Mistake(MistakeKind.OUTSIDE_WRITE, find_user_line(call)))
         return
     # This is another thread, so the call can end at any moment.
     if call.strict and not call.dbapi.ended:
@@ -119,10 +121,10 @@ def _check_outside_write(cursor: Any, sql: str) -> None:
         # refused write, so it is let through and only reported.
         if not call.dbapi.ended:
             raise refusal
-    call.report(Mistake(MistakeKind.OUTSIDE_WRITE, _find_user_line(call, work.lines)))
+    call.report(Mistake(MistakeKind.OUTSIDE_WRITE, find_user_line(call, work.lines)))
 
 
-def _find_user_line(call: CallScope, started_at: Sequence[str] = ()) -> str:
+def find_user_line(call: CallScope, started_at: Sequence[str] = ()) -> str:
     """Return the user's line that has led here.
 
     An async library runs its work in a greenlet, a task or a thread, whose stack lacks the caller. So this also looks

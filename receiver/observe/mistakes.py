@@ -22,7 +22,7 @@ import msgspec
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.named import is_named
-from receiver.handler.mistakes import Mistake, MistakeKind
+from receiver.handler.mistakes import ACCEPTABLE_KINDS, Mistake, MistakeKind
 from receiver.records import state
 from receiver.records.access import RowReader, if_migrated
 
@@ -149,7 +149,7 @@ async def read_mistakes(lane: Lane | LanePool, settings: ConsumeSettings) -> lis
             kind, line, event_id = msgspec.json.decode(row.value, type=tuple[MistakeKind, str, str])
         except msgspec.MsgspecError:
             continue  # another version has written it
-        if not (kind is MistakeKind.OUTSIDE_WRITE and settings.mistakes.accept_outside_writes):
+        if not (kind in ACCEPTABLE_KINDS and settings.mistakes.accept_outside_writes):
             mistakes.append(RecordedMistake(Mistake(kind, line), event_id, row.updated_at))
     return mistakes
 
