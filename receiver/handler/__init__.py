@@ -30,6 +30,7 @@ errors             the exception that a failed statement raises
 guard              which statements may be sent
 values             how values are written into a statement
 multirow           joins a list of parameters into multi-row INSERTs
+defaults           completes dicts with different keys, so that they can be joined too
 timestamps         converts the datetimes that go into TIMESTAMP columns
 """
 

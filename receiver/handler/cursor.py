@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from pymysql import cursors
 
@@ -11,7 +11,23 @@ from receiver.handler import multirow
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from receiver.handler.dbapi import GuardedConnection
+    from orbit.mysql.connection.driver import Result
+    from orbit.mysql.connection.session import Application
+    from receiver.handler.guard import StatementGuard
+
+_AUTO_INCREMENT_CONFLICT: Final = 1869
+
+DEFAULT: Final = object()
+"""A parameter that is written as the keyword DEFAULT."""
+
+
+class _Connection(Protocol):
+    application: Application
+    guard: StatementGuard
+
+    def escape(self, value: object) -> str: ...
+
+    def send(self, sql: str) -> Result: ...
 
 
 class Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
@@ -23,9 +39,9 @@ class Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
 
     encoding = "utf8"
 
-    def __init__(self, connection: GuardedConnection) -> None:
+    def __init__(self, connection: _Connection) -> None:
         super().__init__(connection)
-        self.escape = self.literal = connection.escape
+        self.escape = self.literal = lambda value: "DEFAULT" if value is DEFAULT else connection.escape(value)
 
     def _get_db(self) -> Any:
         return super()._get_db() if self.connection is None else self  # the driver refuses a closed cursor
@@ -41,9 +57,22 @@ class Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
         else:
             # Half a packet leaves room for the conversion of timestamps, which makes a statement longer.
             max_bytes = min(self.max_stmt_length, self.connection.application.max_allowed_packet // 2)
-            count = sum(map(self.execute, insert.statements(args, self.mogrify, max_bytes)))
+            count = sum(map(self._insert, insert.statements(args, self.mogrify, max_bytes)))
         self.rowcount = count
         return count
+
+    def _insert(self, statement: multirow.InsertStatement) -> int:
+        """Run an INSERT, in parts if its rows cannot share a statement after all.
+
+        MySQL undoes an upsert that assigns an id which it has generated itself, as `id = LAST_INSERT_ID(id)` does if a
+        new key comes twice. Only the server knows which keys are equal.
+        """
+        try:
+            return int(self.execute(statement.sql))
+        except Exception as error:  # Django's cursor raises the classes of its own driver
+            if error.args[:1] != (_AUTO_INCREMENT_CONFLICT,) or len(statement.rows) == 1:
+                raise
+        return sum(map(self._insert, statement.split()))
 
     def query(self, sql: str | bytearray) -> None:
         self._result = self.connection.send(sql if isinstance(sql, str) else sql.decode())

@@ -1,13 +1,15 @@
 """Turns a statement with a list of parameters into as few statements as leave the same rows. No I/O.
 
 The drivers' `executemany` also joins the rows of an INSERT, but never formats what follows them. In an ON DUPLICATE KEY
-UPDATE, a parameter then raises an error, and `%%` reaches MySQL as two percent signs.
+UPDATE, a parameter then raises an error, and `%%` reaches MySQL as two percent signs. Here that clause is formatted,
+unless it was written for the drivers, as `DATE_FORMAT(day, '%Y-%m')` is.
 
 A *template* is SQL in the drivers' style, with `%s` or `%(name)s` for a parameter and `%%` for a percent sign.
 """
 
 from __future__ import annotations
 
+import math
 import re
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -18,7 +20,7 @@ if TYPE_CHECKING:
 _PLACEHOLDER: Final = r"%(?:\([^()]+\))?s"
 _INSERT: Final = re.compile(
     rf"""
-    \s* (?:INSERT|REPLACE)\b [^=]*? \bVALUES? \s*
+    \s* (?:INSERT|REPLACE)\b (?: (?!\bSELECT\b) [^=] )*? \bVALUES? \s*
     (?P<row> \( \s* {_PLACEHOLDER} \s* (?: , \s* {_PLACEHOLDER} \s* )* \) ) \s*
     (?: AS \s+ [\w?]+ \s* (?: \( [^()]* \) \s* )? )?
     (?: ON \s+ DUPLICATE \b .* | ; \s* )?
@@ -26,10 +28,31 @@ _INSERT: Final = re.compile(
     re.IGNORECASE | re.DOTALL | re.VERBOSE,
 )
 _PER_STATEMENT: Final = re.compile(
-    r"@|\b(?:SELECT|TABLE)\b|\b(?:LAST_INSERT_ID|ROW_COUNT|RAND)\s*\(",
-    re.IGNORECASE,
+    r"""
+    := | \b(?:LAST_INSERT_ID|ROW_COUNT) \s* \( \s* \) | \bRAND \s* \( (?!\s*\))
+    | \bTABLE\b | \bSELECT\b .* \bSELECT\b  # only through a derived table can a subquery read the INSERT's own table
+    """,
+    re.IGNORECASE | re.DOTALL | re.VERBOSE,
 )
-"""Variables, subqueries and functions that MySQL may evaluate or reset once for a statement, not for each row."""
+"""What MySQL may evaluate or reset once for a statement, although it can change from row to row."""
+_SETS_INSERT_ID: Final = re.compile(r"\bLAST_INSERT_ID\s*\(", re.IGNORECASE)
+
+
+class InsertStatement(NamedTuple):
+    """An INSERT or REPLACE whose parameters are filled in."""
+
+    head: str
+    rows: list[str]
+    tail: str
+
+    @property
+    def sql(self) -> str:
+        return self.head + ",".join(self.rows) + self.tail
+
+    def split(self) -> list[InsertStatement]:
+        """Return up to ten parts. If they are split in turn, halves could take twice as many statements as rows."""
+        size = math.ceil(len(self.rows) / 10)
+        return [self._replace(rows=self.rows[start : start + size]) for start in range(0, len(self.rows), size)]
 
 
 class InsertTemplate(NamedTuple):
@@ -38,39 +61,62 @@ class InsertTemplate(NamedTuple):
     head: str
     row: str
     tail: str
+    can_share: bool
+    sets_insert_id: bool
 
-    def statements(self, rows: Iterable[Any], mogrify: Callable[[str, Any], str], max_bytes: int) -> Iterator[str]:
-        """Yield the SQL for these rows of parameters. Consecutive rows share a statement if their tails are equal.
+    def statements(
+        self, rows: Iterable[Any], mogrify: Callable[[str, Any], str], max_bytes: int
+    ) -> Iterator[InsertStatement]:
+        """Yield the statements for these rows of parameters. Consecutive rows share one if their tails are equal.
 
         Only a statement with a single row can be longer than `max_bytes`.
         """
-        head, width = mogrify(self.head, ()), _count_placeholders(self.row)
+        head = mogrify(self.head, ())
         batch: list[str] = []
         batch_tail, batch_bytes = "", 0
-        for parameters in rows:
-            for_row, for_tail = _split_parameters(parameters, width)
-            row, tail = mogrify(self.row, for_row), mogrify(self.tail, for_tail)
+        for row, tail in self._format(rows, mogrify):
             row_bytes = len(row.encode()) + len(",")
-            if batch and (tail != batch_tail or batch_bytes + row_bytes > max_bytes):
-                yield head + ",".join(batch) + batch_tail
+            if batch and (not self.can_share or tail != batch_tail or batch_bytes + row_bytes > max_bytes):
+                yield InsertStatement(head, batch, batch_tail)
                 batch = []
             if not batch:
                 batch_tail, batch_bytes = tail, len((head + tail).encode())
             batch.append(row)
             batch_bytes += row_bytes
+        if self.sets_insert_id and len(batch) > 1:
+            # `id = LAST_INSERT_ID(id)` asks for the last row's id. A shared statement would leave its first new one.
+            yield InsertStatement(head, batch[:-1], batch_tail)
+            batch = batch[-1:]
         if batch:
-            yield head + ",".join(batch) + batch_tail
+            yield InsertStatement(head, batch, batch_tail)
+
+    def _format(self, rows: Iterable[Any], mogrify: Callable[[str, Any], str]) -> Iterator[tuple[str, str]]:
+        """Yield the SQL of each row and of its tail. A tail that is no template for the parameters stays as it is."""
+        width = _count_placeholders(self.row)
+        placeholders = re.findall(rf"{_PLACEHOLDER}|%", self.tail.replace("%%", ""))
+        for parameters in rows:
+            for_row, for_tail = _split_parameters(parameters, width)
+            if _can_fill(placeholders, for_tail):
+                yield mogrify(self.row, for_row), mogrify(self.tail, for_tail)
+            else:
+                yield mogrify(self.row, parameters), self.tail
 
 
 @lru_cache(maxsize=256)
 def parse_insert(template: str, quoted_or_comment: re.Pattern[str]) -> InsertTemplate | None:
-    """Split a template whose rows can share a statement. Return None if it must run once for each row."""
+    """Split an INSERT or REPLACE whose one row has only parameters. Return None for any other template."""
     code = quoted_or_comment.sub(_mask, template)
     match = _INSERT.fullmatch(code)
-    if match is None or _PER_STATEMENT.search(code):
+    if match is None:
         return None
     start, end = match.span("row")
-    insert = InsertTemplate(template[:start], template[start:end], template[end:])
+    insert = InsertTemplate(
+        template[:start],
+        template[start:end],
+        template[end:],
+        can_share=not _PER_STATEMENT.search(code),
+        sets_insert_id=bool(_SETS_INSERT_ID.search(code)),
+    )
     return None if _count_placeholders(insert.head) else insert
 
 
@@ -84,6 +130,12 @@ def _mask(match: re.Match[str]) -> str:
 
 def _count_placeholders(template: str) -> int:
     return template.replace("%%", "").count("%")
+
+
+def _can_fill(placeholders: list[str], parameters: Any) -> bool:
+    if isinstance(parameters, dict):
+        return all(placeholder.startswith("%(") for placeholder in placeholders)
+    return placeholders == ["%s"] * len(parameters)
 
 
 def _split_parameters(parameters: Any, width: int) -> tuple[Any, Any]:

@@ -6,48 +6,69 @@ from collections.abc import Mapping, Sequence
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from sqlalchemy import UpdateBase
+from sqlalchemy import BindParameter, Insert, UpdateBase
+from sqlalchemy.sql import visitors
 
+from receiver.handler.defaults import fill_defaults
 from receiver.handler.values import adapt_parameter, text_clause
 
 if TYPE_CHECKING:
-    from sqlalchemy import Connection, CursorResult, Executable
+    from sqlalchemy import Connection, Executable
 
 Parameters: TypeAlias = Mapping[str, Any] | Sequence[Mapping[str, Any]]
 
 
 def execute_statement(connection: Connection, statement: str | Executable, parameters: Parameters) -> int:
     """Run a statement, and return the number of matched or new rows."""
-    rows = _adapt_rows(statement, parameters)
+    rows = _adapt_rows(connection, statement, parameters)
     if isinstance(statement, UpdateBase) and any(row.keys() != rows[0].keys() for row in rows):
         # SQLAlchemy takes the columns from the first dict of a list, and ignores further keys of the others.
         # Those that name no column or parameter stay ignored, because they would raise an error in a first dict.
         known = {*statement.table.c.keys(), *statement.compile(connection, column_keys=list(rows[0])).binds, *rows[0]}
         rows = [{name: value for name, value in row.items() if name in known} for row in rows]
-        batches = [list(batch) for _, batch in groupby(rows, key=dict.keys)]
+        batches = _group_by_keys(rows)
+        # Filling in defaults can take a query, so it saves nothing for two batches.
+        if isinstance(statement, Insert) and len(batches) > 2:
+            statement, rows = fill_defaults(connection, statement, rows)
+            batches = _group_by_keys(rows)
     else:
         batches = [rows] if rows else []
-    return sum(result.rowcount for result in _run_batches(connection, statement, batches))
+    return sum(connection.execute(_clause(statement), batch).rowcount for batch in batches)
 
 
 def fetch_rows(connection: Connection, statement: str | Executable, parameters: Parameters) -> list[tuple[Any, ...]]:
     # For a whole list, the driver would only keep the rows of the last query.
-    results = _run_batches(connection, statement, [[row] for row in _adapt_rows(statement, parameters)])
+    results = [connection.execute(_clause(statement), row) for row in _adapt_rows(connection, statement, parameters)]
     return [tuple(row) for result in results if result.returns_rows for row in result]
 
 
-def _adapt_rows(statement: str | Executable, parameters: Parameters) -> list[dict[str, Any]]:
-    rows = [parameters] if isinstance(parameters, Mapping) else parameters
+def _clause(statement: str | Executable) -> Executable:
+    return text_clause(statement) if isinstance(statement, str) else statement
+
+
+def _group_by_keys(rows: list[dict[str, Any]]) -> list[list[dict[str, Any]]]:
+    return [list(batch) for _, batch in groupby(rows, key=dict.keys)]
+
+
+def _adapt_rows(connection: Connection, statement: str | Executable, parameters: Parameters) -> list[dict[str, Any]]:
+    """Return a dict for each time that the statement must run."""
+    rows = [parameters] if isinstance(parameters, Mapping) else list(parameters)
+    if not rows and _means_no_parameters(connection, _clause(statement), parameters):
+        return [{}]
     return [{name: adapt_parameter(statement, name, value) for name, value in row.items()} for row in rows]
 
 
-def _run_batches(
-    connection: Connection, statement: str | Executable, batches: Sequence[Sequence[Mapping[str, Any]]]
-) -> list[CursorResult[Any]]:
-    """Run a statement for each batch of parameters. Without any, run it once, unless it needs parameters."""
-    clause: Any = text_clause(statement) if isinstance(statement, str) else statement
-    if batches:
-        return [connection.execute(clause, batch) for batch in batches]
-    if any(parameter.required for parameter in clause.compile(connection).binds.values()):
-        return []  # for an empty list, SQLAlchemy would insert one row of defaults
-    return [connection.execute(clause)]
+def _means_no_parameters(connection: Connection, clause: Any, empty: Parameters) -> bool:
+    """Whether an empty sequence says "no parameters", as it does to a driver, instead of "no rows".
+
+    That is so for `()` if the statement needs no values, and for a list if it has no place for any.
+    """
+    compiled = clause.compile(connection)
+    if any(parameter.required for parameter in compiled.binds.values()):
+        return False
+    if isinstance(empty, tuple):
+        return True
+    if isinstance(clause, Insert) and clause.select is None and not clause._multi_values:  # noqa: SLF001 - no public way
+        return False  # dicts would add their columns to those of `values`
+    # A literal value is a parameter too, but has a unique name that no dict can know.
+    return all(element.unique for element in visitors.iterate(clause) if isinstance(element, BindParameter))

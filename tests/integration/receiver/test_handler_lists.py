@@ -1,11 +1,14 @@
 """A list of parameters leaves the same rows as its members one by one."""
 
+import itertools
 import random
+from collections import Counter
 
 import pytest
 import sqlalchemy as sa
 from sqlalchemy import bindparam
 from sqlalchemy.dialects.mysql import insert
+from sqlalchemy.orm import registry
 
 from receiver import testing
 from tests.support.receiver.fixtures.notes_table import apply
@@ -38,6 +41,7 @@ ASSIGNMENTS = [
     "note = IF(totals.note LIKE '1%', 'VALUES (1)', :note)",
     "n = (SELECT totals.n + 1)",
     "n = FLOOR(RAND(7) * 100)",
+    "n = LAST_INSERT_ID(totals.n + 1)",
 ]
 WHOLE_STATEMENTS = [
     INSERT.replace("INSERT", "REPLACE"),
@@ -126,11 +130,11 @@ async def test_the_update_clause_is_formatted(receiver, assignment, expected):
     assert [(row["n"], row["note"]) for row in await receiver.sql(SELECT)] == expected
 
 
-def count_inserts(tx, statement, rows):
+def count_inserts(tx, statement, rows, expected_count=None):
     """Run a statement, and return how many INSERTs the server has got for it."""
     status = "SHOW SESSION STATUS LIKE 'Com_insert'"
     ((_, before),) = tx.fetch(status)
-    assert tx.execute(statement, rows) == len(rows)
+    assert tx.execute(statement, rows) == (expected_count or len(rows))
     ((_, after),) = tx.fetch(status)
     return int(after) - int(before)
 
@@ -141,6 +145,7 @@ async def test_rows_with_the_same_update_clause_share_a_statement(lane):
         CORE,
         f"{UPSERT} n = n + VALUES(n), {MONTH}",
         f"{UPSERT} n = n + :n",
+        f"{UPSERT} n = RAND(), note = (SELECT @note)",
         f"{INSERT} AS new (a, b, c) ON DUPLICATE KEY UPDATE n = n + b",
         CORE.on_duplicate_key_update(n=TOTALS.c.n + CORE.inserted.n, note="50%"),
     ]
@@ -149,7 +154,7 @@ async def test_rows_with_the_same_update_clause_share_a_statement(lane):
         tx.execute("DELETE FROM totals")
         return count_inserts(tx, statement, [{"id": key, "n": 1, "note": note} for key, note in enumerate(NOTES)])
 
-    assert await in_handler(lane, lambda tx: [count(tx, statement) for statement in statements]) == [1] * 6
+    assert await in_handler(lane, lambda tx: [count(tx, statement) for statement in statements]) == [1] * 7
 
 
 async def test_a_long_list_is_split_by_its_bytes(lane):
@@ -175,3 +180,118 @@ async def test_a_later_dict_overrides_the_default_of_a_parameter(lane):
 async def test_fetch_returns_the_rows_for_each_dict(lane):
     query = "SELECT n FROM totals WHERE id = :id"
     assert await in_handler(lane, lambda tx: tx.fetch(query, [{"id": 2}, {"id": 1}])) == [(20,), (10,)]
+
+
+async def test_an_empty_list_writes_nothing(lane):
+    statements = [
+        INSERT,
+        CORE,
+        CORE.values(id=3),
+        CORE.values(id=1).on_duplicate_key_update(n=0),
+        TOTALS.update(),
+        TOTALS.update().values(n=TOTALS.c.n + bindparam("amount", 1)),
+    ]
+
+    def write(tx):
+        return {tx.execute(statement, rows) for statement in statements for rows in ([], iter([]))}, tx.fetch(SELECT)
+
+    assert await in_handler(lane, write) == ({0}, [(1, 10, "old"), (2, 20, "old")])
+
+
+async def test_a_statement_without_parameters_runs_once(lane):
+    calls = [
+        ("INSERT INTO totals (id) VALUES (3)", []),
+        (CORE.values(id=4), ()),
+        (CORE.values([{"id": 5}]), []),
+        (CORE.from_select(["id"], sa.select(sa.literal(6))), []),
+        (TOTALS.update().where(TOTALS.c.id == 1).values(n=0), []),
+        (TOTALS.delete().where(TOTALS.c.id.in_([2])), []),
+    ]
+
+    def write(tx):
+        return [tx.execute(*call) for call in calls], tx.fetch(sa.select(TOTALS.c.n).order_by("id").limit(1), [])
+
+    assert await in_handler(lane, write) == ([1] * 6, [(0,)])
+
+
+@pytest.mark.older_mysql
+@pytest.mark.parametrize(
+    ("verb", "first_names", "most_inserts"),
+    [("INSERT", [], 2), ("INSERT", [7, 7], 40), ("INSERT IGNORE", [7, 7], 40)],
+    ids=["new keys", "a new key twice", "with IGNORE"],
+)
+async def test_an_upsert_that_asks_for_its_id(receiver, lane, verb, first_names, most_inserts):
+    await receiver.sql("CREATE TABLE tags (id SERIAL, name INT UNIQUE, uses INT DEFAULT 1)")
+    upsert = f"{verb} tags (name) VALUES (:name) ON DUPLICATE KEY UPDATE id = LAST_INSERT_ID(id), uses = uses + 1"
+    names = [*first_names, *range(900, 0, -1), 8]
+
+    def write(tx):
+        count = 2 * len(names) - len(set(names))
+        inserts = count_inserts(tx, upsert, [{"name": name} for name in names], count)
+        last = tx.fetch("SELECT name FROM tags WHERE id = LAST_INSERT_ID()")
+        return inserts, last, tx.fetch("SELECT name, uses FROM tags ORDER BY id")
+
+    inserts, last, stored = await in_handler(lane, write)
+    assert (last, stored) == ([(8,)], list(Counter(names).items()))
+    assert inserts <= most_inserts
+
+
+class Doubled(sa.TypeDecorator):
+    impl = sa.Integer
+    cache_ok = True
+
+    def process_bind_param(self, value, _dialect):
+        return value * 2
+
+
+def optional_column(name, definition, value=5, *, kind=sa.Integer, default=None, make=insert, inserts=1):
+    return pytest.param(definition, sa.Column("extra", kind, default=default), value, make, inserts, id=name)
+
+
+def insert_of_model(table):
+    return insert(registry().map_imperatively(type("Item", (), {}), table))
+
+
+@pytest.mark.older_mysql
+@pytest.mark.parametrize(
+    ("definition", "column", "value", "make", "inserts"),
+    [
+        optional_column("the server's default", "INT DEFAULT 7", None),
+        optional_column("a model", "INT NOT NULL DEFAULT 7", make=insert_of_model),
+        optional_column("JSON", "JSON DEFAULT (JSON_ARRAY())", {"a": "%"}, kind=sa.JSON),
+        optional_column("a custom type", "INT", kind=Doubled),
+        optional_column("a constant", "INT", kind=Doubled, default=7),
+        optional_column("a function", "INT", default=itertools.cycle([1, 2, 3]).__next__),
+        optional_column("values", "INT", default=7, make=lambda table: insert(table).values(extra=8)),
+        optional_column("an upsert", "INT", make=lambda table: insert(table).on_duplicate_key_update(n=0)),
+        optional_column("the context", "INT", default=lambda context: context.get_current_parameters()["n"], inserts=6),
+        optional_column("an expression", "INT", default=sa.func.abs(-7), inserts=6),
+        optional_column("another column", "INT DEFAULT (n + 1)", inserts=6),
+        optional_column("a trigger", "INT NOT NULL", inserts=6),
+    ],
+)
+async def test_dicts_with_an_optional_key(receiver, lane, definition, column, value, make, inserts):
+    await receiver.sql(f"CREATE TABLE items (id SERIAL, extra {definition}, n INT)")
+    if definition.endswith("NOT NULL"):
+        await receiver.sql("CREATE TRIGGER fill BEFORE INSERT ON items FOR EACH ROW SET NEW.extra = NEW.n")
+    key = sa.Column("id", sa.Integer, primary_key=True)
+    statement = make(sa.Table("items", sa.MetaData(), key, column, sa.Column("n", sa.Integer)))
+    rows = [{"n": n, "extra": value} if n % 2 else {"n": n} for n in range(6)]
+
+    def write(tx):
+        for row in rows:
+            tx.connection.execute(statement, row)
+        return count_inserts(tx, statement, rows), tx.fetch("SELECT n, extra FROM items ORDER BY id")
+
+    sent, stored = await in_handler(lane, write)
+    assert (sent, stored[6:]) == (inserts, stored[:6])
+
+
+async def test_dicts_with_an_optional_id(receiver, lane):
+    await receiver.sql("ALTER TABLE totals MODIFY id INT AUTO_INCREMENT")
+    rows = [{"n": 1}, {"id": 50, "n": 2}, {"n": 3}, {"id": 9, "n": 4}, {"n": 5}]
+
+    def write(tx):
+        return count_inserts(tx, CORE, rows), tx.fetch("SELECT id FROM totals WHERE id > 2 ORDER BY n")
+
+    assert await in_handler(lane, write) == (1, [(3,), (50,), (51,), (9,), (52,)])

@@ -55,7 +55,7 @@ OF_LIBRARIES = {
         _support_default_function _support_float_cast""",
     "sqlalchemy.engine.base": "_has_events",
     "sqlalchemy.orm.session": "_Session__binds _connection_for_bind _flushing _prepare_impl",
-    "sqlalchemy.sql.dml": "_post_values_clause",
+    "sqlalchemy.sql.dml": "_multi_values _post_values_clause",
     "sqlalchemy.sql.selectable": "_for_update_arg",
     "uvicorn._types": "ASGISendEvent",
 }

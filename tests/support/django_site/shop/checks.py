@@ -117,6 +117,30 @@ class Handlers(TransactionTestCase):
         run(write)
         assert Order.objects.values_list("state", "results").get() == ("5%", 35)
 
+    def test_executemany_takes_an_update_clause_as_the_driver_does(self):
+        upsert = "INSERT INTO orders (task_id, state, results) VALUES ({}) ON DUPLICATE KEY UPDATE state = {}"
+        rows = {
+            "%s, %s, %s": ("a", "2030-01-02", 5),
+            "%(id)s, %(day)s, %(n)s": {"id": "a", "day": "2030-01-02", "n": 5},
+        }
+        expected = {
+            "DATE_FORMAT(VALUES(state), '%Y-%m')": "2030-01",
+            "DATE_FORMAT(VALUES(state), '%s')": "00",
+            "DATE_FORMAT(VALUES(state), '%a %%')": "Wed %",
+            "results % 3": "2",
+            "(SELECT '5%')": "5%",
+        }
+
+        def write(_):
+            for placeholders, row in rows.items():
+                for expression, state in expected.items():
+                    with connection.cursor() as cursor:
+                        cursor.executemany(upsert.format(placeholders, expression), [row, row])
+                    assert Order.objects.get().state == state
+
+        write(None)
+        run(write)
+
     def test_everything_is_one_transaction_with_the_event(self):
         def write(tx):
             make("signal")
