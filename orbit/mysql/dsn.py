@@ -16,7 +16,7 @@ because it can silently continue without encryption.
 names of the MySQL client's options, and turn TLS on like `ssl_ca`.
 
 `time_zone` (`+08:00`, `Asia/Shanghai`, `SYSTEM`, or `DEFAULT` for the server's) is the zone for the statements of a
-handler. Ours always use UTC.
+handler. Ours always use UTC. `collation`, `sql_mode` and `init_command` also apply to a handler only.
 
 A program that runs for months connects many times. If its DSN is in a file, each new connection takes the user and the
 password that the file has then. So they can be replaced without a restart. `following` gives a DSN any other source.
@@ -26,7 +26,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 from typing import TypeVar
 from urllib.parse import quote, unquote
@@ -38,6 +38,8 @@ from orbit.network.trust import ClientCertificate
 T = TypeVar("T")
 
 DEFAULT_PORT = 3306
+SERVER_ZONE = "DEFAULT"
+"""As `time_zone`, the zone of the application's connections. That is the server's, unless they set one."""
 _ZONE = re.compile(r"[+-]\d\d?:[0-5]\d|[A-Za-z][\w/+-]{0,63}", re.ASCII)
 
 
@@ -73,6 +75,18 @@ class SSLOptions:
 
 
 @dataclass(frozen=True, slots=True)
+class SessionOptions:
+    """How the application sets up its sessions, under PyMySQL's names. Without any option, it is false."""
+
+    collation: str | None = None
+    sql_mode: str | None = None
+    init_command: str | None = field(default=None, repr=False)
+
+    def __bool__(self) -> bool:
+        return self != SessionOptions()
+
+
+@dataclass(frozen=True, slots=True)
 class DSN:
     """Address, account and database. `str` and `repr` do not contain the password, but `render` does.
 
@@ -86,6 +100,7 @@ class DSN:
     ssl: SSLOptions = SSLOptions()
     _login: Login[DSN] | None = field(default=None, repr=False, compare=False)
     time_zone: str | None = None
+    session: SessionOptions = SessionOptions()
 
     @classmethod
     def parse(
@@ -121,6 +136,7 @@ class DSN:
             database=_database(path, source, required=require_database),
             ssl=_ssl(options, source),
             time_zone=_time_zone(options, source),
+            session=_session(options),
         )
         return dsn if again is None else dsn.following(again, source, logs_changes=True)
 
@@ -166,15 +182,15 @@ class DSN:
 
     def render(self) -> str:
         """Return the DSN as text WITH its password, for the environment of a child process. `parse` can read it."""
-        return self._text(quote(self.password, safe=""))
+        return self._text(quote(self.password, safe=""), self.session)
 
     def __str__(self) -> str:
-        return self._text("***")
+        return self._text("***", replace(self.session, init_command=None))  # the command may have a secret
 
     def __repr__(self) -> str:
         return f"DSN({str(self)!r})"
 
-    def _text(self, password: str) -> str:
+    def _text(self, password: str, session: SessionOptions) -> str:
         addresses = ",".join(_address(host, port) for host, port in self.hosts)
         text = f"mysql://{quote(self.user, safe='')}:{password}@{addresses}/{quote(self.database or '', safe='')}"
         options = []
@@ -186,6 +202,7 @@ class DSN:
             options.append(f"ssl_mode={self.ssl.mode}")
         if self.time_zone is not None:
             options.append(f"time_zone={quote(self.time_zone)}")
+        options += [f"{name}={quote(value)}" for name, value in asdict(session).items() if value is not None]
         return text + ("?" + "&".join(options) if options else "")
 
 
@@ -256,11 +273,20 @@ def _database(path: str, source: str, *, required: bool) -> str | None:
 
 def _time_zone(options: dict[str, str], source: str) -> str | None:
     if "time_zone" not in options:
-        return None
+        return SERVER_ZONE if options.get("init_command") else None
     zone = options["time_zone"].replace(" ", "+").strip("'\"")  # a plain + means a space; Go needs the quotes
     if not _ZONE.fullmatch(zone):
         raise InvalidDSN(source, "time_zone must be an offset such as +08:00, a name such as Asia/Shanghai, or SYSTEM")
     return zone
+
+
+def _session(options: dict[str, str]) -> SessionOptions:
+    sql_mode = options.get("sql_mode")
+    return SessionOptions(
+        collation=options.get("collation") or None,
+        sql_mode=None if sql_mode is None else sql_mode.strip("'\""),  # an empty mode is a choice; Go needs the quotes
+        init_command=options.get("init_command") or None,
+    )
 
 
 def _ssl(options: dict[str, str], source: str) -> SSLOptions:

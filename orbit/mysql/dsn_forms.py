@@ -19,7 +19,8 @@ def _key(name: str) -> str:
     return re.sub("[-_]", "", name).lower()
 
 
-_OURS: Final = ("ssl_ca", "ssl_cert", "ssl_key", "ssl_mode", "time_zone", "unix_socket")
+_SESSION: Final = ("collation", "sql_mode", "init_command")
+_OURS: Final = ("ssl_ca", "ssl_cert", "ssl_key", "ssl_mode", "time_zone", "unix_socket", *_SESSION)
 _SWITCHES: Final = {
     # The ssl_mode that "on" and "off" mean.
     "tls": ("VERIFY_IDENTITY", "DISABLED"),
@@ -35,15 +36,15 @@ _NAMES: Final = {_key(name): name for name in (*_OURS, *_SWITCHES, "charset", "u
     "socket": "unix_socket",
     "defaultcharacterset": "charset",
 }
-# They tune another driver. Each connection has its own deadlines, collation, transactions and conversions.
+# They tune another driver. Each connection has its own deadlines, transactions and conversions.
 _IGNORED: Final = re.compile(
-    "(connect|connection|read|write)?timeout|compress(ion)?|collation|autocommit|useunicode|usepure|binaryprefix"
+    "(connect|connection|read|write)?timeout|compress(ion)?|autocommit|useunicode|usepure|binaryprefix"
     "|buffered|localinfile|programname|getserverpublickey|authplugin|connectionattributes|maxallowedpacket|parsetime"
     "|loc|timetruncate|tinyint1isbool|interpolateparams|multistatements|clientfoundrows|columnswithalias"
     "|checkconnliveness|rejectreadonly|allow(native|old|cleartext)passwords|allowallfiles|(tx|transaction)isolation"
     "|allowpublickeyretrieval"
 )
-_MAY_BE_EMPTY: Final = frozenset({"password"})
+_MAY_BE_EMPTY: Final = frozenset({"password", *_SESSION})
 _ON: Final = frozenset({"1", "true", "yes", "on"})
 _OFF: Final = frozenset({"0", "false", "no", "off"})
 

@@ -98,7 +98,7 @@ class Lane:
         self._dialer = Dialer(dsn, times, self._hosts, name=name, only_reads=only_reads)
         self._keepalive = Keepalive(times, times.wait_timeout_for(only_reads=only_reads))
         self._only_reads = only_reads
-        self._time_zone = dsn.time_zone
+        self._dsn = dsn
         self._connection: Connection | None = None
         self._admitted = False
         self._generation = 0
@@ -258,7 +258,7 @@ class Lane:
     async def _begin(self, deadline: float, *, writes: bool) -> Transaction:
         connection = await self._ready(deadline, writes=writes)
         self.stage = Stage.WORKING
-        transaction = Transaction(connection, self._times, autocommit=self._only_reads, time_zone=self._time_zone)
+        transaction = Transaction(connection, self._times, self._dsn, self._hosts.sampler, autocommit=self._only_reads)
         if self._admitted or self._hosts.admit is None:
             return transaction
         try:

@@ -7,8 +7,9 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
+from orbit.mysql.application.session import READ_SERVER, Application, Server, choose_session
 from orbit.mysql.connection.driver import Connection, Result, errno_of, from_driver
-from orbit.mysql.connection.session import READ_APPLICATION, SET_BACK, Application, is_oceanbase
+from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import (
     NO_SUCH_TABLE,
     DatabaseError,
@@ -24,6 +25,8 @@ from orbit.mysql.literals import Unsendable
 from orbit.mysql.statement import Parameter, Source, Statement, statement_of
 
 if TYPE_CHECKING:
+    from orbit.mysql.application.sampler import Sampler
+    from orbit.mysql.dsn import DSN
     from orbit.mysql.times import LaneTimes
 
 _JOINED_BYTES: Final = 1024 * 1024
@@ -84,12 +87,13 @@ class Transaction:
     """
 
     def __init__(
-        self, connection: Connection, times: LaneTimes, *, autocommit: bool = False, time_zone: str | None = None
+        self, connection: Connection, times: LaneTimes, dsn: DSN, sampler: Sampler, *, autocommit: bool = False
     ) -> None:
         self._connection = connection
         self._times = times
         self._autocommit = autocommit
-        self.time_zone = time_zone
+        self.dsn = dsn
+        self._sampler = sampler
         self._as_application = False
         self.ran_application = False
         """Whether it had the application's settings. No ROLLBACK removes these, nor a user's named lock."""
@@ -178,8 +182,10 @@ class Transaction:
     async def application(self) -> Application:
         """Return the session that `run_as_application` uses. Raises the exceptions of `execute`."""
         if self._connection.application is None:
-            (row,) = await self.fetch(Statement(READ_APPLICATION))
-            self._connection.application = Application(*row)
+            (row,) = await self.fetch(Statement(READ_SERVER))
+            server = Server(*row)
+            sample = await self._sampler.sample(self.dsn, server.defaults, self._times.connect_s)
+            self._connection.application = choose_session(server, sample, self.dsn.time_zone)
         return self._connection.application
 
     async def identity(self) -> tuple[int, str]:
@@ -193,7 +199,10 @@ class Transaction:
         return self._connection.identity
 
     async def run_as_application(self, sql: bytes) -> Result:
-        """Run a user's statement with the settings of their application. The caller ensures that it cannot commit.
+        """Run a user's statement with the settings of their application.
+
+        The caller ensures that it is one statement, and cannot commit. The server cannot be told to refuse a second
+        one, because that command would reset the ROW_COUNT() of the user's previous statement.
 
         It has no time limit. Raises the driver's exceptions, which contain values, and StatementFailed. After
         an error that has only undone the statement, `failure` stays None and the transaction goes on. A cancellation
@@ -204,8 +213,6 @@ class Transaction:
             await self._run([], then_application=True)
         self._sending = True
         try:
-            if b";" in sql:  # however the server reads its quotes, only such a text can hide a COMMIT
-                await self._connection.forbid_several()
             result = await self._connection.send(sql)
         except BaseException as error:
             self._sending = False
@@ -225,12 +232,13 @@ class Transaction:
         elif classify_application(errno, oceanbase=self.is_oceanbase).is_transient:
             self._doomed_by(error, report_duplicate=False)
         else:
-            # An error packet does not say whether the transaction is still open. The next OK packet does.
-            await self._send(b"DO 0")
+            # An error packet does not say whether the transaction is still open, but the next answer does. In MySQL,
+            # a diagnostic statement leaves ROW_COUNT() and the warnings as the error has left them.
+            await self._send(b"DO 0" if self.is_oceanbase else b"SHOW ERRORS LIMIT 0")
 
     async def _set_back(self) -> None:
         if self._as_application:
-            await self._send(SET_BACK.encode())
+            await self._send((await self.application()).set_back)
             self._as_application = False
 
     async def fetch_one(
@@ -294,7 +302,7 @@ class Transaction:
     ) -> list[Result]:
         """Run statements with our settings. Changes of the settings, and the precondition, share their round trip."""
         self._refuse_if_over()
-        switch = [(await self.application()).set_statement(self.time_zone).encode()] if then_application else []
+        switch = [(await self.application()).set_statement] if then_application else []
         precondition, self._precondition = self._precondition, None
         query = [] if precondition is None else [self._sql(*precondition.query)]
         texts = [self._sql(*statement) for statement in statements]
@@ -314,9 +322,9 @@ class Transaction:
     async def _prepare_session(self, texts: list[bytes]) -> list[bytes]:
         """Ensure that the literals in our texts will be read as they are meant. Return what must be sent ahead."""
         # Without a backslash, a literal ends at the same place in every SQL mode. So it does not matter if a proxy or
-        # a server splits the whole text before SET_BACK has taken effect.
+        # a server splits the whole text before `set_back` has taken effect.
         if self._as_application and not any(b"\\" in text for text in texts):
-            return [SET_BACK.encode()]
+            return [(await self.application()).set_back]
         await self._set_back()
         if not self._connection.lost and not self._connection.doubles_quotes:
             # In another mode, the literals would allow SQL injection.

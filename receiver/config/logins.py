@@ -8,10 +8,8 @@ under the text of that DSN, and connections call it for the current credentials.
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.connection.session import SERVER_ZONE
 from orbit.mysql.dsn import DSN
 from orbit.runtime.settings import Environment, SettingsError
 from receiver.config.names import DSN_VARIABLE, PREFIXED_URL_SETTING, URL_SETTING
@@ -21,7 +19,6 @@ if TYPE_CHECKING:
 
 BACKEND_DESCRIPTION: Final = "Django's database backend"
 
-_SET_TIME_ZONE: Final = re.compile(r"""time_zone\s*=\s*['"]([^'"]+)""", re.IGNORECASE)
 _login_backends: Final[dict[str, Callable[[], str]]] = {}
 
 
@@ -32,16 +29,6 @@ def register_login_backend(dsn_text: str, get_current_dsn: Callable[[], str]) ->
 def has_login_backend(variables: Mapping[str, str]) -> bool:
     """Whether the DSN in these variables has such a function, so that only this process knows how to log in."""
     return variables.get(DSN_VARIABLE) in _login_backends
-
-
-def time_zone_after(init_command: str) -> str:
-    """Return the session time zone of an application's connection that has run this `init_command`.
-
-    Neither Django nor SQLAlchemy sets one for MySQL, so it is the server's unless the command sets it. A DSN that is
-    built from the application's settings gets this zone, so that our connections read times as the application's do.
-    """
-    match = _SET_TIME_ZONE.search(init_command)
-    return match[1] if match else SERVER_ZONE
 
 
 def load_dsn(variables: Mapping[str, str]) -> DSN:

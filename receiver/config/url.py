@@ -1,7 +1,7 @@
 """Translate the SQLAlchemy URL in Celery's setting `receiver_database_url` into a DSN for our connections. No I/O.
 
 The application can pass the URL of its own engine, whatever its driver. Our DSN must then reach the same database, with
-the same time zone and the same checks of TLS.
+the same session settings and the same checks of TLS.
 """
 
 from __future__ import annotations
@@ -15,15 +15,14 @@ from urllib.parse import quote, urlencode
 from sqlalchemy import URL, make_url
 from sqlalchemy.exc import ArgumentError
 
-from orbit.mysql.dsn import DEFAULT_PORT, DSN
+from orbit.mysql.dsn import DEFAULT_PORT, DSN, SERVER_ZONE
 from orbit.runtime.settings import SettingsError
-from receiver.config.logins import time_zone_after
 from receiver.config.names import URL_SETTING
 
 _EXAMPLE_URL: Final = "mysql+pymysql://user:password@host/database"
 _OPTION_ALIASES: Final = {"passwd": "password", "db": "database", "username": "user"}
 _IGNORED_OPTIONS: Final = frozenset(
-    {"sql_mode", "client_flag", "pool_size", "pool_name", "pool_reset_session", "allow_local_infile", "echo"}
+    {"client_flag", "pool_size", "pool_name", "pool_reset_session", "allow_local_infile", "echo"}
     | {"get_warnings", "raise_on_warnings", "consume_results"}
 )
 """These options only tune the application's own connections, like those that a DSN itself ignores."""
@@ -54,8 +53,7 @@ def dsn_of_url(setting: object) -> str:
         is_ipv6 = ":" in host
         url_host = f"[{host}]" if is_ipv6 else host or "localhost"
         address = f"{url_host}:{port or DEFAULT_PORT}"
-    # Our connections run no `init_command`. They only take over the time zone that it sets.
-    options.setdefault("time_zone", time_zone_after(options.pop("init_command", "")))
+    options.setdefault("time_zone", SERVER_ZONE)
     if mode := _implied_ssl_mode(url.drivername, options):
         options["ssl_mode"] = mode
     account = f"{quote(user, safe='')}:{quote(password, safe='')}"

@@ -6,6 +6,7 @@ tables, and tasks commit with Django's transactions.
 apps          installs the hooks and checks when Django starts
 lending       makes Django's ORM use the event's transaction inside a handler
 cursor        the cursor that Django gets there
+session_settings  reads the session variables of the project's connections, for a handler
 installed     whether and where the project has installed the receiver
 routing       what the project's routers declare about its other databases
 missing_app   warns if Django is set up without this app

@@ -14,6 +14,7 @@ from django.core import checks
 from django.db import connections
 from django.db.models.signals import post_migrate, pre_migrate
 
+from orbit.mysql.application.frameworks import SAMPLE_HOOKS
 from receiver.django.installed import database_alias
 from receiver.django.under_test import create_test_tables, empty_test_outbox
 from receiver.handler.current import BEFORE_CALL_HOOKS, BEFORE_SUBMIT_CHECKS
@@ -21,6 +22,8 @@ from receiver.handler.current import BEFORE_CALL_HOOKS, BEFORE_SUBMIT_CHECKS
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
+    from orbit.mysql.application.session import Sample
+    from orbit.mysql.dsn import DSN
     from receiver.handler.scope import CallScope
 
 
@@ -32,6 +35,7 @@ class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no type
     verbose_name = "Result Inbox"
 
     def ready(self) -> None:
+        SAMPLE_HOOKS.add(_sample_project)
         BEFORE_CALL_HOOKS.add(_share_transaction)
         BEFORE_SUBMIT_CHECKS.add(_refuse_statements_in_atomic)
         checks.register(_check_spelling)
@@ -58,6 +62,12 @@ def _create_tables_first(sender: AppConfig, using: str, plan: Sequence[tuple[Any
         if migration.app_label == sender.label and not backwards:
             with connections[using].schema_editor(atomic=False) as editor:
                 migration.apply(ProjectState(), editor)
+
+
+def _sample_project(dsn: DSN) -> Sample | None:
+    from receiver.django.session_settings import sample_project  # a web process calls no handler
+
+    return sample_project(dsn)
 
 
 def _share_transaction(call: CallScope, earlier_calls: Sequence[CallScope]) -> Awaitable[None]:

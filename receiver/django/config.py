@@ -14,13 +14,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlencode
 
-from orbit.mysql.dsn import DSN
+from orbit.mysql.dsn import DSN, SERVER_ZONE, SessionOptions
 from orbit.runtime import advice
 from orbit.runtime.settings import Environment, SettingsError, unless_blank
 from orbit.sdk.usercode.django import MODULE_VARIABLE
 from orbit.sdk.usercode.exceptions import class_name, line_of
 from orbit.sdk.usercode.named import NotFound
-from receiver.config.logins import BACKEND_DESCRIPTION, register_login_backend, time_zone_after
+from receiver.config.logins import BACKEND_DESCRIPTION, register_login_backend
 from receiver.django.installed import (
     ALIAS_SETTING,
     DEFAULTS_SETTING,
@@ -225,7 +225,7 @@ def _dsn_address(database: Mapping[str, Any]) -> str:
 
 def _dsn_query(database: Mapping[str, Any]) -> dict[str, str]:
     options = database.get("OPTIONS", {})
-    query = {"time_zone": time_zone_after(_connection_parameter(database, None, "init_command"))}
+    query = {"time_zone": SERVER_ZONE}
     query |= {name: _connection_parameter(database, None, name) for name in _TLS_OPTIONS if options.get(name)}
     if ssl := options.get("ssl"):
         paths = ssl if isinstance(ssl, dict) else {}
@@ -241,6 +241,12 @@ def _dsn_query(database: Mapping[str, Any]) -> dict[str, str]:
 def get_database_name(database: Mapping[str, Any]) -> str:
     """Return the name of the database to which an entry of DATABASES connects. Raises SettingsError. No I/O."""
     return _connection_parameter(database, "NAME", "database", "db")
+
+
+def get_session_options(database: Mapping[str, Any]) -> SessionOptions:
+    """Return what OPTIONS says about the sessions of an entry of DATABASES. Raises SettingsError. No I/O."""
+    names = ("collation", "sql_mode", "init_command")
+    return SessionOptions(**{name: _connection_parameter(database, None, name) or None for name in names})
 
 
 def _connection_parameter(

@@ -22,6 +22,7 @@ from sqlalchemy.exc import MissingGreenlet
 from sqlalchemy.pool import PoolProxiedConnection
 from sqlalchemy.util import await_only
 
+from orbit.mysql.application.session import UTC_ZONE
 from receiver.handler import timestamps, values
 from receiver.handler.cursor import Cursor
 from receiver.handler.guard import WHY_NO_COMMIT, NotAllowed, Savepoint, StatementGuard
@@ -30,8 +31,8 @@ from receiver.inbox.calls import NeedsSavepoint
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from orbit.mysql.application.session import Application
     from orbit.mysql.connection.driver import Result
-    from orbit.mysql.connection.session import Application
     from orbit.mysql.transaction import Transaction
 
     _ResultAndSavepoint: TypeAlias = tuple[Result, Savepoint | None]
@@ -104,7 +105,7 @@ class GuardedConnection(PoolProxiedConnection):
             return ", ".join(map(self.escape, value.values)) or values.EMPTY_LIST_SQL
         literal: str = converters.escape_item(value, "utf8mb4", self._encoders)
         if isinstance(value, datetime) and (offset := value.utcoffset()) is not None:
-            in_utc = not offset and self.transaction.time_zone in {None, "+00:00"}
+            in_utc = not offset and self.application.time_zone == UTC_ZONE
             return literal if in_utc else timestamps.add_marker(literal, value)
         return literal
 
@@ -170,6 +171,7 @@ class GuardedConnection(PoolProxiedConnection):
                 except NotAllowed as refusal:
                     self.fail(refusal)
                     raise
+                sql = self.guard.without_terminator(sql)
                 if timestamps.MARK in sql:
                     sql = await self._convert_timestamps(sql)
                 data = sql.encode()
@@ -189,6 +191,10 @@ class GuardedConnection(PoolProxiedConnection):
             _column_type_cache.setdefault(self.transaction, {}),
         )
         if (names := statement.names) not in cache:
+            if statement.reads_counts:
+                # The lookup changes what MySQL remembers of the handler's previous statement.
+                (counts,) = (await self.transaction.run_as_application(timestamps.READ_COUNTS)).rows or ()
+                statement = statement.with_counts(*counts)
             tables: dict[str, dict[str, str]] = {}
             for table, column, data_type in await self.transaction.fetch(timestamps.COLUMNS, {"names": sorted(names)}):
                 tables.setdefault(table, {})[column] = data_type

@@ -123,6 +123,14 @@ class StatementGuard:
             raise NotAllowed(f"{keyword} is refused, because {_REFUSAL_REASONS[keyword]}")
         raise NotAllowed(f"a statement must be a query, {', '.join(_DML)}, or about a savepoint")
 
+    def without_terminator(self, sql: str) -> str:
+        """Cut a checked statement at its closing semicolon. MySQL would take a comment after it for a second one."""
+        if ";" in sql:
+            for token in re.finditer(f"{self.quoted_or_comment.pattern}|;", sql, re.DOTALL):
+                if token[0] == ";":
+                    return sql[: token.start()]
+        return sql
+
     def _track_session_state(self, sql: str, code: str) -> None:
         self._has_named_locks |= "GET_LOCK" in code
         if "@" in code:

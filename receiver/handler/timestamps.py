@@ -43,6 +43,9 @@ COLUMNS: Final = Statement(
 `MarkedStatement.names` is passed twice, as the possible names of databases and of tables. Other words match nothing.
 """
 
+READ_COUNTS: Final = b"SELECT ROW_COUNT(), FOUND_ROWS()"
+
+_COUNT_CALL: Final = r"(?<![\w$.])(?P<function>(?i:ROW_COUNT|FOUND_ROWS))\s*\(\s*\)"
 _MARKED: Final = re.compile(r"/\*UTC ([\d :.-]+)\*/")
 _TEMPORAL: Final = frozenset({"timestamp", "datetime", "date", "time"})
 _CLAUSES: Final = frozenset({"select", "set", "update", "from", "on", "where", "having", "order", "union"})
@@ -65,6 +68,7 @@ class MarkedStatement:
 
     def __init__(self, sql: str, quoted_or_comment: re.Pattern[str]) -> None:
         self._sql = sql
+        self._quoted_or_comment = quoted_or_comment
         self._tokens = list(re.finditer(rf"{quoted_or_comment.pattern}|[\w$]+|[(),.=]", sql, re.DOTALL))
         self._words = [token[0].strip("`").lower() for token in self._tokens]
 
@@ -72,6 +76,21 @@ class MarkedStatement:
     def names(self) -> frozenset[str]:
         """Every word of the statement that could be the name of a table or of a database."""
         return frozenset(token[0].strip("`") for token in self._tokens if token[0][0] in "`_$" or token[0][0].isalpha())
+
+    @property
+    def reads_counts(self) -> bool:
+        return "row_count" in self._words or "found_rows" in self._words
+
+    def with_counts(self, row_count: int, found_rows: int) -> MarkedStatement:
+        """Return the statement with the answer to `READ_COUNTS` in place of these two functions."""
+        counts = {"ROW_COUNT": row_count, "FOUND_ROWS": found_rows}
+
+        def replace(match: re.Match[str]) -> str:
+            # In ORDER BY, a bare number would be a column's position.
+            return f"CAST({counts[match['function'].upper()]} AS SIGNED)" if match["function"] else match[0]
+
+        sql = re.sub(f"{self._quoted_or_comment.pattern}|{_COUNT_CALL}", replace, self._sql, flags=re.DOTALL)
+        return MarkedStatement(sql, self._quoted_or_comment)
 
     def text(self, tables: Tables) -> str:
         """Return the SQL, with each marked literal for a TIMESTAMP column converted from UTC to the session's zone."""

@@ -94,9 +94,9 @@ async def find_time_zone_mismatch(transaction: Transaction) -> tuple[str, str] |
         if error.errno != _UNKNOWN_ZONE:
             raise
         needed = "an offset such as +08:00, or a name in the server's time zone tables"
-        raise DatabaseRefused([Problem("time_zone in the DSN", str(transaction.time_zone), needed)]) from None
+        raise DatabaseRefused([Problem("time_zone in the DSN", str(transaction.dsn.time_zone), needed)]) from None
     # A zone in the DSN is the user's own choice. Without one, the handler's session is in UTC.
-    if transaction.time_zone is not None:
+    if transaction.dsn.time_zone is not None:
         return None
     ((zone, differs),) = await transaction.fetch(_SERVER_ZONE)
     if not differs:
@@ -107,11 +107,24 @@ async def find_time_zone_mismatch(transaction: Transaction) -> tuple[str, str] |
     )
 
 
+async def find_settings_left_out(transaction: Transaction) -> tuple[str, str] | None:
+    """If the application's sessions have settings that a handler does not get, return which, and what to do."""
+    if left_out := (await transaction.application()).left_out:
+        return (
+            f"your application's connections have {', '.join(left_out)}, but your handler does not",
+            "check that its code does not depend on that; a handler always has READ COMMITTED and utf8mb4",
+        )
+    return None
+
+
 async def check_handler_tables(lane: Lane) -> None:
-    """Warn of tables without rollback, and of another time zone. Raises NotCommitted and DatabaseRefused."""
+    """Warn of tables without rollback, and of other session settings. Raises NotCommitted and DatabaseRefused."""
     if mismatch := await lane.read(find_time_zone_mismatch, budget_s=CALL_TIMEOUT_S):
         reason, todo = mismatch
         _log.warning("time zones differ", reason=reason, todo=todo)
+    if left_out := await lane.read(find_settings_left_out, budget_s=CALL_TIMEOUT_S):
+        reason, todo = left_out
+        _log.warning("session settings left out", reason=reason, todo=todo)
     if tables := await lane.read(tables_without_rollback, budget_s=CALL_TIMEOUT_S):
         _log.warning("tables without rollback", tables=tables, todo=USE_INNODB)
 

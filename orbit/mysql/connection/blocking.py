@@ -10,10 +10,11 @@ import asyncio
 import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any, Final
 
 import pymysql
-from pymysql.constants import CR
+from pymysql.constants import CLIENT, CR
 
 from orbit.files import UnusableFile
 from orbit.mysql.connection.dial import ADVICE, no_socket, ssl_context
@@ -49,15 +50,26 @@ def connect(
     Raises the last host's pymysql.MySQLError. This is CannotConnect if there was no connection, or if the file in
     ssl_ca cannot be used.
     """
+
+    def settings(version: str) -> str:
+        return set_statement(idle_s=IDLE_S, row_lock_s=row_lock_s, metadata_lock_s=metadata_lock_s, version=version)
+
+    return _connect_to_primary(dsn, partial(_settle, settings=settings, autocommit=autocommit), answer_s)
+
+
+def connect_with_defaults(dsn: DSN) -> pymysql.Connection[pymysql.cursors.Cursor]:
+    """Like `connect`, but keep the server's session settings, and allow several statements as mysqlclient does."""
+    return _connect_to_primary(dsn, lambda _: None, CONNECT_S, CLIENT.MULTI_STATEMENTS)
+
+
+def _connect_to_primary(
+    dsn: DSN, settle: Callable[[Any], None], answer_s: int | None, client_flag: int = 0
+) -> pymysql.Connection[pymysql.cursors.Cursor]:
     dsn = dsn.now()
     try:
         context = ssl_context(dsn.ssl)
     except UnusableFile as error:
         raise CannotConnect(str(error)) from None
-
-    def settings(version: str) -> str:
-        return set_statement(idle_s=IDLE_S, row_lock_s=row_lock_s, metadata_lock_s=metadata_lock_s, version=version)
-
     for position, (host, port) in enumerate(dsn.hosts, 1):
         last = position == len(dsn.hosts)
         try:
@@ -69,11 +81,12 @@ def connect(
                 database=dsn.database,
                 charset="utf8mb4",
                 autocommit=None,
+                client_flag=client_flag,
                 ssl=context,
                 read_timeout=answer_s or CONNECT_S,
                 write_timeout=answer_s or CONNECT_S,
             )
-            _settle(connection, settings, autocommit=autocommit)
+            settle(connection)
         except pymysql.OperationalError:
             if last:
                 raise

@@ -15,6 +15,8 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from orbit.mysql.application.sampler import Sampler
+
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
@@ -51,6 +53,7 @@ class Hosts:
         self.addresses = tuple(addresses)
         self.admit = admit
         self.guard = guard
+        self.sampler = Sampler()
         self.generation = 0
         """Connections of an older generation must not be used any more."""
         self.primary: str | None = None

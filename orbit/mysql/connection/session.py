@@ -12,8 +12,6 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from orbit.mysql.literals import literal
-
 SQL_MODE: Final = (
     "ONLY_FULL_GROUP_BY,STRICT_TRANS_TABLES,NO_ZERO_IN_DATE,NO_ZERO_DATE,ERROR_FOR_DIVISION_BY_ZERO,"
     "NO_ENGINE_SUBSTITUTION,NO_BACKSLASH_ESCAPES"
@@ -95,56 +93,9 @@ READING: Final = (
 )
 """The different settings of a connection that only reads."""
 
-
-_APPLICATION_CHOOSES: Final = (
-    "max_sort_length",
-    "cte_max_recursion_depth",
-    "div_precision_increment",
-    "default_week_format",
-    "lc_time_names",
-    "block_encryption_mode",
-)
-"""They change what an expression means, but not whether a transaction is whole."""
-
 SERVER_ID: Final = "CONCAT_WS('/', @@server_uuid, @@port)"
 """With the port, because servers that were copied from one data directory share their UUID. Each server of
 an OceanBase cluster has its own, so another value does not prove that a connection leads to other data."""
-READ_APPLICATION: Final = f"SELECT @@GLOBAL.sql_mode, @@SESSION.max_allowed_packet, DATABASE(), VERSION(), {SERVER_ID}"
-SERVER_ZONE: Final = "DEFAULT"
-"""As `time_zone` in a DSN, the zone that the server gives to new sessions."""
-
-
-class Application(NamedTuple):
-    """The session that a user's application has on this server. Their SQL must mean the same on our connection."""
-
-    sql_mode: str
-    max_allowed_packet: int
-    database: str | None
-    version: str
-    server_id: str
-
-    @property
-    def doubles_quotes(self) -> bool:
-        """Whether a backslash is an ordinary character in strings."""
-        return "NO_BACKSLASH_ESCAPES" in self.sql_mode
-
-    def set_statement(self, time_zone: str | None) -> str:
-        """Return the statement that changes our session into this one. `SET_BACK` undoes it."""
-        chosen = {
-            "sql_mode": literal(self.sql_mode),
-            # This also chooses the default collation, as the SET NAMES of a driver does.
-            "character_set_connection": "'utf8mb4'",
-            "time_zone": time_zone if time_zone == SERVER_ZONE else literal(time_zone or "+00:00"),
-            **dict.fromkeys(_APPLICATION_CHOOSES, "DEFAULT"),
-        }
-        return "SET " + ", ".join(f"SESSION {name} = {value}" for name, value in chosen.items())
-
-
-SET_BACK: Final = "SET " + ", ".join(
-    f"SESSION {setting.name} = {setting.value}"
-    for setting in SETTINGS
-    if setting.name in {"sql_mode", "collation_connection", "time_zone", *_APPLICATION_CHOOSES}
-).replace(f"'{COLLATION}'", f"IF(INSTR(VERSION(), 'OceanBase'), '{OCEANBASE_COLLATION}', '{COLLATION}')")
 
 _NOT_IN_OCEANBASE: Final = frozenset({"windowing_use_high_precision", "group_replication_consistency"})
 

@@ -38,6 +38,7 @@ from receiver.setup.startup import (
     DatabaseRefused,
     check_database,
     check_quarantine,
+    find_settings_left_out,
     find_time_zone_mismatch,
     tables_without_rollback,
 )
@@ -192,9 +193,10 @@ async def _check_handler_safety(lane: Lane) -> AsyncIterator[Check]:
     if tables := await lane.read(tables_without_rollback, budget_s=CALL_TIMEOUT_S):
         yield Check(CheckState.WARNING, "your function", f"MySQL cannot roll back changes of {tables}", USE_INNODB)
     try:
-        if mismatch := await lane.read(find_time_zone_mismatch, budget_s=CALL_TIMEOUT_S):
-            yield Check(CheckState.WARNING, "your function", *mismatch)
-    except DatabaseRefused as error:
+        for find in (find_time_zone_mismatch, find_settings_left_out):
+            if difference := await lane.read(find, budget_s=CALL_TIMEOUT_S):
+                yield Check(CheckState.WARNING, "your function", *difference)
+    except (DatabaseRefused, DatabaseError) as error:
         yield Check(CheckState.FAILED, "your function", str(error))
 
 

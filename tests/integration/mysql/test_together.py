@@ -7,7 +7,6 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
-import pymysql
 import pytest
 
 from orbit.mysql.errors import DatabaseError, DuplicateKey, NotCommitted
@@ -118,14 +117,13 @@ async def test_a_cut_between_two_answers_commits_nothing(lane_db: LaneDatabase) 
     assert await lane_db.ids() == []
 
 
-async def test_the_server_refuses_a_second_statement_of_a_user_also_after_joined_ones(lane_db: LaneDatabase) -> None:
+async def test_a_second_statement_of_a_user_fails_the_transaction(lane_db: LaneDatabase) -> None:
     async def work(transaction: Transaction) -> None:
-        for row in "ab":
-            await transaction.together((INSERT, {"id": row}), (BUMP, {"id": row}))
-            with pytest.raises(pymysql.ProgrammingError, match="1064"):
-                await transaction.run_as_application(b"DO 0; COMMIT")
+        await transaction.together((INSERT, {"id": "a"}), (BUMP, {"id": "a"}))
+        await transaction.run_as_application(b"DO 0; DO 1")
 
-    await lane_db.lane().read(work, budget_s=PATIENCE_S)
+    with pytest.raises(NotCommitted, match="several results"):
+        await lane_db.lane().run(work, budget_s=PATIENCE_S)
     assert await lane_db.ids() == []
 
 

@@ -7,7 +7,7 @@ import pytest
 from orbit.mysql.dsn import DSN, InvalidDSN, SSLMode, SSLOptions
 
 FORMS = "must start with mysql://, or have the form user:password@tcp(host:port)/database"
-OPTIONS = "there are ssl_ca, ssl_cert, ssl_key, ssl_mode, time_zone, unix_socket"
+OPTIONS = "there are ssl_ca, ssl_cert, ssl_key, ssl_mode, time_zone, unix_socket, collation, sql_mode, init_command"
 
 
 @pytest.mark.parametrize(

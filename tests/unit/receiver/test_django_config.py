@@ -22,7 +22,6 @@ def test_account_address_and_zone():
     assert parsed() == DSN((("db", 3307),), "a@b", "p/?#%:", "my shop", time_zone="DEFAULT")
     for host, address in {"": "localhost", "::1": "::1", "/run/my sql.sock": "/run/my sql.sock"}.items():
         assert DSN.parse(build_dsn(PLAIN | {"HOST": host, "PORT": ""})).hosts == ((address, 3306),)
-    assert parsed(init_command="SET sql_mode='TRADITIONAL', time_zone = '+08:00'").time_zone == "+08:00"
 
 
 @pytest.mark.parametrize(

@@ -48,9 +48,9 @@ async def _trips(proxy: MySQLProxy, store: Store, event: Event) -> tuple[int, Ap
     return proxy.round_trips(1) - before, answer
 
 
-@pytest.mark.parametrize(("text", "added"), [("plain", 3), ("a;b", 5)])
-async def test_the_round_trips_that_a_receiver_adds_to_its_handler(receiver, api, variables, text, added):
-    """They are the INSERTs, the checks and COMMIT. A semicolon also switches several statements off, and on again."""
+@pytest.mark.parametrize(("text", "options"), [("plain", ""), ("a;b", "?sql_mode=TRADITIONAL")])
+async def test_the_round_trips_that_a_receiver_adds_to_its_handler(receiver, api, variables, text, options):
+    """They are the INSERTs, the checks and COMMIT."""
     tasks, transactions = [], []
 
     async def handler(transaction, _):
@@ -59,7 +59,7 @@ async def test_the_round_trips_that_a_receiver_adds_to_its_handler(receiver, api
         transactions.append((connection, len(proxy.transactions(connection)) - 1))
 
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:
-        dsn = receiver.dsns.run.with_host("127.0.0.1", proxy.port).render()
+        dsn = receiver.dsns.run.with_host("127.0.0.1", proxy.port).render() + options
         async with Receiver(handler, variables=variables | {"ORBIT_RECEIVER_DSN": dsn}):
             # The first result on a connection also asks for the server's settings.
             while len(dict(transactions)) == len(transactions):
@@ -68,4 +68,4 @@ async def test_the_round_trips_that_a_receiver_adds_to_its_handler(receiver, api
         connection, number = transactions[-1]
         trace = proxy.transactions(connection)[number]
     # The statements are two INSERTs, SET, the handler's own, SET back, the fence and the notes.
-    assert (trace.round_trips, trace.statements, trace.ended) == (1 + added, 7, "COMMIT")
+    assert (trace.round_trips, trace.statements, trace.ended) == (1 + 3, 7, "COMMIT")

@@ -1,0 +1,71 @@
+"""Take a sample when a lane first needs one, and again when the server's global values have changed."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.application.frameworks import SAMPLE_HOOKS
+from orbit.mysql.errors import Kind, StatementFailed, means_outage
+
+if TYPE_CHECKING:
+    from orbit.mysql.application.session import Sample
+    from orbit.mysql.dsn import DSN
+
+_UNREADABLE: Final = "cannot read the application's session settings"
+
+
+class Sampler:
+    """Keeps the sample for the lanes of one database. They share one thread at a time, which cannot be ended."""
+
+    def __init__(self) -> None:
+        self._sample: Sample | None = None
+        self._sampled_defaults: str | None = None
+        self._running: Future[Exception | None] | None = None
+
+    async def sample(self, dsn: DSN, server_defaults: str, renewal_s: float) -> Sample | None:
+        """Return the sample, or None if the application has no settings of its own. Safe to cancel.
+
+        Raises StatementFailed if the first sample cannot be taken. If a later one fails, or takes more than
+        `renewal_s`, the earlier one stands in. The application's open connections still have those values too.
+        """
+        if server_defaults == self._sampled_defaults or not (dsn.session or SAMPLE_HOOKS):
+            return self._sample
+        if self._running is None or self._running.done():
+            self._running = self._start(dsn, server_defaults)
+        finished = asyncio.wrap_future(self._running)
+        if self._sampled_defaults is not None:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(finished, renewal_s)
+        elif (error := await finished) is not None:
+            raise _explain(error)
+        return self._sample
+
+    def _start(self, dsn: DSN, server_defaults: str) -> Future[Exception | None]:
+        from orbit.mysql.application.sample import take_sample  # it connects, and so imports this module's users
+
+        def run() -> None:
+            try:
+                self._sample, self._sampled_defaults = take_sample(dsn), server_defaults
+            except Exception as error:  # noqa: BLE001 - the application's code can raise anything
+                finished.set_result(error)
+            else:
+                finished.set_result(None)
+
+        finished: Future[Exception | None] = Future()
+        finished.set_running_or_notify_cancel()  # so that a waiter's cancellation does not reach it
+        threading.Thread(target=run, name="mysql-sample", daemon=True).start()
+        return finished
+
+
+def _explain(error: Exception) -> StatementFailed:
+    """Convert the error of any driver. Its message is left out, because it can quote the application's SQL."""
+    errno = next((number for number in error.args[:1] if isinstance(number, int)), None)
+    cause = type(error).__name__ if errno is None else f"error {errno}"
+    if errno is not None and means_outage(errno):
+        return StatementFailed(None, Kind.BACK_OFF, f"{_UNREADABLE}, because its connection failed with {cause}")
+    advice = "check init_command, sql_mode, collation, and any code that runs when the application connects"
+    return StatementFailed(None, Kind.CONFIGURATION, f"{_UNREADABLE} ({cause}); {advice}")
