@@ -14,7 +14,9 @@ START, HANDLER, FOLLOW = PAGE.blocks("Ten minutes on a laptop")
 
 
 def test_the_readme_has_the_steps_of_the_guide():
-    _diagram, handler, commands, _output = Page("../README.md").blocks("The inbox")
+    readme = Page("../README.md")
+    handler, _output = readme.blocks("The inbox")
+    _diagram, commands = readme.blocks("Try it")
     assert (handler, commands) == (HANDLER, START + FOLLOW)
 
 

@@ -1,7 +1,6 @@
-"""Each row of the READMEs' table of speed has the rounded figures of its own measurement."""
+"""The READMEs have the rounded figures of the saved measurements, including the inbox's best and worst."""
 
 import re
-from typing import NamedTuple
 
 import pytest
 
@@ -12,50 +11,61 @@ from tests.support.contract.pages import Page
 
 FILES = read(RESULTS)
 HEADERS = {"README.md": "| work", "README.zh.md": "| 负载"}
+BEST, WORST = "batch function", "Django's ORM"
+CASES = ["unshared rows", "busy rows", "batch size 1", BEST, WORST]
+"""The cases of `shared_rows`, in the order of the table."""
 
 
-class Source(NamedTuple):
-    """What a row reports, and a word by which it names the other side."""
-
-    benchmark: str
-    case: str
-    unit: str
-    other: str
-
-
-ROWS = [
-    Source("shared_rows", "unshared rows", "events/s", "SQLAlchemy"),
-    Source("shared_rows", "busy rows", "events/s", "SQLAlchemy"),
-    Source("shared_rows", "batch function", "events/s", "SQLAlchemy"),
-    Source("steady", "beside Celery on Redis at 2/s", "CPU ms", "Redis"),
-]
-"""In the order of the table."""
-
-
-def measured(source):
-    """Our value, the other's, and the median, worst and best ratio, each rounded to two digits."""
+def measured(benchmark, case, unit):
     # A later result of the same case compares with an earlier release.
-    result = next(result for result in FILES[source.benchmark]["results"] if result["case"] == source.case)
-    (line,) = (line for line in lines(result) if line.unit == source.unit)
-    return [float(f"{value:.2g}") for value in (line.subject.median, line.reference.median, *line.times_as_good)]
+    result = next(result for result in FILES[benchmark]["results"] if result["case"] == case)
+    (line,) = (line for line in lines(result) if line.unit == unit)
+    return line
 
 
-def printed(cells):
-    return [float(one.replace(",", "")) for one in re.findall(r"\d[\d,.]*", " ".join(cells))]
+def medians(line):
+    return line.subject.median, line.reference.median
+
+
+def rounded(*values):
+    return [float(f"{value:.2g}") for value in values]
+
+
+def printed(texts):
+    return [float(number.replace(",", "")) for number in re.findall(r"\d[\d,.]*", " ".join(texts))]
+
+
+def section_with_figures(name):
+    (section,) = (section for section in (ROOT / name).read_text().split("\n## ") if HEADERS[name] in section)
+    return section
 
 
 @pytest.mark.parametrize("name", HEADERS)
 def test_each_row_has_the_figures_of_its_own_measurement(name):
     rows = Page(f"../{name}").table(HEADERS[name])
-    for source, (work, ours, theirs, ratio) in zip(ROWS, rows, strict=True):
-        assert printed([ours, theirs, ratio]) == measured(source), work
-        assert source.other in theirs, work
+    for case, (work, *cells) in zip(CASES, rows, strict=True):
+        rate = measured("shared_rows", case, "events/s")
+        latency = measured("shared_rows", case, "application's p99 ms")
+        assert printed(cells) == rounded(*medians(rate), *rate.times_as_good, *medians(latency)), work
+
+
+def test_the_table_has_the_extreme_cases():
+    cases = {result["case"] for result in FILES["shared_rows"]["results"]}
+    worst, *_, best = sorted(cases, key=lambda case: measured("shared_rows", case, "events/s").times_as_good.median)
+    assert (best, worst) == (BEST, WORST), "show these cases in both READMEs"
+
+
+@pytest.mark.parametrize("name", HEADERS)
+def test_the_cost_of_a_task_is_the_measured_one(name):
+    (paragraph,) = (text for text in section_with_figures(name).split("\n\n") if "Redis" in text)
+    cost = measured("steady", "beside Celery on Redis at 2/s", "CPU ms")
+    assert printed(re.findall(r"[\d.]+ ms", paragraph)) == rounded(*medians(cost))
 
 
 @pytest.mark.parametrize("name", HEADERS)
 def test_a_readme_names_the_machine_and_the_version_of_its_figures(name):
-    (section,) = (one for one in (ROOT / name).read_text().split("\n## ") if HEADERS[name] in one)
-    for source in ROWS:
-        machine = FILES[source.benchmark]["machine"]
+    section = section_with_figures(name)
+    for benchmark in ("shared_rows", "steady"):
+        machine = FILES[benchmark]["machine"]
         assert machine["cpu"] in section
         assert machine["version"] in section
