@@ -69,7 +69,7 @@ class LazyGroup(AppGroup):
         "schedule": LazyCommand("orbit.cli.schedule:schedule", "Submit tasks at cron times or at fixed intervals."),
         "queue": LazyCommand("orbit.cli.queue:queue", "Show, pause, resume and limit queues."),
         "sub": LazyCommand("orbit.cli.sub:sub", "Manage subscriptions and their deliveries."),
-        "worker": LazyCommand("orbit.cli.worker:worker", "Run the handlers of a WorkerRunner until SIGTERM or SIGINT."),
+        "worker": LazyCommand("orbit.cli.worker:worker", "Run the tasks of a WorkerRunner until SIGTERM or SIGINT."),
         "serve": LazyCommand("orbit.server.run.cli:serve", "Run one platform node until SIGTERM or SIGINT.", "server"),
         "dev": LazyCommand(
             "orbit.sandbox.dev:dev", "Run a temporary Orbit with a sample worker until Ctrl-C.", "sandbox"

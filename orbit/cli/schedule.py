@@ -62,12 +62,12 @@ def schedule() -> None:
     )
 )
 @_name
-@click.argument("handler")
+@click.argument("handler", metavar="TASK_TYPE")
 @_timing_options()
 @task_options()
 @json_option
 def create(name: str, *, as_json: bool, **options: Any) -> None:
-    """Create a schedule that submits tasks for HANDLER.
+    """Create a schedule that submits tasks of TASK_TYPE.
 
     Give --cron or --every. The payload is {} by default. Repeating the same command changes nothing.
     """
@@ -85,7 +85,7 @@ def create(name: str, *, as_json: bool, **options: Any) -> None:
 @schedule.command(epilog=examples("orbit schedule update nightly --cron '0 4 * * MON-FRI' --max-attempts 3"))
 @_name
 @_timing_options()
-@click.option("--handler", help="The handler of the tasks.")
+@click.option("--handler", metavar="TASK_TYPE", help="The type of the tasks.")
 @task_options(defaults=False)
 @click.option("--no-labels", is_flag=True, help="Remove the labels that the schedule had.")
 @click.option("--no-concurrency-key", is_flag=True, help="Remove the concurrency key.")

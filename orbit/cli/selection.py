@@ -30,7 +30,7 @@ selection_options: Final = option_group(
         "handlers",
         metavar="NAME",
         multiple=True,
-        help="Only the tasks of this handler or Celery task; repeat it for several.",
+        help="Only this task type or Celery task; repeat it for several.",
     ),
     click.option(
         "--cause",

@@ -58,7 +58,7 @@ def _utc(_: click.Context, __: click.Parameter, value: str | None) -> str | None
 
 
 @click.command(epilog=_EXAMPLES + _FROM)
-@click.argument("handler", required=False)
+@click.argument("handler", metavar="[TASK_TYPE]", required=False)
 @task_options()
 @click.option("--not-before", callback=_utc, help="Start the task at this time, such as 2026-01-31T08:15:00Z.")
 @click.option(
@@ -81,7 +81,7 @@ def _utc(_: click.Context, __: click.Parameter, value: str | None) -> str | None
 def submit(
     *, waiting: bool, show_result: bool, lines: IO[bytes] | None, key: str | None, as_json: bool, **options: Any
 ) -> None:
-    """Submit a task for HANDLER, such as text.normalize.
+    """Submit a task of TASK_TYPE, such as text.normalize.
 
     The task goes to the queue of the credentials.
     """
@@ -98,7 +98,7 @@ def submit(
         run(lambda client: submit_lines(client, lines, members, as_json=as_json))
         return
     if "handler" not in members:
-        raise click.UsageError("Missing argument 'HANDLER'.")
+        raise click.UsageError("Missing argument 'TASK_TYPE'.")
     if content is None:
         raise click.UsageError("give either --payload or --payload-file")
     out = Printer(as_json, TASK_FIRST, {"result"} if show_result else set())
@@ -152,7 +152,7 @@ async def explain_wait(client: OrbitClient, task: Task) -> None:
         if any(queue.concurrency_limit or queue.start_limit for queue in queues):
             causes.append("a limit of the queue is reached")
         say(
-            f"no worker has taken the task yet: either no worker of this queue has the handler {task.handler}"
+            f"no worker has taken the task yet: either no worker of this queue has the task type {task.handler}"
             f" (version {task.handler_version}, payload version {task.payload_version}), or {', or '.join(causes)}."
             " Check the name, and that a worker runs; this command goes on waiting"
         )

@@ -59,7 +59,7 @@ _COLUMNS: Final = ("uncommitted", "cause", "retried", NAME, "handler", "state", 
     "--causes",
     "count_only",
     is_flag=True,
-    help="Only count the tasks that failed or need review, by handler and cause.",
+    help="Only count the tasks that failed or need review, by task type and cause.",
 )
 @limit_option
 @after_option
@@ -81,9 +81,9 @@ def list_tasks(
     """List the tasks of each state, the longest in it first.
 
     `cause` says why a task has not succeeded, and `retried` whether a retry has replaced it. In a terminal, the numbers
-    of open tasks by handler and cause follow, each with the command that retries them.
+    of open tasks by task type and cause follow, each with the command that retries them.
 
-    A Celery task has a `name` if that differs from its `handler`, such as one with letters beyond ASCII.
+    A Celery task has a `name` if that differs from its task type in `handler`, as with letters beyond ASCII.
     """
     chosen = [state for state in TaskState if state.value in states]
     listed, counted = chosen or [TaskState.NEEDS_REVIEW], chosen or _COUNTED

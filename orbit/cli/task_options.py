@@ -38,7 +38,7 @@ _LABEL: Final = (
 _RETRY: Final = ("max_attempts", "initial_delay_ms", "max_delay_ms", "attempt_timeout_ms")
 # The option, its member of a task, type, default and help.
 _OPTIONS: Final = (
-    ("--handler-version", "handler_version", str, "v1", "The version of the handler."),
+    ("--handler-version", "handler_version", str, "v1", "The version of the task type."),
     ("--payload-version", "payload_version", str, "v1", "The version of the payload's format."),
     ("--payload", "payload", str, None, "The payload as JSON."),
     ("--payload-file", "payload_file", click.File("rb"), None, "A file with the payload; - is stdin."),

@@ -33,7 +33,7 @@ def worker(
     max_memory_per_child: int | None,
     drain: timedelta,
 ) -> None:
-    """Run the handlers of a WorkerRunner until SIGTERM or SIGINT.
+    """Run the tasks of a WorkerRunner until SIGTERM or SIGINT.
 
     MODULE:RUNNER is its name: worker:runner is the variable `runner` in worker.py. The module is searched in the
     current folder too. This needs ORBIT_URL and ORBIT_CREDENTIALS_FILE, and does the same as a program that calls

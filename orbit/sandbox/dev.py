@@ -44,7 +44,7 @@ _TRY_WITHOUT_WORKER: Final = """
 Orbit is running, but no worker: tasks wait until you start yours. Export the variables above in two other terminals.
 Start your worker in one of them, and submit a task for one of its handlers in the other:
 
-  orbit task submit HANDLER --payload '{}'
+  orbit task submit TASK_TYPE --payload '{}'
   orbit task show TASK_ID --show-result
 
 Press Ctrl-C to stop. $fate"""
@@ -53,7 +53,7 @@ Press Ctrl-C to stop. $fate"""
 _TRY_APP: Final = """
 Orbit and your app are running. Export the variables above in another terminal, and try:
 
-  orbit task submit HANDLER --payload '{}' --wait
+  orbit task submit TASK_TYPE --payload '{}' --wait
   orbit-sandbox sql 'SELECT task_id, state FROM receiver_task_views'
 
 Press Ctrl-C to stop. $fate"""
