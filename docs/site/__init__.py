@@ -1,1 +1,1 @@
-"""Builds the manual as a website; see mkdocs.yml. Only `hooks` needs MkDocs."""
+"""Generates the manual's lists, and builds its website; see mkdocs.yml. Only `hooks` needs MkDocs."""

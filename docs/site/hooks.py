@@ -8,19 +8,19 @@ from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
 
-from docs.site import commands, lists, log_events, metrics, names, operations, pages, schemas, tables
+from docs.site import names, operations, pages, schemas, tables
 
 ROOT = Path(__file__).parents[2]
 GENERATED: dict[str, Callable[[], str]] = {
     "docs/reference/api.md": partial(names.render, names.RECEIVER),
     "docs/reference/api-sdk.md": partial(names.render, names.SDK),
-    "docs/reference/cli.md": commands.render,
     "docs/reference/http-operations.md": operations.render,
-    "docs/reference/log-events.md": log_events.render,
     "docs/reference/messages-worker.md": partial(schemas.render, "worker.schema.json"),
     "docs/reference/messages-events.md": partial(schemas.render, "events.schema.json"),
-    "docs/reference/metrics-list.md": metrics.render,
 }
+"""The pages that only the site fills. `lists` has those that are committed."""
+
+LONG_LISTS = {*GENERATED, "docs/reference/cli.md", "docs/reference/log-events.md", "docs/reference/metrics-list.md"}
 
 
 def on_config(config: MkDocsConfig) -> None:
@@ -37,9 +37,10 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
     """Append a generated reference to its introduction, or adapt a written page."""
-    if render := GENERATED.get(page.file.src_uri):
+    if page.file.src_uri in LONG_LISTS:
         page.meta["search"] = {"boost": 0.01}  # so that hundreds of short entries do not bury the guides
+    if render := GENERATED.get(page.file.src_uri):
         return f"{markdown}\n\n{render()}"
     if page.file.src_uri == tables.PAGE:
         markdown = tables.complete(markdown)
-    return pages.indent_lists(pages.unescape_pipes(lists.insert(markdown)))
+    return pages.indent_lists(pages.unescape_pipes(markdown))

@@ -1,25 +1,37 @@
-"""Generate the tables that stand inside written pages.
+"""Generate the lists that are committed in the manual's pages, so that they can be read without the site.
 
-Each replaces a line that ends with a mark such as `<!-- site:runner_codes -->`. The rest of that line tells readers
-outside the site where the code has the same facts.
+Each page has one list, between the lines `START` and `END`.
 """
 
 import ast
 import inspect
-import re
 from collections.abc import Callable, Iterable
 from itertools import pairwise
+from pathlib import Path
 
+from docs.site import commands, log_events, metrics
 from orbit.mysql.checks.profiles import OCEANBASE, profile_of
 from orbit.sdk.runner.outcome import REASONS
 from receiver.repair.verify.rules import Problem
 
-MARK = re.compile(r"^.*<!-- site:(\w+) -->$", re.MULTILINE)
+COMMAND = "python -m docs.site"
+START = f"<!-- made by {COMMAND} -->"
+END = "<!-- end -->"
+FOLDER = Path(__file__).parents[1] / "reference"
 
 
-def insert(page: str) -> str:
-    """Return the page with a table in place of each marked line. Raise KeyError for an unknown name."""
-    return MARK.sub(lambda mark: TABLES[mark[1]](), page)
+def outdated() -> dict[Path, str]:
+    """Return the new text of each page whose list differs from the code. Raise ValueError if a page lacks a mark."""
+    texts = {FOLDER / name: _updated(name) for name in PAGES}
+    return {page: text for page, text in texts.items() if text != page.read_text("utf-8")}
+
+
+def _updated(name: str) -> str:
+    before, _, rest = (FOLDER / name).read_text("utf-8").partition(START)
+    _, end, after = rest.partition(END)
+    if not end:
+        raise ValueError(f"{name} needs the lines {START} and {END}")
+    return f"{before}{START}\n\n{PAGES[name]().strip()}\n\n{END}{after}"
 
 
 def _mysql_rules() -> str:
@@ -52,8 +64,11 @@ def _table(header: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> str:
     return "\n".join(f"| {' | '.join(cells)} |" for cells in [header, ("---",) * len(header), *rows])
 
 
-TABLES: dict[str, Callable[[], str]] = {
-    "mysql_rules": _mysql_rules,
-    "runner_codes": _runner_codes,
-    "verify_problems": _verify_problems,
+PAGES: dict[str, Callable[[], str]] = {
+    "cli.md": commands.render,
+    "log-events.md": log_events.render,
+    "metrics-list.md": metrics.render,
+    "mysql-rules.md": _mysql_rules,
+    "sdk.md": _runner_codes,
+    "stored-events.md": _verify_problems,
 }

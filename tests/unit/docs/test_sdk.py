@@ -2,11 +2,10 @@
 
 import re
 
-from docs.site import lists
 from orbit.sdk.runner.outcome import Code
 from tests.support.checkout import ROOT
 
-PAGE = lists.insert((ROOT / "docs/reference/sdk.md").read_text())
+PAGE = (ROOT / "docs/reference/sdk.md").read_text()
 
 
 def test_every_error_code_of_the_runner_is_named():

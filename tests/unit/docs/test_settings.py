@@ -1,10 +1,9 @@
-"""docs/reference/receiver.md names every setting of MySQL that a start checks."""
+"""The manual names every setting of MySQL that a start checks."""
 
 from __future__ import annotations
 
 import re
 
-from docs.site import lists
 from orbit.mysql.checks.server import JUDGED
 from tests.support.checkout import ROOT
 
@@ -13,6 +12,7 @@ DESCRIBED_IN_WORDS = {"version", "version_comment", "read_only", "super_read_onl
 
 
 def test_the_page_has_every_setting() -> None:
-    page = lists.insert((ROOT / "docs/reference/receiver.md").read_text())
+    page = (ROOT / "docs/reference/receiver.md").read_text()
     section = page.split("## MySQL settings\n", 1)[1].split("\n#", 1)[0]
-    assert set(re.findall(r"`(\w+)`", section)) == set(JUDGED) - DESCRIBED_IN_WORDS | {"ORBIT_MYSQL_WAIVE"}
+    rules = (ROOT / "docs/reference/mysql-rules.md").read_text()
+    assert set(re.findall(r"`(\w+)`", section + rules)) == set(JUDGED) - DESCRIBED_IN_WORDS | {"ORBIT_MYSQL_WAIVE"}

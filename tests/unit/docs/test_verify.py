@@ -2,13 +2,12 @@
 
 import re
 
-from docs.site import lists
 from receiver.repair.verify.rules import Problem
 from tests.support.checkout import ROOT
 
 
 def test_each_problem_has_a_meaning_and_advice():
-    page = lists.insert((ROOT / "docs/reference/stored-events.md").read_text())
+    page = (ROOT / "docs/reference/stored-events.md").read_text()
     meanings, advice = re.findall(r"^\| problem .*\n((?:\|.*\n)+)", page, re.MULTILINE)
     for table in (meanings, advice):
         first_cells = " ".join(re.findall(r"^\| (`.*?) \|", table, re.MULTILINE))
