@@ -10,7 +10,7 @@ explanations                       what an error means for a person, and what to
 dsn, dsn_forms                     the address of a database, also in the forms of other tools
 login                              where each new connection gets a user and a password that can change
 connection/                        opening a connection to a server that accepts writes, with fixed session settings
-application/                       the session settings for a user's statements
+sampling/                          reading the session settings of the application's own connections
 checks/                            the server's settings and the tables' structure, checked before use
 
 The receiver and the platform commit only through `lane`, except in the platform's migrations. Of this project, the

@@ -36,6 +36,7 @@ from orbit.mysql.errors import (
     StatementFailed,
     classify,
 )
+from orbit.mysql.sampling.sampler import sampler_for
 from orbit.mysql.statement import Source, statement_of
 from orbit.mysql.times import DEFAULT_TIMES, LaneTimes, idle_clock
 from orbit.mysql.transaction import Transaction
@@ -99,6 +100,7 @@ class Lane:
         self._keepalive = Keepalive(times, times.wait_timeout_for(only_reads=only_reads))
         self._only_reads = only_reads
         self._dsn = dsn
+        self._sampler = sampler_for(self._hosts)
         self._connection: Connection | None = None
         self._admitted = False
         self._generation = 0
@@ -258,7 +260,7 @@ class Lane:
     async def _begin(self, deadline: float, *, writes: bool) -> Transaction:
         connection = await self._ready(deadline, writes=writes)
         self.stage = Stage.WORKING
-        transaction = Transaction(connection, self._times, self._dsn, self._hosts.sampler, autocommit=self._only_reads)
+        transaction = Transaction(connection, self._times, self._dsn, self._sampler, autocommit=self._only_reads)
         if self._admitted or self._hosts.admit is None:
             return transaction
         try:

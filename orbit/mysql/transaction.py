@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-from orbit.mysql.application.session import READ_SERVER, Application, Server, choose_session
+from orbit.mysql.connection.application import READ_SERVER, Application, Server, choose_session
 from orbit.mysql.connection.driver import Connection, Result, errno_of, from_driver
 from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import (
@@ -25,8 +25,8 @@ from orbit.mysql.literals import Unsendable
 from orbit.mysql.statement import Parameter, Source, Statement, statement_of
 
 if TYPE_CHECKING:
-    from orbit.mysql.application.sampler import Sampler
     from orbit.mysql.dsn import DSN
+    from orbit.mysql.sampling.sampler import Sampler
     from orbit.mysql.times import LaneTimes
 
 _JOINED_BYTES: Final = 1024 * 1024

@@ -14,7 +14,7 @@ from django.core import checks
 from django.db import connections
 from django.db.models.signals import post_migrate, pre_migrate
 
-from orbit.mysql.application.frameworks import SAMPLE_HOOKS
+from orbit.mysql.sampling.frameworks import SAMPLE_HOOKS
 from receiver.django.installed import database_alias
 from receiver.django.under_test import create_test_tables, empty_test_outbox
 from receiver.handler.current import BEFORE_CALL_HOOKS, BEFORE_SUBMIT_CHECKS
@@ -22,7 +22,7 @@ from receiver.handler.current import BEFORE_CALL_HOOKS, BEFORE_SUBMIT_CHECKS
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
-    from orbit.mysql.application.session import Sample
+    from orbit.mysql.connection.application import Sample
     from orbit.mysql.dsn import DSN
     from receiver.handler.scope import CallScope
 

@@ -46,7 +46,7 @@ from receiver.handler.mistakes import Mistake, MistakeKind
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
-    from orbit.mysql.application.session import Application
+    from orbit.mysql.connection.application import Application
     from orbit.mysql.transaction import Transaction
     from receiver.handler.guard import Savepoint
     from receiver.handler.scope import CallScope

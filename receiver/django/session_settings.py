@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from django.db import connections
 
-from orbit.mysql.application.sample import read_sample, sample_options
 from orbit.mysql.dsn import DSN, InvalidDSN
+from orbit.mysql.sampling.sample import read_sample, sample_options
 from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import class_name
@@ -18,7 +18,7 @@ from receiver.django.installed import database_alias
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from orbit.mysql.application.session import Sample
+    from orbit.mysql.connection.application import Sample
 
 _log: Final = get_logger(__name__)
 

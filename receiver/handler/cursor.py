@@ -11,8 +11,8 @@ from receiver.handler import multirow
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from orbit.mysql.connection.application import Application
     from orbit.mysql.connection.driver import Result
-    from orbit.mysql.connection.session import Application
     from receiver.handler.guard import StatementGuard
 
 _AUTO_INCREMENT_CONFLICT: Final = 1869

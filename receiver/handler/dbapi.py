@@ -22,7 +22,7 @@ from sqlalchemy.exc import MissingGreenlet
 from sqlalchemy.pool import PoolProxiedConnection
 from sqlalchemy.util import await_only
 
-from orbit.mysql.application.session import UTC_ZONE
+from orbit.mysql.connection.application import UTC_ZONE
 from receiver.handler import timestamps, values
 from receiver.handler.cursor import Cursor
 from receiver.handler.guard import WHY_NO_COMMIT, NotAllowed, Savepoint, StatementGuard
@@ -31,7 +31,7 @@ from receiver.inbox.calls import NeedsSavepoint
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from orbit.mysql.application.session import Application
+    from orbit.mysql.connection.application import Application
     from orbit.mysql.connection.driver import Result
     from orbit.mysql.transaction import Transaction
 

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from sqlalchemy import Executable
 
     from orbit.mysql import transaction as mysql
-    from orbit.mysql.application.session import Application
+    from orbit.mysql.connection.application import Application
     from orbit.protocol.events.event import Event
     from receiver.handler.function import UserFunction
     from receiver.handler.mistakes import Mistake, Mistakes

@@ -23,7 +23,7 @@ from pymysql.constants import CLIENT, COMMAND, CR, SERVER_STATUS
 from pymysql.err import Error, InternalError, OperationalError
 from pymysql.protocol import MysqlPacket
 
-from orbit.mysql.application.session import Application
+from orbit.mysql.connection.application import Application
 from orbit.mysql.connection.results import decoder_of, describe, read_row
 from orbit.network.connect import connect
 

@@ -15,8 +15,6 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from orbit.mysql.application.sampler import Sampler
-
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
@@ -53,7 +51,6 @@ class Hosts:
         self.addresses = tuple(addresses)
         self.admit = admit
         self.guard = guard
-        self.sampler = Sampler()
         self.generation = 0
         """Connections of an older generation must not be used any more."""
         self.primary: str | None = None

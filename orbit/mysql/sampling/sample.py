@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit.mysql.application.frameworks import SAMPLE_HOOKS
-from orbit.mysql.application.session import ISOLATION, Sample
+from orbit.mysql.connection.application import ISOLATION, Sample
 from orbit.mysql.connection.blocking import connect_with_defaults
+from orbit.mysql.sampling.frameworks import SAMPLE_HOOKS
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN

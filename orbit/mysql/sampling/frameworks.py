@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from orbit.mysql.application.session import Sample
+    from orbit.mysql.connection.application import Sample
     from orbit.mysql.dsn import DSN
 
 SAMPLE_HOOKS: Final[set[Callable[[DSN], Sample | None]]] = set()

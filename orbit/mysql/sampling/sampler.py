@@ -7,12 +7,14 @@ import threading
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
+from weakref import WeakKeyDictionary
 
-from orbit.mysql.application.frameworks import SAMPLE_HOOKS
 from orbit.mysql.errors import Kind, StatementFailed, means_outage
+from orbit.mysql.sampling.frameworks import SAMPLE_HOOKS
 
 if TYPE_CHECKING:
-    from orbit.mysql.application.session import Sample
+    from orbit.mysql.connection.application import Sample
+    from orbit.mysql.connection.hosts import Hosts
     from orbit.mysql.dsn import DSN
 
 _UNREADABLE: Final = "cannot read the application's session settings"
@@ -45,7 +47,7 @@ class Sampler:
         return self._sample
 
     def _start(self, dsn: DSN, server_defaults: str) -> Future[Exception | None]:
-        from orbit.mysql.application.sample import take_sample  # it connects, and so imports this module's users
+        from orbit.mysql.sampling.sample import take_sample  # most processes take none
 
         def run() -> None:
             try:
@@ -59,6 +61,14 @@ class Sampler:
         finished.set_running_or_notify_cancel()  # so that a waiter's cancellation does not reach it
         threading.Thread(target=run, name="mysql-sample", daemon=True).start()
         return finished
+
+
+_samplers: Final[WeakKeyDictionary[Hosts, Sampler]] = WeakKeyDictionary()
+
+
+def sampler_for(hosts: Hosts) -> Sampler:
+    """Return the sampler that all lanes with these hosts share."""
+    return _samplers.setdefault(hosts, Sampler())
 
 
 def _explain(error: Exception) -> StatementFailed:
