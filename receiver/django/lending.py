@@ -104,10 +104,9 @@ async def _share_transaction(call: CallScope, earlier_calls: Sequence[CallScope]
 
     `earlier_calls` have run in the same transaction, and wait for its outcome.
     """
-    if earlier_calls and earlier_calls[0].django_state.is_shared:
-        block = earlier_calls[0].django_state
-    else:
-        block = _AtomicBlock(call)
+    # If a handler has set Django up during this transaction, the calls until then have no block.
+    first_block = next((earlier.django_state for earlier in earlier_calls if earlier.django_state is not None), None)
+    block = first_block if first_block is not None and first_block.is_shared else _AtomicBlock(call)
     call.django_state = block
     call.thread = block.call.thread  # in a shared block, this is the thread of the previous call
     block.call = call
@@ -118,7 +117,7 @@ async def _share_transaction(call: CallScope, earlier_calls: Sequence[CallScope]
     SyncToAsync.thread_sensitive_context.set(context := ThreadSensitiveContext())
     SyncToAsync.context_to_thread_executor[context] = call.thread
     AsyncToSync.executors.current = None  # otherwise, asgiref would prefer the thread of an async test
-    if block.is_shared and not earlier_calls:
+    if block.is_shared and first_block is None:
         call.thread.keep_alive = True
         await call.thread.run(lambda: block.wrapper)  # enters the block in the thread that the plugin will see
 

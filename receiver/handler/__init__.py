@@ -16,6 +16,7 @@ threads            the thread of a call
 ending             tells SQLAlchemy and Django whether the transaction has committed
 awaits             detects forgotten awaits
 watch              detects writes through other connections
+after_import       lets `watch` hook into Django as soon as that is imported
 unwritten          detects changes that are left in the application's own sessions
 background_work    tracks the work that a handler passes to threads and pools
 transaction        what the function gets: SQLAlchemy's connection and session, `execute` and `fetch`

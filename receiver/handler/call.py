@@ -236,6 +236,7 @@ async def _run_in_own_task(
                 await running.run(function, call, list(events))
                 await call.prepare()
                 await own_sessions.check(function)
+            await call.thread.release_connections()
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:  # noqa: BLE001 - SystemExit would end the event loop

@@ -16,6 +16,7 @@ from sqlalchemy import Engine, event
 
 from orbit.mysql.connection.session import SERVER_ID
 from orbit.runtime.exceptions import line_among
+from receiver.handler.after_import import call_after_import
 from receiver.handler.awaits import install_unawaited_hook
 from receiver.handler.background_work import BACKGROUND_WORK, install_thread_hooks, stack_lines
 from receiver.handler.current import CURRENT_CALL
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
 
 SERVER_AND_DATABASE: Final = f"SELECT {SERVER_ID}, DATABASE()"
 
+_DJANGO_CURSORS: Final = "django.db.backends.utils"
 _OUTSIDE_WRITE_MESSAGE: Final = (
     "a write through another connection would not commit with the event: use the handler's transaction."
     " A task with exactly_once must write and send in the thread that runs it. For a session of your own, replace"
@@ -43,8 +45,10 @@ def install_hooks() -> None:
     install_unawaited_hook()
     _install_sqlalchemy_hook()
     install_thread_hooks()
-    if hasattr(sys.modules.get("django.db.backends.utils"), "CursorWrapper"):
+    if hasattr(sys.modules.get(_DJANGO_CURSORS), "CursorWrapper"):
         _install_django_hook()
+    else:
+        _install_import_hook()
 
 
 def report_late_write(call: CallScope, function: UserFunction) -> None:
@@ -67,10 +71,16 @@ def _install_sqlalchemy_hook() -> None:
 
 
 @cache
+def _install_import_hook() -> None:
+    """Cover a handler that imports Django during its call."""
+    call_after_import(_DJANGO_CURSORS, _install_django_hook)
+
+
+@cache
 def _install_django_hook() -> None:
     # Django's public `execute_wrapper` only applies to one connection of one thread, and we cannot know which ones a
     # handler will use. So patch the method through which every cursor of Django executes.
-    cursors = sys.modules["django.db.backends.utils"].CursorWrapper
+    cursors = sys.modules[_DJANGO_CURSORS].CursorWrapper
     execute: Callable[..., Any] = cursors._execute_with_wrappers  # noqa: SLF001
 
     @wraps(execute)
