@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.compat.databases import new_database, query
-from tests.compat.releases import FIRST_WITH_MESSAGES, PROGRAMS, TODAY, for_programs, since
+from tests.compat.releases import FIRST_WITH_MESSAGES, FIRST_WITH_WEBHOOKS, PROGRAMS, TODAY, for_programs, since
 
 ALL_NEW = {"same": {"without content": ["new"], "with content": ["new"]}}
 ALL_KNOWN = {
@@ -20,9 +20,11 @@ pytestmark = pytest.mark.parametrize("release", for_programs(since(FIRST_WITH_ME
 class Consumer:
     """Runs programs/messages.py. Each method takes the version whose code it uses."""
 
-    def __init__(self, database, orm):
+    def __init__(self, database, orm, release):
         self.database, self._orm = database, orm
         self._environ = {"SHOP_DSN": database.render(), "PYTHONPATH": str(PROGRAMS)}
+        if release.root.name in since(FIRST_WITH_WEBHOOKS):
+            self._environ["SHOP_HAS_WEBHOOKS"] = "1"
         if orm == "django":
             self._environ["DJANGO_SETTINGS_MODULE"] = "messages_settings"
         else:
@@ -41,7 +43,7 @@ class Consumer:
 
 @pytest.fixture(params=["sqlalchemy", pytest.param("django", marks=pytest.mark.long)])
 def consumer(request, release, mysql):
-    consumer = Consumer(new_database(mysql), request.param)
+    consumer = Consumer(new_database(mysql), request.param, release)
     consumer.migrate(release, "init")
     return consumer
 

@@ -228,7 +228,7 @@ def receiver(sh):
         view = f"'task-result-view', '{sh.values['queue']}', '{task}', {version}, '{other}', 'FAILED'"
         sql(INBOX, f"INSERT INTO receiver_task_views VALUES ({view}, NULL, 1, NOW(), NOW())")
     os.environ["RECEIVER_HANDLER"] = "shop:on_result"
-    running = sh.start("receiver consume --http 127.0.0.1:0")
+    running = sh.start("receiver consume --http 127.0.0.1:0", RECEIVER_BATCH_SIZE="1")
     sh.values["port"] = running.says(LISTENING)
     until(lambda: len(deliveries(subscription, "ACKED")) == 3, "acknowledgements")
     until(lambda: sql(INBOX, "SELECT COUNT(*) FROM receiver_quarantine") == [2], "refused events")
@@ -323,6 +323,28 @@ def outbox(sh):
     sh("receiver outbox resubmit")
 
 
+async def receive(message_key):
+    from sqlalchemy import create_engine
+
+    from receiver import first_time  # only some versions can
+
+    with create_engine(os.environ[INBOX].replace("mysql://", "mysql+pymysql://")).begin() as connection:
+        print(first_time(connection, source="bank", key=message_key, content="paid"))
+
+
+def messages(sh):
+    if "receiver show message" not in sh.commands:
+        return
+    assert done(sh.program(receive, "evt_1")) == "True"
+    sh("receiver show message evt_1")
+    sh("receiver show message evt_1 --source bank")
+    sh("receiver show message evt_1 --source bank --json")
+    sh("receiver show message absent --source bank")
+    for end in (" --dry-run", "", " # again"):
+        sh(f"receiver prune --messages --source bank --key evt_1{end}", ORBIT_RECEIVER_PRUNE_DSN=os.environ[INBOX])
+    assert done(sh.program(receive, "evt_1")) == "True"
+
+
 def schedules(sh):
     # Its first turn is a year away, whatever the date is.
     sh("orbit schedule create yearly nobody --every 365d --payload 1 --label shop=north")
@@ -401,7 +423,8 @@ def main():
         node = install(sh)
         for name in ("held", "consumed"):
             sh.values[name] = done(sh.program(subscribe))
-        for part in (tasks, queues, subscriptions, receiver, outbox, worker, schedules, administration, embedded):
+        parts = (tasks, queues, subscriptions, receiver, outbox, messages, worker, schedules, administration, embedded)
+        for part in parts:
             part(sh)
             if part.__name__ in sys.argv[1:]:
                 break

@@ -193,6 +193,24 @@ async def many_rows(tx, _, see):
 
 
 @handler
+async def lists_as_their_members(tx, _, see):
+    """Before 0.10.0, the first statement fails, so the wrong results of the others are not compared."""
+    upsert = "INSERT INTO things (id, number) VALUES (:id, :n) ON DUPLICATE KEY UPDATE"
+    rows = [{"id": 1, "n": 2}, {"id": 2, "n": 3}, {"id": 1, "n": 4}]
+    see(await tx.execute(f"{upsert} number = number + :n, note = DATE_FORMAT('2026-05-17', '%Y-%m')", rows))
+    see(await tx.execute(f"{upsert} id = LAST_INSERT_ID(id)", rows))
+    see(await tx.fetch("SELECT LAST_INSERT_ID()"))
+    see(await tx.execute(defaults.insert(), [{"id": 3}, {"id": 4, "number": 4}, {"id": 5, "note": None}]))
+    see(await tx.fetch("SELECT number FROM things WHERE id = :id", [{"id": 4}, {"id": 1}]))
+
+
+@handler
+async def no_parameters(tx, _, see):
+    see(await tx.execute(things.insert().values(id=1), ()))
+    see(await tx.execute("UPDATE things SET number = 1", []))
+
+
+@handler
 async def the_session_changes_a_row(tx, _, see):
     await tx.connection.execute(things.insert().values(id=1, number=1, document={"a": 1}))
     row = await tx.session.get(Row, 1, with_for_update=True)

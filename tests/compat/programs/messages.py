@@ -1,6 +1,7 @@
 """A user's consumer with `first_time`, which 0.9.0 has added. It needs no Orbit.
 
 `ORM DELIVERY...` delivers all messages in each of these ways, and prints what has become of them.
+SHOP_HAS_WEBHOOKS adds those that need 0.10.0.
 """
 
 import enum
@@ -13,6 +14,7 @@ from uuid import UUID
 
 import django
 from django.db.transaction import atomic
+from django.utils.datastructures import MultiValueDict
 from sqlalchemy import create_engine
 
 from receiver import first_time
@@ -35,6 +37,9 @@ CONTENTS = {
     "scalars": [b"\x00\xff", Decimal("9.90"), ORDER, Region.EAST],
     "times": [NOON, NOON.replace(tzinfo=None), NOON.date(), time(12, 30)],
 }
+if "SHOP_HAS_WEBHOOKS" in os.environ:
+    KEYS += [("paid", NOON), ("paid", NOON.replace(tzinfo=None)), NOON.date()]
+    CONTENTS["form"] = MultiValueDict({"item": ["tea", "茶"], "order": ["7"]})
 # The source, key and content of each message.
 MESSAGES = {
     "without content": [(source, key, None) for source in ("bank", "银行") for key in KEYS],
