@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import pymysql
@@ -24,9 +26,7 @@ class DjangoCursor(Cursor):
     def __init__(self, dbapi: GuardedConnection, driver: Any) -> None:
         super().__init__(dbapi)
         self._driver = driver
-        escape = dbapi.escape
-        # Django writes `_binary` before a binary parameter itself, so it must not appear twice.
-        self.escape = self.literal = lambda value: escape(value).removeprefix("_binary ")
+        self.escape = self.literal = partial(_escape, dbapi)
 
     def query(self, sql: str | bytearray) -> None:
         try:
@@ -39,9 +39,20 @@ class DjangoCursor(Cursor):
             result.rows = tuple(_convert_times(row, time_columns) for row in result.rows)
 
 
+def _escape(dbapi: GuardedConnection, value: object) -> str:
+    if isinstance(value, bytes | bytearray):
+        # The drivers write a plain string. As X'3132', b"12" would be the number 12594, and JSON would be refused.
+        with suppress(UnicodeDecodeError):
+            value = value.decode()
+    # Django writes `_binary` before a binary parameter itself, so it must not appear twice.
+    return dbapi.escape(value).removeprefix("_binary ")
+
+
 def _convert_times(row: Sequence[Any], time_columns: set[int]) -> tuple[Any, ...]:
     values = list(row)
     for index in time_columns:
         if values[index] is not None:
+            if values[index].days:
+                raise ValueError("Django can only read a TIME that is a time of day")
             values[index] = (_MIDNIGHT + values[index]).time()
     return tuple(values)

@@ -72,7 +72,7 @@ async def variables(site, dsn, tmp_path, node, credentials, api):
 
 
 async def test_the_sites_own_tests_pass(site):
-    assert "Ran 18 tests" in await manage("test", f"{SITE}.shop.checks", variables=site)
+    assert "Ran 20 tests" in await manage("test", f"{SITE}.shop.checks", variables=site)
     assert "consume" in await manage("help", "receiver", variables=site)
 
 

@@ -141,6 +141,25 @@ class Handlers(TransactionTestCase):
         write(None)
         run(write)
 
+    def test_bytes_can_be_a_number_or_json(self):
+        data = "\0'\\结".encode()
+
+        def write(_):
+            Thing.objects.create(name="a", data=data)
+            with connection.cursor() as cursor:
+                cursor.execute("UPDATE shop_thing SET count = %s, document = %s", [b"12", b'{"a": 1}'])
+
+        run(write)
+        assert Thing.objects.values_list("count", "document", "data").get() == (12, {"a": 1}, data)
+
+    def test_a_time_beyond_a_day_is_refused(self):
+        def read(_):
+            with connection.cursor() as cursor:
+                cursor.execute("SELECT TIME '30:00:00'")
+
+        with self.assertRaises(ValueError):
+            run(read)
+
     def test_everything_is_one_transaction_with_the_event(self):
         def write(tx):
             make("signal")
