@@ -79,7 +79,7 @@ def _columns_that_take_default(connection: Connection, statement: Insert, dbapi:
         return set()  # the table's name may mean another table
     table = connection.dialect.identifier_preparer.format_table(statement.table)
     names = set()
-    for name, _, nullable, _, default, extra in connection.exec_driver_sql(f"SHOW COLUMNS FROM {table}"):
+    for name, _, nullable, _, default, extra in connection.exec_driver_sql(f"DESCRIBE {table}"):
         if "auto_increment" in extra:
             is_same = "NO_AUTO_VALUE_ON_ZERO" not in dbapi.application.sql_mode  # DEFAULT is 0
         elif "DEFAULT_GENERATED" in extra:
