@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set, ValuesView
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
@@ -105,10 +105,12 @@ def encoders(*, backslashes: bool) -> dict[type, Callable[..., str]]:
     """
 
     def string(value: object, _: object = None) -> str:
+        if isinstance(value, bytes | bytearray):  # a subclass, which the driver's look-up by type has missed
+            return binary(value)
         plain = value if isinstance(value, str) else str(value)
         return "'" + str(converters.escape_string(plain) if backslashes else plain.replace("'", "''")) + "'"
 
-    def binary(value: bytes, _: object = None) -> str:
+    def binary(value: bytes | bytearray, _: object = None) -> str:
         return f"_binary X'{value.hex()}'"
 
     def sequence(values: Iterable[object], mapping: object) -> str:
@@ -116,4 +118,12 @@ def encoders(*, backslashes: bool) -> dict[type, Callable[..., str]]:
         return f"({','.join(converters.escape_item(item, 'utf8mb4', mapping) for item in values)})"
 
     sequences = dict.fromkeys((tuple, list, set, frozenset), sequence)
-    return {**converters.encoders, **sequences, str: string, bytes: binary, bytearray: binary, memoryview: binary}
+    binaries = dict.fromkeys((bytes, bytearray, memoryview), binary)
+    return {**converters.encoders, **sequences, **binaries, str: string, timedelta: _duration}
+
+
+def _duration(value: timedelta, _: object = None) -> str:
+    """Encode a TIME. PyMySQL only gives the hours a sign, and so writes minus 30 minutes as '-1:30:00'."""
+    sign = "-" if value < timedelta(0) else ""
+    digits = converters.escape_timedelta(abs(value)).strip("'")
+    return f"'{sign}{digits}'"
