@@ -208,6 +208,13 @@ def mysqlclient(session: nox.Session) -> None:
     pytest(session, *marked("mysqlclient"), SITE_DRIVER="mysqlclient")
 
 
+@nox.session(allow_parallel=True, default=False, tags=["ci"])
+def mysqlclient_quick(session: nox.Session) -> None:
+    """Only compare a handler with an application that uses mysqlclient, Django's usual driver."""
+    install_locked(session, "mysqlclient")
+    pytest(session, *marked("mysqlclient", "mysqlclient(ci=True) and not long"), SITE_DRIVER="mysqlclient")
+
+
 @nox.session(python=False, allow_parallel=True, default=False, tags=["ci"])
 def oldest_mysql_quick(session: nox.Session) -> None:
     """Test only the plans of claims, and one task's whole path, on the oldest MySQL."""

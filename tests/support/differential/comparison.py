@@ -1,0 +1,76 @@
+"""Starts the process of an application, and compares the two outcomes of each of its functions."""
+
+import json
+import os
+import subprocess
+import sys
+from contextlib import contextmanager
+from difflib import unified_diff
+from pathlib import Path
+from typing import NamedTuple
+
+from orbit.sandbox import PLATFORM_PRIVILEGES
+from orbit.sandbox.mysql.server import admin_cursor
+from tests.support.differential.projects import PROJECTS
+
+ROOT = Path(__file__).parents[3]
+DRIVER = os.environ.get("SITE_DRIVER", "PyMySQL")
+SEED = os.environ.get("DIFFERENTIAL_SEED", "0")
+
+
+class Outcomes(NamedTuple):
+    own: dict
+    handler: dict
+
+    @property
+    def differ(self):
+        return self.own != self.handler
+
+    def diff(self):
+        own, handler = ([*outcome["seen"], outcome["end"], *outcome["rows"]] for outcome in self)
+        return "\n".join(unified_diff(own, handler, "own connection", "handler", n=0, lineterm=""))
+
+    def only_in_handler(self):
+        return "\n".join(line for line in self.diff().splitlines() if line.startswith("+"))
+
+
+def compare(server, project, *, seed=SEED, source=ROOT):
+    """Return the outcomes of each function. No other test may use the server, because its variables change."""
+    database = server.create_database("differential")
+    dsn = server.create_account(database, [*PLATFORM_PRIVILEGES, "DROP"])
+    options = [f"--seed={seed}", f"--source={source}"]
+    command = [sys.executable, "-m", __package__, project, DRIVER, *options]
+    with _global_variables(server, PROJECTS[project].server):
+        output = subprocess.check_output(command, input=dsn.render(), cwd=ROOT, text=True)
+    outcomes = {name: Outcomes(*pair) for name, pair in json.loads(output.splitlines()[-1]).items()}
+    # A step with a mistake would fail on both sides, and so look equal.
+    broken = {name: own["end"] for name, (own, _) in outcomes.items() if own["end"] != "committed" or not own["seen"]}
+    assert not broken, f"these functions fail on the application's own connection: {broken}"
+    return outcomes
+
+
+def is_mix(name):
+    return name.startswith("mix ")
+
+
+def report(outcomes, names):
+    """Describe how these functions differ, single steps first. In a mix, later lines follow from the first."""
+    return "\n\n".join(f"{name}\n{outcomes[name].diff()[:1500]}" for name in sorted(names, key=is_mix))
+
+
+@contextmanager
+def _global_variables(server, variables):
+    before = {name: _swap_global(server, name, value) for name, value in variables.items()}
+    try:
+        yield
+    finally:
+        for name, value in before.items():
+            _swap_global(server, name, value)
+
+
+def _swap_global(server, name, value):
+    with admin_cursor(server.admin) as cursor:
+        cursor.execute(f"SELECT @@GLOBAL.{name}")
+        (before,) = cursor.fetchone()
+        cursor.execute(f"SET GLOBAL {name} = %s", [value])
+    return before

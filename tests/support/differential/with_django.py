@@ -1,0 +1,54 @@
+"""An application with Django."""
+
+import django
+import pymysql
+from django.conf import settings
+from django.db import connection
+from django.db.backends.signals import connection_created
+from django.db.transaction import atomic
+
+
+class Application:
+    receiver_dsn = None  # the receiver takes it from the settings
+
+    def __init__(self, project, driver, url):
+        if driver == "PyMySQL":
+            pymysql.install_as_MySQLdb()
+        database = {
+            "ENGINE": "django.db.backends.mysql",
+            "HOST": url.host,
+            "PORT": url.port,
+            "USER": url.username,
+            "PASSWORD": url.password,
+            "NAME": url.database,
+            "TEST": {"NAME": url.database},
+            "OPTIONS": {"charset": "utf8mb4", **project.options},
+        }
+        settings.configure(DATABASES={"default": database}, INSTALLED_APPS=["receiver.django"], USE_TZ=True)
+
+        def on_connect(connection, **_):
+            with connection.cursor() as cursor:
+                cursor.execute(project.on_connect)
+
+        if project.on_connect:
+            connection_created.connect(on_connect, weak=False)
+        django.setup()
+        from tests.support.differential import django_steps  # its model needs the settings
+
+        self.steps = django_steps.STEPS.through("ORM")
+
+    def in_own_transaction(self, function):
+        try:
+            with atomic():
+                function(Database())
+        finally:
+            connection.close()
+
+    def in_handler(self, function, _transaction):
+        function(Database())
+
+
+class Database:
+    def __init__(self):
+        self.driver, self.driver_connection = connection.Database, connection.connection
+        self.cursor, self.savepoint = connection.cursor, atomic

@@ -1,0 +1,165 @@
+"""An application with SQLAlchemy, and its steps with Core and the ORM."""
+
+from decimal import Decimal
+from urllib.parse import urlencode
+
+import sqlalchemy as sa
+from sqlalchemy.dialects import mysql
+from sqlalchemy.orm import Session, registry
+
+from tests.support.differential import sql_steps
+from tests.support.differential.functions import Steps, attempt, describe_error
+from tests.support.differential.values import BYTES, MOMENT, TEXTS, rows
+
+CORE, ORM = Steps(), Steps()
+
+things = sa.Table(
+    "things",
+    sa.MetaData(),
+    sa.Column("id", sa.Integer, primary_key=True),
+    sa.Column("code", sa.String(20)),
+    sa.Column("n", sa.Integer, server_default="0"),
+    sa.Column("note", sa.Text),
+    sa.Column("price", sa.Numeric(20, 6)),
+    sa.Column("data", sa.LargeBinary),
+    sa.Column("doc", sa.JSON),
+    sa.Column("moment", sa.DateTime),
+    sa.Column("stamp", sa.TIMESTAMP),
+    sa.Column("clock", sa.Time),
+)
+
+
+@registry().mapped
+class Thing:
+    __table__ = things
+
+
+class Application:
+    def __init__(self, project, driver, url):
+        dialect = {"PyMySQL": "mysql+pymysql", "mysqlclient": "mysql+mysqldb"}[driver]
+        own_url = url.set(drivername=dialect, query={"charset": "utf8mb4", **project.options})
+        self._engine = sa.create_engine(own_url, poolclass=sa.NullPool)
+        # The manual asks for this option if the application relies on the server's zone.
+        zone = {} if "time_zone" in project.options.get("init_command", "") else {"time_zone": "DEFAULT"}
+        self.receiver_dsn = f"{url.render_as_string(hide_password=False)}?{urlencode(project.options | zone)}"
+        self.steps = [*sql_steps.STEPS.through("text"), *CORE.through("Core"), *ORM.through("ORM")]
+
+    def in_own_transaction(self, function):
+        with Session(self._engine) as session, session.begin():
+            self.in_handler(function, PlainTransaction(session))
+
+    def in_handler(self, function, transaction):
+        function(Database(transaction, self._engine.dialect.dbapi))
+
+
+class PlainTransaction:
+    """What a handler gets, made of SQLAlchemy alone."""
+
+    def __init__(self, session):
+        self.session, self.connection = session, session.connection()
+
+    def execute(self, sql, parameters=None):
+        return self.connection.execute(sa.text(sql), parameters).rowcount
+
+    def fetch(self, sql, parameters=None):
+        return [tuple(row) for row in self.connection.execute(sa.text(sql), parameters)]
+
+
+class Database:
+    def __init__(self, transaction, driver):
+        self.session, self.connection = transaction.session, transaction.connection
+        self.execute, self.fetch = transaction.execute, transaction.fetch
+        self.driver, self.driver_connection = driver, self.connection.connection
+        self.cursor, self.savepoint = self.driver_connection.cursor, self.connection.begin_nested
+
+
+def typed_values(dice):
+    return {
+        "note": dice.choice(TEXTS),
+        "price": Decimal(dice.randrange(10**9)) / 1000,
+        "data": dice.choice(BYTES),
+        "doc": {"notes": dice.sample(TEXTS, 3)},
+        "moment": MOMENT,
+        "stamp": MOMENT,
+        "clock": MOMENT.time(),
+    }
+
+
+@CORE.add()
+def types(db, dice):
+    values = typed_values(dice)
+    yield db.connection.execute(things.insert(), values).inserted_primary_key
+    for name, value in values.items():
+        yield db.connection.execute(things.select().where(things.c[name] == value)).all()
+
+
+@CORE.add()
+def lists(db, dice):
+    new = rows(dice, dice.randint(2, 6))
+    yield db.connection.execute(things.insert(), new).rowcount
+    yield db.connection.execute(things.insert().values(rows(dice, 3))).lastrowid
+    update = things.update().where(things.c.code == sa.bindparam("key"))
+    yield db.connection.execute(update, [{"key": row["code"], **typed_values(dice)} for row in new]).rowcount
+
+
+@CORE.add()
+def uneven_list(db, dice):
+    first, second = rows(dice, 2)
+    yield db.connection.execute(things.insert(), [first, second | {"price": 1}]).rowcount
+    yield attempt(db, db.connection.execute, things.insert(), [{"n": 1, "price": 1}, {"n": 2}])
+
+
+@CORE.add()
+def upsert(db, dice):
+    insert, new = mysql.insert(things), rows(dice, 3)
+    yield db.connection.execute(insert.on_duplicate_key_update(n=things.c.n + insert.inserted.n), new * 2).rowcount
+    yield db.connection.execute(insert.values(new).on_duplicate_key_update(note=dice.choice(TEXTS))).rowcount
+
+
+@CORE.add()
+def conditions(db, dice):
+    for condition in (
+        things.c.note.contains("%", autoescape=True),
+        things.c.note.in_(dice.sample(TEXTS, 5)),
+        things.c.note.not_in([]),
+        things.c.note == sa.literal(dice.choice(["end\\", "100%"]), literal_execute=True),
+        things.c.id % 2 == 0,
+    ):
+        yield db.connection.execute(things.update().where(condition).values(n=things.c.n)).rowcount
+
+
+@CORE.add()
+def streaming(db, dice):
+    query = sa.select(things.c.id).order_by(things.c.id).execution_options(yield_per=2)
+    yield list(db.connection.execute(query).partitions())
+
+
+@ORM.add()
+def unit_of_work(db, dice):
+    changed, deleted, counted = new = [Thing(**row) for row in rows(dice, 3)]
+    db.session.add_all(new)
+    db.session.flush()
+    for name, value in typed_values(dice).items():
+        setattr(changed, name, value)
+    counted.n = Thing.n + 1
+    db.session.delete(deleted)
+    db.session.flush()
+    db.session.refresh(changed, with_for_update=True)
+    yield counted.n, [getattr(changed, column.name) for column in things.c]
+
+
+@ORM.add()
+def bulk(db, dice):
+    db.session.execute(sa.insert(Thing), [*rows(dice, 2), typed_values(dice), *rows(dice, 2)])
+    db.session.execute(sa.update(Thing), [{"id": key, "note": dice.choice(TEXTS)} for key in (1, 2)])
+    yield db.session.query(Thing).filter(Thing.n < 3).update({"n": Thing.n + 1}, synchronize_session="fetch")
+
+
+@ORM.add({"a duplicate": {"code": "A"}, "too large": {"n": 5_000_000_000}})
+def failed_flush(db, dice, case):
+    try:
+        with db.session.begin_nested():
+            db.session.add_all([Thing(note="undone"), Thing(**case)])
+    except sa.exc.DBAPIError as error:
+        yield describe_error(error)
+    yield db.session.query(Thing).count()
