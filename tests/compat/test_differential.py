@@ -37,8 +37,16 @@ def outcomes_of():
         yield functools.cache(lambda tree, project: compare(server, project, source=tree.root))
 
 
-@pytest.mark.parametrize("project", PROJECTS)
-@pytest.mark.parametrize("name", since("2e6f1b38"))
+def can_run(name, project):
+    """These two releases refuse `init_command` and `sql_mode` in a DSN."""
+    in_dsn = project.framework == "sqlalchemy" and project.options.keys() & {"init_command", "sql_mode"}
+    return not (in_dsn and name in {"2e6f1b38", "7c9d5861"})
+
+
+@pytest.mark.parametrize(
+    ("name", "project"),
+    [(name, project) for name in since("2e6f1b38") for project in PROJECTS if can_run(name, PROJECTS[project])],
+)
 def test_what_was_equal_stays_equal(name, project, tree_of, outcomes_of):
     before, today = outcomes_of(tree_of(name), project), outcomes_of(TODAY, project)
     were_equal = {function for function, outcomes in before.items() if not outcomes.differ}
