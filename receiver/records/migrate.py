@@ -5,8 +5,8 @@ the comment of its table, so a step that adds a table needs only the privilege C
 completely or not at all (manual, "Atomic Data Definition Statement Support"). So after a crash at any moment, the
 highest version in a comment is correct, and the next run continues from there.
 
-A named lock keeps two migrations of one database apart. It belongs to the lane's session, so a process that dies
-releases it. On OceanBase, that takes up to a minute.
+A named lock keeps the migrations and each `init` of one database apart. It belongs to the lane's session, so a process
+that dies releases it. On OceanBase, that takes up to a minute.
 """
 
 from __future__ import annotations
@@ -34,10 +34,11 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Transaction
 
-LOCK_TIMEOUT_S: Final = 10
+LOCK_TIMEOUT_S: Final = 50
+"""Long enough for a slow server to create all tables, and below the limit of the statement that waits."""
 CALL_TIMEOUT_S: Final = 60.0
 
-_TIMES: Final = LaneTimes(statement_s=CALL_TIMEOUT_S)
+SCHEMA_TIMES: Final = LaneTimes(statement_s=CALL_TIMEOUT_S)
 _LOCK: Final = sql("SELECT GET_LOCK(CONCAT('receiver-migrate-', LEFT(SHA2(DATABASE(), 256), 32)), $seconds)")
 _READ_COMMENT: Final = sql(
     "SELECT TABLE_COMMENT FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = $table"
@@ -86,7 +87,7 @@ async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[MigrationSte
     The account needs SELECT, and the privileges of the steps (CREATE). Raises MigrationRefused if an operator has to
     act first, and NotCommitted or CommitUnconfirmed if a statement failed or got no answer. Safe to cancel and repeat.
     """
-    async with Lane(dsn, _TIMES, name="receiver-migrate") as lane:
+    async with Lane(dsn, SCHEMA_TIMES, name="receiver-migrate") as lane:
         applied: list[MigrationStep] = []
         while True:
             version = await lane.read(
@@ -123,12 +124,19 @@ async def execute_ddl(lane: Lane, statement: Statement, *, budget_s: float) -> N
     await lane.define(statement if text == statement.text else Statement(text), budget_s=budget_s)
 
 
+async def lock_schema(transaction: Transaction) -> None:
+    """Wait until no other process creates or migrates the tables. The lane needs SCHEMA_TIMES.
+
+    A connection that has the lock gets it again. Raises MigrationRefused after LOCK_TIMEOUT_S.
+    """
+    ((locked,),) = await transaction.fetch(_LOCK, {"seconds": LOCK_TIMEOUT_S})
+    if not locked:
+        raise MigrationRefused("another migration of this database is still running; wait until it has ended")
+
+
 async def _check_and_read_version(transaction: Transaction, steps: Sequence[MigrationStep], *, lock: bool) -> int:
     if lock:
-        # A connection that has the lock gets it again. So this also works after the lane had to connect again.
-        ((locked,),) = await transaction.fetch(_LOCK, {"seconds": LOCK_TIMEOUT_S})
-        if not locked:
-            raise MigrationRefused("another migration of this database is still running; wait until it has ended")
+        await lock_schema(transaction)
     version = await _read_version(transaction)
     expected = dict(SHAPES)
     for step in steps:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
-import threading
 from typing import TYPE_CHECKING
 
 import pytest
@@ -128,31 +126,6 @@ async def test_a_second_init_is_refused_and_changes_nothing(receiver_dsns: Recei
         " WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'receiver_task_views'",
     )
     assert comment == ("as it was",)
-
-
-async def test_of_two_inits_at_once_one_makes_the_tables_and_the_other_is_refused(
-    receiver_dsns: ReceiverDSNs, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    both_have_looked = threading.Barrier(2)
-
-    def ddl_once_both_have_looked() -> tuple[str, ...]:
-        both_have_looked.wait(30)
-        return ddl()
-
-    def one() -> int | InstallRefused:
-        try:
-            return asyncio.run(init(receiver_dsns.init))
-        except InstallRefused as error:
-            return error
-
-    monkeypatch.setattr("receiver.setup.install.ddl", ddl_once_both_have_looked)
-    answers = await asyncio.gather(asyncio.to_thread(one), asyncio.to_thread(one))
-
-    (refused,) = [answer for answer in answers if isinstance(answer, InstallRefused)]
-    assert 0 in answers
-    assert str(refused) == "the table receiver_inbox already exists; run init only once for a database"
-    assert refused.__cause__ is None
-    assert await tables_of(receiver_dsns.admin) == ALL_TABLES
 
 
 async def test_the_second_table_alone_is_refused_before_the_first_is_made(receiver_dsns: ReceiverDSNs) -> None:
