@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.checks.server import Problem, Requirements, check_settings, explain
 from orbit.mysql.checks.tables import Differences, judge_shape, read_tables
+from orbit.mysql.connection.session import COLLATION
 from orbit.mysql.errors import StatementFailed
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
@@ -57,7 +58,14 @@ class DatabaseRefused(Exception):
         self.problems = problems
 
     def __str__(self) -> str:
+        if any(map(is_other_collation, self.problems)):
+            return f"{explain(self.problems)}; for the statements that repair a collation, run: receiver doctor"
         return explain(self.problems)
+
+
+def is_other_collation(problem: Problem) -> bool:
+    """Whether a column still has text, but compares it in another way."""
+    return problem.needed == COLLATION and problem.found != "none"
 
 
 async def check_at_start(lane: Lane) -> None:

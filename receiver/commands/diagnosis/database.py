@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
+from itertools import filterfalse
 from typing import TYPE_CHECKING, Final
 
 from msgspec import UNSET, Raw
@@ -18,6 +19,7 @@ from orbit.mysql.statement import Statement
 from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError, OrbitClient, OrbitError, SubmitTask
 from receiver.commands.diagnosis.check import Check, CheckState
+from receiver.commands.diagnosis.collations import check_collations
 from receiver.commands.errors import expected_errors, explain_error
 from receiver.observe.problems import NO_QUARANTINE
 from receiver.outbox import commits
@@ -40,11 +42,12 @@ from receiver.setup.startup import (
     check_quarantine,
     find_settings_left_out,
     find_time_zone_mismatch,
+    is_other_collation,
     tables_without_rollback,
 )
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Mapping
 
     from orbit.mysql.dsn import DSN
     from orbit.mysql.transaction import Transaction
@@ -96,7 +99,7 @@ async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subsc
                 # Only the COMMIT test returns False: it needs a stored event to write to, and has found none.
                 skipped = await run_check() is False
             except DatabaseRefused as error:
-                for problem in error.problems:
+                for problem in filterfalse(is_other_collation, error.problems):  # `check_collations` has the others
                     yield Check(CheckState.FAILED, name, str(problem), advice.for_problem(problem))
             except DatabaseError as error:
                 remedy = await _advice_for_error(error, lane)
@@ -105,14 +108,10 @@ async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subsc
                     return
             else:
                 yield commit_untested if skipped else Check(CheckState.OK, name)
-        # `is_paused` returns None if the fence's table is missing.
-        fence_warnings = [(NO_FENCE_EFFECT, NO_FENCE_ADVICE)] if await is_paused(lane, scope) is None else []
         has_handler = settings is not None and settings.handler is not None
-        find_warnings = partial(
-            _find_warnings, has_handler=has_handler, embedded=settings is not None and settings.embedded
-        )
-        for detail, remedy in await lane.read(find_warnings, budget_s=CALL_TIMEOUT_S) + fence_warnings:
-            yield Check(CheckState.WARNING, "server and tables", detail, remedy)
+        embedded = settings is not None and settings.embedded
+        for result in await _check_tables(lane, scope, has_handler=has_handler, embedded=embedded):
+            yield result
         async for result in _check_outbox(lane, settings if subscribed else None):
             yield result
         if settings is not None and subscribed:
@@ -120,6 +119,16 @@ async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subsc
         if has_handler:
             async for result in _check_handler_safety(lane):
                 yield result
+
+
+async def _check_tables(lane: Lane, scope: Mapping[str, str], *, has_handler: bool, embedded: bool) -> list[Check]:
+    """Check the tables and the account beyond what a start does."""
+    collations = await lane.read(check_collations, budget_s=CALL_TIMEOUT_S)
+    find_warnings = partial(_find_warnings, has_handler=has_handler, embedded=embedded)
+    warnings = await lane.read(find_warnings, budget_s=CALL_TIMEOUT_S)
+    if await is_paused(lane, scope) is None:  # the fence's table is missing
+        warnings.append((NO_FENCE_EFFECT, NO_FENCE_ADVICE))
+    return [*collations, *(Check(CheckState.WARNING, "server and tables", *warning) for warning in warnings)]
 
 
 async def _check_feature_tables(lane: Lane) -> AsyncIterator[Check]:

@@ -13,6 +13,7 @@ from orbit.mysql.errors import COLUMN_DENIED, NO_SUCH_TABLE, TABLE_DENIED, Datab
 from orbit.mysql.lane import Lane
 from orbit.runtime.settings import unless_blank
 from receiver.commands.diagnosis.check import Check, CheckState, check_ignored_settings
+from receiver.commands.diagnosis.collations import check_collations
 from receiver.commands.diagnosis.routing import check_routing
 from receiver.commands.errors import explain_error
 from receiver.config.retention import MESSAGES_VARIABLE
@@ -61,6 +62,8 @@ async def diagnose_first_time(variables: Mapping[str, str]) -> AsyncIterator[Che
         if not problems:
             yield Check(CheckState.OK, "server")
         yield await _check_messages_table(lane)
+        for check in await lane.read(check_collations, budget_s=CALL_TIMEOUT_S):
+            yield check
         # If the application wrote to a table without transactions, a rollback would undo the id but keep that write.
         if tables := await lane.read(tables_without_rollback, budget_s=CALL_TIMEOUT_S):
             yield Check(CheckState.WARNING, "your function", f"MySQL cannot roll back changes of {tables}", USE_INNODB)
