@@ -16,10 +16,10 @@ from functools import cache, wraps
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
+from receiver.handler.after_import import call_after_import
+
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from importlib.machinery import ModuleSpec
-    from types import ModuleType
+    from collections.abc import Callable
 
 _TASK_MODULE: Final = "celery.app.task"
 
@@ -28,7 +28,7 @@ def install() -> None:
     if _TASK_MODULE in sys.modules:
         _patch_apply_methods()
     else:
-        sys.meta_path.insert(0, _Finder())
+        call_after_import(_TASK_MODULE, _patch_apply_methods)
 
 
 @cache
@@ -54,31 +54,3 @@ def _wrap_apply(original: Callable[..., object]) -> Callable[..., object]:
             return original(self, args, kwargs, *more, **options)
 
     return apply
-
-
-class _Finder:
-    """This stays in `sys.meta_path`, because a removal could make an import in another thread skip a finder."""
-
-    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
-        if name != _TASK_MODULE:
-            return None
-        for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
-            if hasattr(finder, "find_spec") and (spec := finder.find_spec(name, path, target)) is not None:
-                loader: Any = _Loader(spec)
-                spec.loader = loader
-                return spec
-        return None
-
-
-class _Loader:
-    def __init__(self, spec: ModuleSpec) -> None:
-        self._spec = spec
-        self._original: Any = spec.loader
-
-    def __getattr__(self, name: str) -> object:
-        return getattr(self._original, name)
-
-    def exec_module(self, module: ModuleType) -> None:
-        module.__loader__ = self._spec.loader = self._original
-        self._original.exec_module(module)
-        _patch_apply_methods()
