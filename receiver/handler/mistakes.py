@@ -38,8 +38,9 @@ _TEXTS: Final = {
         "Your handler writes through another connection",
         (
             "These rows do not commit with the result, so they can be doubled or lost. Write them through"
-            ' `transaction`, or with Django, install the app "receiver.django" and start threads only with'
-            f" sync_to_async. If it is intended, set {ACCEPT_VARIABLE}=1."
+            " `transaction`; the manual's page on handlers has a recipe for Flask-SQLAlchemy. With Django, install the"
+            ' app "receiver.django", and start threads only with sync_to_async. If it is intended, set'
+            f" {ACCEPT_VARIABLE}=1."
         ),
     ),
     MistakeKind.UNWRITTEN_CHANGE: (

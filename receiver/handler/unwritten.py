@@ -36,11 +36,6 @@ if TYPE_CHECKING:
     from receiver.handler.function import UserFunction
     from receiver.handler.scope import CallScope
 
-_REFUSAL: Final = (
-    "changes in a session of your own, such as db.session, were never written: make them in transaction.session, or"
-    " bind your session to transaction.connection and commit it. To discard them, call its rollback()"
-)
-
 _OWN_SESSIONS: Final[ContextVar[OwnSessions]] = ContextVar("receiver_own_sessions")
 
 
@@ -98,7 +93,10 @@ class OwnSessions:
         self._open.pop(session, None)
 
     async def check(self, function: UserFunction) -> None:
-        """Report what the function has left unwritten, or raise NotAllowed in a `strict` call. Safe to cancel."""
+        """Report what the function has left unwritten. Safe to cancel.
+
+        Not even a `strict` call fails for it, because closing a session is also a way to discard changes on purpose.
+        """
         call = self._call
         if not (self._open or self._dropped) or call.dbapi.failure is not None:
             return
@@ -108,16 +106,12 @@ class OwnSessions:
                 examine = partial(self._examine_open_session, session, function.line or find_user_line(call))
                 await (greenlet_spawn(examine) if _needs_event_loop(session, changes) else call.thread.run(examine))
         lines = {line for state, line in self._dropped.copy().items() if state not in self._merged}
-        if lines and call.strict:
-            call.dbapi.refuse(_REFUSAL)
         for line in lines:
             call.report(Mistake(MistakeKind.UNWRITTEN_CHANGE, line))
 
     def _examine_open_session(self, session: Session, line: str) -> None:
         changes = self._changes_to_our_database(session)
         self._dropped.update(dict.fromkeys(changes, line))
-        if changes and self._call.strict:
-            session.rollback()  # if it outlives the call, the next try must not find this one's changes in it
 
     def _changes(self, session: Session) -> list[InstanceState[Any]]:
         # `dirty` also has objects that were set to the values they had.
@@ -153,10 +147,10 @@ class OwnSessions:
 
 
 def _is_exempt(call: CallScope) -> bool:
-    if not call.strict:
-        return call.mistakes.accept_outside_writes
+    if call.mistakes.accept_outside_writes:
+        return True
     # The body of a Celery task may drop changes as under `celery worker`; see `receiver.celery.exactly_once.unflushed`.
-    return handed_back_versions(call.event) in CELERY_BODIES
+    return call.strict and handed_back_versions(call.event) in CELERY_BODIES
 
 
 def _mysql_bind(session: Session, mapper: Mapper[Any]) -> Engine | Connection | None:

@@ -126,6 +126,7 @@ async def test_an_inner_app_context_is_outside(lane, shop):
     def book(_):
         with shop.app.app_context():
             credit(shop)
+            shop.db.session.commit()
 
     with pytest.raises(HandlerFailed, match="NotAllowed"):
         await apply(lane, with_recipe(shop, book))

@@ -10,7 +10,6 @@ from sqlalchemy.orm import Session
 
 from receiver import Router
 from receiver.handler.mistakes import MistakeKind, Mistakes
-from receiver.inbox.outcome import HandlerFailed
 from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.receiver.fixtures.notes_table import Note, apply, notes
 
@@ -87,22 +86,9 @@ async def test_the_report_can_be_switched_off(lane, losing_handlers):
     assert mistakes.count == 0
 
 
-async def test_a_router_fails_the_result(receiver, lane, losing_handlers):
-    for handler in losing_handlers:
-        with pytest.raises(HandlerFailed, match="never written"):
-            await apply(lane, routed(handler))
-    assert await receiver.inbox() == []
-
-
-async def test_a_global_session_fails_each_try(lane, engine):
-    session = Session(engine)
-
-    def handler(*_):
-        session.get(Note, "old").name = "new"
-
-    for _ in range(2):
-        with pytest.raises(HandlerFailed, match="never written"):
-            await apply(lane, routed(handler))
+async def test_a_router_reports_it_and_goes_on(lane, losing_handlers):
+    applied = await apply(lane, routed(losing_handlers[0]), mistakes=(mistakes := Mistakes()))
+    assert (applied.outcome, mistakes.count) == ("applied", 1)
 
 
 async def test_no_alarm_without_a_loss(lane, engine, async_engine):
@@ -134,7 +120,8 @@ async def test_no_alarm_without_a_loss(lane, engine, async_engine):
                 session.add(Note(name="new"))
 
     for number, handler in enumerate((keeps_the_value, rolls_back, gives_up, gives_up_async, elsewhere)):
-        assert (await apply(lane, routed(handler), number)).outcome == "applied"
+        await apply(lane, handler, number, mistakes=(mistakes := Mistakes()))
+        assert mistakes.count == 0, handler
 
 
 @pytest.mark.parametrize("method", ["add", "merge"])
@@ -145,5 +132,5 @@ async def test_a_change_can_move_to_the_handlers_session(receiver, lane, engine,
             note.name = "new"
         getattr(transaction.session, method)(note)
 
-    await apply(lane, routed(handler))
-    assert await notes(receiver) == {"new"}
+    await apply(lane, handler, mistakes=(mistakes := Mistakes()))
+    assert (await notes(receiver), mistakes.count) == ({"new"}, 0)
