@@ -38,6 +38,7 @@ from receiver.django.cursor import DjangoCursor
 from receiver.django.installed import database_alias
 from receiver.django.outbox import NoTransaction
 from receiver.handler.current import CURRENT_CALL
+from receiver.handler.cursor import class_like
 from receiver.handler.dbapi import OPEN_SAVEPOINTS
 from receiver.handler.ending import log_callback_error
 from receiver.handler.guard import WHY_NO_COMMIT, Advice, NotAllowed
@@ -264,6 +265,7 @@ def _make_wrapper_class(original_class: type) -> type:
             self._hook_savepoints: list[tuple[object, dict[Savepoint, int]]] = []
             self.connection = _DriverConnection(block, self.Database)
             self.autocommit = True  # so that the block is the outermost one
+            self._has_made_cursor = False
             self.inc_thread_sharing()
 
         @property
@@ -271,6 +273,13 @@ def _make_wrapper_class(original_class: type) -> type:
             if self._application not in server_data:  # Django asks once for each wrapper
                 server_data[self._application] = super().mysql_server_data
             return server_data[self._application]
+
+        def create_cursor(self, name: str | None = None) -> Any:
+            if not self._has_made_cursor:
+                self._has_made_cursor = True
+                # Django asks for this when it connects. Between two statements, the query would change ROW_COUNT().
+                _ = self.mysql_server_data
+            return super().create_cursor(name)
 
         def ensure_connection(self) -> None:
             """Do nothing, so that an async handler can enter the block on the event loop."""
@@ -344,8 +353,8 @@ class _DriverConnection:
     def __init__(self, block: _AtomicBlock, driver: Any) -> None:
         self._block, self._driver = block, driver
 
-    def cursor(self) -> DjangoCursor:
-        return DjangoCursor(self._block.call.dbapi, self._driver)
+    def cursor(self, cursor: Any = None, cursorclass: Any = None) -> Any:
+        return class_like(cursor or cursorclass, DjangoCursor)(self._block.call.dbapi, self._driver)
 
     def autocommit(self, _on: bool) -> None:
         """Do nothing, because the receiver has already begun the transaction."""

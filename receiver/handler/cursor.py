@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from pymysql import cursors
@@ -16,6 +17,8 @@ if TYPE_CHECKING:
     from receiver.handler.guard import StatementGuard
 
 _AUTO_INCREMENT_CONFLICT: Final = 1869
+_DICT_MIXINS: Final = frozenset({"DictCursorMixin", "CursorDictRowsMixIn"})
+"""The base classes of the dict cursors of PyMySQL and of mysqlclient, which may not be installed."""
 
 DEFAULT: Final = object()
 """A parameter that is written as the keyword DEFAULT."""
@@ -79,3 +82,11 @@ class Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
 
     async def _async_soft_close(self) -> None:
         """SQLAlchemy calls this on cursors of asyncio drivers. All rows have been read, so nothing is left to do."""
+
+
+@cache
+def class_like(requested: object, ours: type[Cursor]) -> Any:
+    """Return our cursor class, with dicts as rows if the code has asked for its driver's dict cursor."""
+    if isinstance(requested, type) and any(base.__name__ in _DICT_MIXINS for base in requested.__mro__):
+        return type("DictCursor", (cursors.DictCursorMixin, ours), {})
+    return ours

@@ -24,7 +24,7 @@ from sqlalchemy.util import await_only
 
 from orbit.mysql.connection.application import UTC_ZONE
 from receiver.handler import timestamps, values
-from receiver.handler.cursor import Cursor
+from receiver.handler.cursor import Cursor, class_like
 from receiver.handler.guard import WHY_NO_COMMIT, NotAllowed, Savepoint, StatementGuard
 from receiver.inbox.calls import NeedsSavepoint
 
@@ -92,8 +92,9 @@ class GuardedConnection(PoolProxiedConnection):
     def character_set_name(self) -> str:
         return "utf8mb4"
 
-    def cursor(self, *_: Any, **__: Any) -> Any:
-        return Cursor(self)
+    def cursor(self, cursor: Any = None, *_: Any, cursorclass: Any = None, **__: Any) -> Any:
+        """PyMySQL calls the class `cursor`, and mysqlclient `cursorclass`."""
+        return class_like(cursor or cursorclass, Cursor)(self)
 
     def escape(self, value: object) -> str:
         """Return a value as an SQL literal.

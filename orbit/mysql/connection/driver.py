@@ -24,7 +24,7 @@ from pymysql.err import Error, InternalError, OperationalError
 from pymysql.protocol import MysqlPacket
 
 from orbit.mysql.connection.application import Application
-from orbit.mysql.connection.results import decoder_of, describe, read_row
+from orbit.mysql.connection.results import decoder_of, describe, field_of, read_row
 from orbit.network.connect import connect
 
 _USER_VARIABLE: Final = "LOGNAME"
@@ -95,6 +95,7 @@ class _Result(MySQLResult):  # type: ignore[misc]  # - aiomysql ships no types
         self.converters = list(map(decoder_of, columns))
         if connection.application is not None:
             self.description = tuple(map(describe, columns))
+            self.fields = tuple(map(field_of, columns))
         if not MysqlPacket(await connection.read_data(), connection.encoding).is_eof_packet():
             raise InternalError("the columns of a result did not end")
 

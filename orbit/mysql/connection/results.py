@@ -57,9 +57,15 @@ def decoder_of(description: bytes) -> Decoder:
 
 
 @lru_cache(maxsize=4096)
+def field_of(description: bytes) -> Any:
+    """Return the driver's object for a column, from which its dict cursor takes the keys."""
+    return FieldDescriptorPacket(description, "utf8")
+
+
+@lru_cache(maxsize=4096)
 def describe(description: bytes) -> tuple[Any, ...]:
     """Return what a DB-API cursor says about a column."""
-    return tuple(FieldDescriptorPacket(description, "utf8").description())
+    return tuple(field_of(description).description())
 
 
 def read_row(data: bytes, columns: Sequence[Decoder]) -> tuple[Any, ...]:

@@ -29,6 +29,11 @@ def handler(transaction, event):
     with connection.cursor() as cursor:
         cursor.execute("SELECT @@sql_mode, @@collation_connection, @@time_zone, @@div_precision_increment")
         print(*cursor.fetchone())
+        cursor.execute("DO 0")
+        assert not connection.mysql_is_mariadb  # the ORM's first look at the server
+    with connection.connection.cursor(pymysql.cursors.DictCursor) as cursor:
+        cursor.execute("SELECT ROW_COUNT() AS count")
+        assert cursor.fetchone() == {"count": 0}
 
 connection_created.connect(on_connect)
 apply_sync(handler, make_event(1), dsn=dsn)
@@ -48,6 +53,7 @@ def run_handler(dsn, query, **changes):
 def test_options_and_signals_apply(receiver):
     ended = run_handler(receiver.dsns.admin, "?time_zone=DEFAULT")
     assert ended.stdout.split() == ["STRICT_ALL_TABLES", "utf8mb4_bin", "+08:00", "9"], ended.stderr
+    assert ended.returncode == 0, ended.stderr
 
 
 def test_an_own_dsn_works_without_the_password_of_django(receiver):

@@ -131,6 +131,15 @@ async def test_mysql_remembers_a_caught_error(lane):
     await apply(lane, handler)
 
 
+async def test_a_raw_cursor_can_return_dicts(lane):
+    def handler(tx, _):
+        with tx.connection.connection.cursor(pymysql.cursors.DictCursor) as cursor:
+            cursor.execute("SELECT * FROM (SELECT 1 AS id) a, (SELECT 2 AS id) b")
+            assert cursor.fetchall() == [{"id": 1, "b.id": 2}]
+
+    await apply(lane, handler)
+
+
 QUOTING = [("'", "'"), ('"', '"'), ("`", "`"), ("/*", "*/"), ("/*+", "*/"), ("-- ", "\n"), ("#", "\n"), ("", "")]
 PIECES = ["'", '"', "`", "\\", "\\\\", "''", "/*", "*/", "/*!", "--", "-- ", "#", "\n", "\r", "\0", " ", "é", "@", "1"]
 
