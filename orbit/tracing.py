@@ -4,7 +4,7 @@ This module never imports OpenTelemetry by itself, because that takes longer tha
 records traces has imported it before, to set a tracer provider. In every other process, each function here only looks
 whether this has happened.
 
-Spans have names, ids and classes of errors. They never have a payload, a result, a secret or the text of an exception.
+Spans have names, ids, keys and classes of errors. They never have a payload, a result, a secret or an exception's text.
 The attributes have the names of OpenTelemetry's semantic conventions for messaging and databases.
 """
 
@@ -139,6 +139,7 @@ def delivery(event: Event, subscription_id: str, parent: TraceContext | None) ->
         "messaging.message.id": event.event_id,
         "messaging.message.conversation_id": event.task_id,
         "messaging.destination.subscription.name": subscription_id,
+        **_key_of(event),
     }
     return Span(
         tracer.start_span(
@@ -160,6 +161,7 @@ def storage(event: Event, *, table: str, consumer_name: str) -> Scope:
         "messaging.system": "orbit",
         "messaging.message.id": event.event_id,
         "messaging.consumer.group.name": consumer_name,
+        **_key_of(event),
     }
     span = Span(tracer.start_span(f"INSERT {table}", kind=SpanKind.CLIENT, attributes=attributes))
     _storing[event.event_id] = span
@@ -195,6 +197,10 @@ def _messaging(name: str, kind: str, queue_id: str) -> dict[str, str | int]:
         "messaging.operation.type": kind,
         "messaging.destination.name": queue_id,
     }
+
+
+def _key_of(event: Event) -> dict[str, str]:
+    return {"orbit.key": event.key} if event.key else {}  # the events of an older Orbit have none
 
 
 def _child_of(parent: TraceContext | None) -> Context:

@@ -35,12 +35,13 @@ def quarantine() -> None:
 @click.option("--all", "everything", is_flag=True, help="Also list events that were stored later or discarded.")
 @json_option
 def list_entries() -> None:
-    """List refused events, newest first. At most 1,000 are kept; `receiver status` counts all."""
+    """List refused events and their causes, newest first. At most 1,000 are kept; `receiver status` counts all."""
 
 
 @quarantine.command(cls=LazyCommand, work="receiver.commands.quarantine:show")
 @click.argument("delivery_id", type=IdArgument())
 @click.option("--show-event", is_flag=True, help="Also print the event, with its result.")
+@click.option("--show-error", is_flag=True, help="Also print the message and traceback of your handler's exception.")
 @json_option
 def show() -> None:
     """Show a refused event, and how it differs from the stored one.

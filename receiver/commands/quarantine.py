@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 import click
 import msgspec
 
+from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.protocol.json.values import format_time
 from orbit.runtime.advice import as_typed
@@ -32,7 +33,7 @@ from orbit.sdk import (
     Subscription,
     TransportError,
 )
-from orbit.terminal.lines import members, shown, word
+from orbit.terminal.lines import members, printable, shown, word
 from orbit.terminal.printer import Printer
 from receiver.app.definition import App
 from receiver.commands.errors import explain_error
@@ -46,11 +47,12 @@ from receiver.commands.inspection import (
 )
 from receiver.commands.run import EXIT_FAILURE, EXIT_USAGE, fail, print_stderr, with_settings
 from receiver.consume.subscription import UNAVAILABLE_STATUSES
-from receiver.inbox.outcome import EventRefused, HandlerFailed, Undecided
+from receiver.inbox.outcome import EventRefused, HandlerFailed, Outcome, Undecided
 from receiver.inbox.store import Store
 from receiver.observe.backlog import delivery_cause
+from receiver.quarantine.failure import NOT_KEPT, Failure
 from receiver.quarantine.refusal import differing_members, explain_refusal
-from receiver.quarantine.retry import retry_event
+from receiver.quarantine.retry import record_failure, retry_event
 from receiver.quarantine.rows import Quarantine
 from receiver.records.access import if_migrated
 from receiver.records.body import BodyState, classify_body
@@ -83,22 +85,26 @@ _DISCARD_RETRY_S: Final = 5
 @with_settings(load_settings)
 async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -> None:
     """Print the open rows, or all."""
-    printer = Printer(as_json, ("delivery_id", "key", "reason", "handler"))
+    printer = Printer(as_json, ("delivery_id", "key", "cause", "handler"))
     async with open_tables(settings) as (_, quarantine):
         entries = await apply_orbit_discards(await quarantine.list_entries())
     with printer.table(nothing="there are no refused events"):
         for entry in entries:
             if everything or entry.state is QuarantineState.OPEN:
-                printer.members(_entry_fields(entry))
+                fields = _entry_fields(entry) | {"cause": word(entry.cause)}
+                if printer.for_people:
+                    del fields["reason"]  # the cause begins with it
+                printer.members(fields)
 
 
 @with_settings(load_settings)
-async def show(settings: Settings, delivery_id: str, *, show_event: bool, as_json: bool) -> None:
+async def show(settings: Settings, delivery_id: str, *, show_event: bool, show_error: bool, as_json: bool) -> None:
     """Print one row, with the names of the JSON members in which its event differs from the stored one."""
     async with open_tables(settings) as (queries, quarantine):
         if (row := await quarantine.read(delivery_id)) is None:
             fail(_unknown_delivery_message(delivery_id), EXIT_FAILURE)
         entry, text = row
+        failure = await quarantine.read_failure(delivery_id) if show_error else None
         fields = _entry_fields(*await apply_orbit_discards([entry]))
         if entry.recorded_event_id is not None:
             stored = await queries.event(entry.recorded_event_id)
@@ -112,7 +118,20 @@ async def show(settings: Settings, delivery_id: str, *, show_event: bool, as_jso
                     fields["detail"] = word(as_typed(_ROW_CHANGED))
     # These come last, because scripts rely on the positions of the other fields.
     trailing_fields = {name: fields.pop(name) for name in ("key", "handler") if name in fields}
-    Printer(as_json).members(fields | (json_field("event", text) if show_event else {}) | trailing_fields)
+    fields |= (json_field("event", text) if show_event else {}) | trailing_fields
+    _print_with_failure(Printer(as_json), fields, failure)
+    if show_error and failure is None:
+        print_stderr(NOT_KEPT if entry.reason is Outcome.HANDLER_FAILED else "no handler has failed for this event")
+
+
+def _print_with_failure(printer: Printer, fields: Members, failure: Failure | None) -> None:
+    if failure is None:
+        printer.members(fields)
+    elif printer.for_people:
+        printer.members(fields | {"message": word(failure.message)})
+        write_lines("", *map(printable, failure.traceback.split("\n")))
+    else:
+        printer.members(fields | {"message": word(failure.message), "traceback": word(failure.traceback)})
 
 
 @with_settings(load_consume_settings)
@@ -360,9 +379,13 @@ async def _try_to_store(store: Store, quarantine: Quarantine, delivery_id: str) 
     except (EventRefused, Undecided) as error:
         reason = explain_refusal(error if isinstance(error, EventRefused) else error.failure)
         # The handler of `resubmit` also fails on purpose, to refuse a result. That is no bug to repair.
-        is_handler_bug = isinstance(error, HandlerFailed) and not resubmission.is_refusal(error)
-        advice = "; repair the function" if is_handler_bug else ""
-        return {"outcome": error.outcome, "reason": reason + advice}
+        if isinstance(error, HandlerFailed) and not resubmission.is_refusal(error):
+            reason += "; repair the function"
+            try:
+                await record_failure(quarantine, delivery_id, error)
+            except DatabaseError as problem:
+                print_stderr(f"the new failure of delivery {delivery_id} may not be recorded: {problem}")
+        return {"outcome": error.outcome, "reason": reason}
     if applied is None:
         return {"outcome": "unknown", "reason": _unknown_delivery_message(delivery_id)}
     return {"outcome": applied.outcome}

@@ -23,7 +23,6 @@ end: RETRYING (the task has itself asked for a later retry) and DISCARDED (it wa
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 import random
 import time
 from contextlib import aclosing, suppress
@@ -35,14 +34,14 @@ from orbit.protocol.events.event import Event
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from orbit.sdk import DeliveryState, OrbitError
-from orbit.sdk.usercode.exceptions import class_name, details, line_of
-from receiver.consume.reporting import report_stored
+from orbit.sdk.usercode.exceptions import class_name, line_of
+from receiver.consume.reporting import ExceptionFields, report_stored
 from receiver.inbox.attempts import RETRYING
 from receiver.inbox.decision import Acknowledge
 from receiver.inbox.outcome import EventRefused, HandlerFailed, NoRoute, Outcome, Undecided
 from receiver.inbox.queue import Entry as QueueEntry
 from receiver.observe.backlog import DISCARDED
-from receiver.quarantine.refusal import GIVEN_UP_SUFFIX, RefusedEvent, UnparsedEvent
+from receiver.quarantine.refusal import RefusedEvent, UnparsedEvent
 from receiver.quarantine.retry import RETRY_TIMEOUT_S, retry_in_queue
 from receiver.records.access import if_migrated
 from receiver.records.quarantine import MAX_EVENTS
@@ -97,6 +96,7 @@ class EarlyRetry:
         self._queue = queue
         self._tally = tally
         self._admission = admission
+        self._exception_fields = ExceptionFields()
         self._requests_for_others: set[str] = set()
         """The requests whose function this process lacks, so that it reads their events only once."""
 
@@ -315,14 +315,10 @@ class EarlyRetry:
         A discarded event stays discarded, and its failure is not reported to Celery a second time.
         """
         refused = RefusedEvent.from_error(entry.delivery_id, event, outcome, error)
-        # The suffix is the only record that the task has given up, so the new detail must keep it.
-        if entry.has_given_up:
-            refused = dataclasses.replace(refused, detail=f"{refused.detail}: {GIVEN_UP_SUFFIX}")
-        raised = error.error if isinstance(error, HandlerFailed) else None
         _log.error(
-            "requested retry failed", **_log_fields(entry), reason=refused.detail, **details(raised) if raised else {}
+            "requested retry failed", **_log_fields(entry), reason=refused.detail, **self._exception_fields(error)
         )
-        await self._quarantine.keep(refused, even_if_full=True)
+        await self._quarantine.keep_again(entry, refused)
 
     async def _request_redelivery(self, entry: QuarantineEntry) -> None:
         """Ask Orbit to deliver an event that is stored now. The consumer then acknowledges it as a duplicate."""

@@ -22,6 +22,7 @@ from receiver.inbox.outcome import (
     failure_log_fields,
 )
 from receiver.inbox.queue import Entry
+from receiver.quarantine.failure import stack_text
 from receiver.quarantine.refusal import UnparsedEvent
 
 if TYPE_CHECKING:
@@ -32,10 +33,32 @@ if TYPE_CHECKING:
     from receiver.observe.tally import Tally
     from receiver.quarantine.keeper import KeepRefusedEvent
 
+MAX_CAUSES: Final = 1000
+"""How many causes are remembered. It only bounds the memory: after so many, their stacks are logged once more."""
+
 _AFTER_DEPLOY: Final = "nothing, if a newer release knows this task: the result waits for one of its processes"
 
 _LOGGER: Final = "receiver.consume.deliveries"  # users' filters know this name
 _log: Final = get_logger(_LOGGER)
+
+
+class ExceptionFields:
+    """Makes the log fields for a handler's exception: by default its stack, and only once for each cause."""
+
+    def __init__(self) -> None:
+        self._logged: set[str] = set()
+
+    def __call__(self, error: Exception) -> dict[str, Any]:
+        if not isinstance(error, HandlerFailed) or error.error is None or error.unknown_type:
+            return {}
+        if whole := details(error.error):
+            return whole
+        if error.signature in self._logged:
+            return {}
+        if len(self._logged) >= MAX_CAUSES:
+            self._logged.clear()
+        self._logged.add(error.signature)
+        return {"traceback": stack_text(error.error)}
 
 
 class FailureReporter:
@@ -44,6 +67,7 @@ class FailureReporter:
     def __init__(self, health: Health, tally: Tally, keep: KeepRefusedEvent) -> None:
         self._health, self._tally, self._keep = health, tally, keep
         self._last_logged_outage = 0
+        self._exception_fields = ExceptionFields()
 
     def report_invalid(self, delivery: InvalidDelivery) -> None:
         """Report a delivery whose event the SDK could not read."""
@@ -85,7 +109,9 @@ class FailureReporter:
         if isinstance(error, Discarded):
             _log.info("discarded event not stored", event_id=entry.event.event_id, delivery_id=delivery_id)
             return
-        fields = _error_log_fields(error) | _event_log_fields(entry)
+        fields = _error_log_fields(error) | self._exception_fields(error) | _event_log_fields(entry)
+        if isinstance(error, HandlerFailed):
+            fields["delivery_id"] = delivery_id  # the advice needs it
         if _is_slow_body(entry, error):
             fields["todo"] = f"if this task is too slow for exactly_once, {USE_ONCE_ADVICE}"
         # `Kind.RETRY` is a conflict with another transaction, which has nothing to do with an outage.
@@ -153,7 +179,7 @@ def _error_log_fields(error: Exception) -> dict[str, Any]:
         return {"reason": str(error), "todo": _AFTER_DEPLOY}
     if isinstance(error, HandlerFailed):
         todo = RESTORE_KEY_ADVICE if isinstance(error.error, KeyMissing) else FIX_HANDLER_ADVICE
-        return {"reason": str(error), "todo": todo, **({} if error.error is None else details(error.error))}
+        return {"reason": str(error), "todo": todo}
     if isinstance(error, EventRefused):
         return {"reason": str(error)}
     return {"reason": f"unexpected {class_name(error)} at {line_of(error)}"}  # its text can contain secrets
@@ -166,12 +192,14 @@ def _event_log_fields(entry: Entry) -> dict[str, str]:
 
 
 def _task_log_fields(entry: Entry) -> dict[str, str]:
-    """Return the task's name and Celery's id, in the fields that the task's own log records have."""
+    """Return the task's name and Celery's id, in the fields that the task's own log records have, and its key."""
     name, labels = entry.event.handler, entry.event.labels
     # These task types of Orbit run many different tasks of the application, whose real name is in a label.
     if name in CARRIERS or name == DJANGO_TASK_HANDLER:
         name = labels.get(TASK_LABEL, name)
     fields = {"task_name": name, **id_label(labels)} if name else {}
+    if entry.event.key:
+        fields["key"] = entry.event.key
     return {field: escaped(value) for field, value in fields.items()}
 
 

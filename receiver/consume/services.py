@@ -12,6 +12,7 @@ from orbit.sdk import EventConsumer, OrbitClient
 from receiver.consume import app_hooks
 from receiver.consume.database import Database
 from receiver.consume.early_retry import EarlyRetry
+from receiver.consume.leases import log_leased_results
 from receiver.consume.path import EventPath
 from receiver.inbox.store import Store
 from receiver.observe.embedded_node import EmbeddedNodeClient
@@ -76,7 +77,11 @@ class Services:
             self._retention = RetentionJob(
                 self._client, database.lanes, self._settings, database.fence.check, database.admission.earlier_names
             )
-        return await shutdown.unless(self._loss_watch.start()) and await shutdown.unless(self._early_retry.start())
+        return (
+            await shutdown.unless(self._loss_watch.start())
+            and await shutdown.unless(self._early_retry.start())
+            and await shutdown.unless(log_leased_results(self._client, self._settings.subscription_id))
+        )
 
     def loops(self) -> list[Coroutine[Any, Any, Never]]:
         """Return the loops to run beside the consumer."""

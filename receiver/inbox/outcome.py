@@ -116,7 +116,10 @@ class VersionConflict(EventRefused):
         return f"version {self.task_version} of task {self.task_id} came from an event other than {self.event_id}"
 
 
-FIX_HANDLER_ADVICE: Final = "repair your task or handler; if you change its code, restart this process"
+FIX_HANDLER_ADVICE: Final = (
+    "read the exception with `receiver quarantine show DELIVERY_ID --show-error`, and fix its cause."
+    " If you change code, restart this process"
+)
 """Changed code needs a restart, because a running receiver has imported the old code."""
 
 

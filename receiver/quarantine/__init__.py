@@ -4,6 +4,7 @@ It keeps the events that the receiver has refused, so that an operator can inspe
 An event is *refused* if it is invalid, conflicts with a stored one, or makes the handler fail.
 
 refusal         what is kept about a refused event (no I/O)
+failure         the message, traceback and stack of a handler's exception
 rows            adds, lists, reads and discards entries, and records requests for a retry
 keeper          writes refused events in the background of a running receiver
 retry           applies a quarantined event again, as if it had just arrived

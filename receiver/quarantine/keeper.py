@@ -56,10 +56,10 @@ class QuarantineWriter:
         if outcome not in QUARANTINED_OUTCOMES:
             return
         refused = RefusedEvent.from_error(delivery_id, event, outcome, error)
-        if self._queue.full() or self._queued_characters + len(refused.text) > MAX_QUEUED_CHARACTERS:
+        if self._queue.full() or self._queued_characters + refused.characters > MAX_QUEUED_CHARACTERS:
             self._count_failure(refused, "too many events were refused at the same time")
         else:
-            self._queued_characters += len(refused.text)
+            self._queued_characters += refused.characters
             self._queue.put_nowait(refused)
 
     @asynccontextmanager
@@ -85,7 +85,7 @@ class QuarantineWriter:
     async def _write_queued(self) -> None:
         while True:
             refused = await self._queue.get()
-            self._queued_characters -= len(refused.text)
+            self._queued_characters -= refused.characters
             try:
                 if time.monotonic() < self._full_until:
                     self._count_failure(refused, str(QuarantineFull()))

@@ -8,16 +8,15 @@ from __future__ import annotations
 import hashlib
 from contextlib import suppress
 from dataclasses import dataclass, field
-from traceback import TracebackException
 from typing import TYPE_CHECKING, Final, Self
 
 import msgspec
 
-from orbit.protocol.encrypted import ENCRYPTED
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_id, parse_key
-from receiver.handler.hand_backs import CELERY_BODIES, handed_back_payload, handed_back_versions
+from receiver.handler.hand_backs import CELERY_BODIES, handed_back_versions
 from receiver.inbox.outcome import EventConflict, HandlerFailed, Outcome
+from receiver.quarantine.failure import Failure, describe_failure
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
@@ -50,8 +49,9 @@ class RefusedEvent:
 
     After an event conflict, `recorded_sha256` is the digest of the stored event with the same id.
 
-    `message` is the text of the exception that the body of a Celery task has raised. It can contain the user's data, so
-    it is never logged.
+    `failure` describes the handler's exception. If the body of a Celery task has raised it, `message` has its text for
+    the quarantine's own row, where lists and older releases read it. Both can contain the user's data, so they are
+    never logged.
     """
 
     delivery_id: str
@@ -65,15 +65,22 @@ class RefusedEvent:
     key: str | None = None
     handler: str | None = None
     message: str | None = field(default=None, repr=False)
+    failure: Failure | None = field(default=None, repr=False)
 
     @classmethod
     def from_error(cls, delivery_id: str, event: Event | UnparsedEvent, reason: Outcome, error: Exception) -> Self:
+        failure = message = None
         if isinstance(event, UnparsedEvent):
             text, sha256 = event.text, hashlib.sha256(event.text.encode()).hexdigest()
             event_id, task_id, key, handler = read_identifiers(text)
         else:
             text, sha256 = event.text, event.sha256
             event_id, task_id, key, handler = event.event_id, event.task_id, event.key, event.handler
+            if isinstance(error, HandlerFailed) and error.error is not None:
+                failure = describe_failure(event, error.error)
+                # With `unknown_type`, this process has no function for the task, so the exception is ours.
+                if handed_back_versions(event) in CELERY_BODIES and not error.unknown_type:
+                    message = failure.message or None
         return cls(
             delivery_id=delivery_id,
             reason=reason,
@@ -85,8 +92,14 @@ class RefusedEvent:
             recorded_sha256=error.recorded_sha256 if isinstance(error, EventConflict) else None,
             key=key,
             handler=handler,
-            message=None if isinstance(event, UnparsedEvent) else _exception_message(event, error),
+            message=message,
+            failure=failure,
         )
+
+    @property
+    def characters(self) -> int:
+        """The size of the texts that can be large."""
+        return len(self.text) + (len(self.failure.message) + len(self.failure.traceback) if self.failure else 0)
 
     @property
     def stored_detail(self) -> str:
@@ -110,27 +123,6 @@ def delivery_cause(reason: Outcome, detail: str) -> str:
     # A row that was added later has Orbit's whole cause as `detail`, which already begins with the outcome.
     signature = detail.removeprefix(f"{reason}: ")
     return f"{reason}: {signature.partition(': ')[0]}"
-
-
-class _CeleryMessage(msgspec.Struct):
-    encrypted: object = None
-
-
-def _exception_message(event: Event, error: Exception) -> str | None:
-    """Return the text of the exception that the body of a Celery task has raised, or None.
-
-    Other tasks get none, because Orbit also keeps exception messages only for Celery's tasks.
-    """
-    # With `unknown_type`, this process has no function for the task, so the exception is ours.
-    if not isinstance(error, HandlerFailed) or error.error is None or error.unknown_type:
-        return None
-    if handed_back_versions(event) not in CELERY_BODIES:
-        return None
-    if msgspec.json.decode(handed_back_payload(event), type=_CeleryMessage).encrypted is not None:
-        # The exception's text could reveal the encrypted arguments, so a placeholder is stored.
-        return ENCRYPTED
-    text = str(TracebackException(type(error.error), error.error, None, limit=0))  # it survives a broken `__str__`
-    return text[:DETAIL_LENGTH].encode(errors="backslashreplace").decode() or None
 
 
 def explain_refusal(error: Exception) -> str:

@@ -10,9 +10,10 @@ from orbit.runtime import lease_clock
 from orbit.runtime.settings import SettingsError
 from receiver.inbox.outcome import InvalidEvent, Outcome
 from receiver.inbox.queue import InboxQueue
+from receiver.quarantine.refusal import RefusedEvent
 
 if TYPE_CHECKING:
-    from receiver.inbox.outcome import Applied
+    from receiver.inbox.outcome import Applied, HandlerFailed
     from receiver.inbox.store import Store
     from receiver.quarantine.rows import Quarantine
 
@@ -49,3 +50,12 @@ async def retry_in_queue(queue: InboxQueue, quarantine: Quarantine, delivery_id:
     if event.sha256 != entry.event_sha256:
         await quarantine.accept(delivery_id, event.sha256)
     return applied
+
+
+async def record_failure(quarantine: Quarantine, delivery_id: str, error: HandlerFailed) -> None:
+    """Give an entry the exception of its retry. Raises the errors of the quarantine. Safe to cancel."""
+    # That this process lacks the task's function says nothing about why the function fails.
+    if not error.unknown_type and (entry_and_text := await quarantine.read(delivery_id)) is not None:
+        entry, text = entry_and_text
+        refused = RefusedEvent.from_error(delivery_id, Event.parse(text.encode()), error.outcome, error)
+        await quarantine.keep_again(entry, refused)

@@ -7,17 +7,21 @@ digest.
 
 from __future__ import annotations
 
+import dataclasses
+import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
+from orbit.mysql.errors import DENIED, NO_SUCH_TABLE, NotCommitted
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
 from receiver.handler import hand_backs
 from receiver.inbox.outcome import Outcome
+from receiver.quarantine.failure import Failure
 from receiver.quarantine.refusal import GIVEN_UP_SUFFIX, delivery_cause, read_identifiers, split_detail
-from receiver.records import quarantine, view_sql
+from receiver.records import failures, quarantine, view_sql
 from receiver.records.access import LONG_AGO, RowReader, keyset_pages
 from receiver.records.quarantine import MAX_EVENTS, QuarantineState
 
@@ -32,6 +36,8 @@ if TYPE_CHECKING:
     from receiver.quarantine.refusal import RefusedEvent
 
 CALL_S: Final = 5.0
+DENIED_PAUSE_S: Final = 10.0
+"""How long no exception is written after MySQL has denied that, because each denial costs the lane its connection."""
 
 _BODY_MARK: Final = f'"{hand_backs.MARKER_KEY}":'
 """A text that occurs in the result event of each `exactly_once` task. Other events can have it too."""
@@ -95,37 +101,71 @@ class Quarantine:
         self._scope = {"consumer_name": consumer_name, "queue_id": queue_id}
         self._rows = RowReader(lane, self._scope, CALL_S)
         self._fetch = self._rows.fetch
+        self._denied_until = 0.0
 
     async def keep(self, refused: RefusedEvent, *, even_if_full: bool = False) -> None:
-        """Add an event, or count it if the same delivery was refused before. Raises QuarantineFull."""
+        """Add an event, or count it if the same delivery was refused before. Raises QuarantineFull.
+
+        Its exception is stored too, if `receiver_failures` can be used.
+        """
+        write_entry = partial(self._write_entry, refused=refused, even_if_full=even_if_full)
+
+        async def write_both(tx: Transaction) -> None:
+            await self._write_failure(tx, refused, reused_id=await write_entry(tx))
+
+        if time.monotonic() >= self._denied_until:
+            try:
+                await self.lane.run(write_both, budget_s=CALL_S)
+            except NotCommitted as error:
+                if error.errno in DENIED:
+                    self._denied_until = time.monotonic() + DENIED_PAUSE_S
+                elif error.errno != NO_SUCH_TABLE and error.kind.is_transient:
+                    raise
+            else:
+                return
+        await self.lane.run(write_entry, budget_s=CALL_S)
+
+    async def keep_again(self, entry: QuarantineEntry, refused: RefusedEvent) -> None:
+        """Record why an operator's retry has failed. This ends a request, and a discarded event stays discarded."""
+        # The suffix is the only record that the task has given up, so the new detail must keep it.
+        if entry.has_given_up:
+            refused = dataclasses.replace(refused, detail=f"{refused.detail}: {GIVEN_UP_SUFFIX}")
+        await self.keep(refused, even_if_full=True)
+
+    async def _write_entry(self, tx: Transaction, refused: RefusedEvent, *, even_if_full: bool) -> str | None:
+        """Write the quarantine's row. If it has taken the row of another delivery, return that delivery's id."""
         row_key = {**self._scope, "delivery_id": refused.delivery_id}
+        recorded_event_id, recorded_sha256 = await self._find_conflicting_event(tx, refused)
+        refusal_columns = {
+            "reason": refused.reason.value,
+            "detail": refused.stored_detail,
+            "event_sha256": refused.sha256,
+            "recorded_event_id": recorded_event_id,
+            "recorded_sha256": recorded_sha256,
+        }
+        if (await tx.execute(quarantine.RECORD_REPEAT, {**row_key, **refusal_columns})).rowcount:
+            return None  # the delivery already has an entry with this very event, which is now updated
+        reused_id: str | None = None
+        is_full = not even_if_full and (await tx.fetch(quarantine.COUNT, self._scope))[0][0] >= MAX_EVENTS
+        # The delivery can still have a row, with an event of another digest. ADD overwrites that, and needs no
+        # room.
+        if is_full and await tx.fetch_one(quarantine.READ, row_key) is None:
+            # The account may not delete rows, so take over the row of an event that is stored by now.
+            reusable = await tx.fetch_one(quarantine.FIND_REUSABLE, self._scope)
+            if reusable is None:
+                raise QuarantineFull
+            (reused_id,) = reusable
+            await tx.execute(quarantine.REUSE, {**row_key, "delivery_id": reused_id, "new_id": refused.delivery_id})
+        ids = {"event_id": refused.event_id, "task_id": refused.task_id}
+        await tx.execute(quarantine.ADD, {**row_key, **refusal_columns, **ids, "event": refused.text})
+        return reused_id
 
-        async def work(tx: Transaction) -> None:
-            recorded_event_id, recorded_sha256 = await self._find_conflicting_event(tx, refused)
-            refusal_columns = {
-                "reason": refused.reason.value,
-                "detail": refused.stored_detail,
-                "event_sha256": refused.sha256,
-                "recorded_event_id": recorded_event_id,
-                "recorded_sha256": recorded_sha256,
-            }
-            if (await tx.execute(quarantine.RECORD_REPEAT, {**row_key, **refusal_columns})).rowcount:
-                return  # the delivery already has an entry with this very event, which is now updated
-            is_full = not even_if_full and (await tx.fetch(quarantine.COUNT, self._scope))[0][0] >= MAX_EVENTS
-            # The delivery can still have a row, with an event of another digest. ADD overwrites that, and needs no
-            # room.
-            if is_full and await tx.fetch_one(quarantine.READ, row_key) is None:
-                # The account may not delete rows, so take over the row of an event that is stored by now.
-                reusable = await tx.fetch_one(quarantine.FIND_REUSABLE, self._scope)
-                if reusable is None:
-                    raise QuarantineFull
-                await tx.execute(
-                    quarantine.REUSE, {**row_key, "delivery_id": reusable[0], "new_id": refused.delivery_id}
-                )
-            ids = {"event_id": refused.event_id, "task_id": refused.task_id}
-            await tx.execute(quarantine.ADD, {**row_key, **refusal_columns, **ids, "event": refused.text})
-
-        await self.lane.run(work, budget_s=CALL_S)
+    async def _write_failure(self, tx: Transaction, refused: RefusedEvent, reused_id: str | None) -> None:
+        if reused_id is not None:
+            await tx.execute(failures.REUSE, {**self._scope, "delivery_id": reused_id, "new_id": refused.delivery_id})
+        if (failure := refused.failure) is not None:
+            texts = {"detail": refused.stored_detail, "message": failure.message, "traceback": failure.traceback}
+            await tx.execute(failures.WRITE, {**self._scope, "delivery_id": refused.delivery_id, **texts})
 
     async def _find_conflicting_event(self, tx: Transaction, refused: RefusedEvent) -> tuple[str | None, str | None]:
         if refused.reason is Outcome.VERSION_CONFLICT:
@@ -198,6 +238,11 @@ class Quarantine:
             return None
         *entry_columns, text = rows[0]
         return _entry_from_row(entry_columns), text
+
+    async def read_failure(self, delivery_id: str) -> Failure | None:
+        """Return the exception behind an entry's cause, or None if none is stored. Show it only on request."""
+        rows = await self._rows.fetch_if_migrated(failures.READ, delivery_id=delivery_id)
+        return Failure(*rows[0]) if rows else None
 
     async def read_states(self, delivery_ids: Collection[str]) -> dict[str, QuarantineState]:
         return {

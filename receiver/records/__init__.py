@@ -19,6 +19,7 @@ body            the text of a stored event, whole or pruned
 queries         read-only queries for commands and the status page
 state           the receiver's key-value store, `receiver_state`
 quarantine      the dead-letter table of refused events
+failures        the handler's exception for each of those
 fence           the timestamp that reveals a restore from a backup
 control         the commands and replies of Celery's remote control
 receipts        the calls of `once` that have committed

@@ -304,6 +304,20 @@ receiver_messages: Final = Table(
     **_OPTIONS,
 )
 
+receiver_failures: Final = Table(
+    "receiver_failures",
+    metadata,
+    _consumer_name_column(comment="接收用途的固定名称，与隔离表一致"),
+    _id_column("queue_id", primary_key=True, comment="被拒绝的事件所在队列的标识"),
+    _id_column("delivery_id", primary_key=True, comment="隔离表中对应行的投递标识"),
+    Column("detail", String(500), nullable=False, comment="写入时隔离表的原因说明，两者不同则本行已过时"),
+    Column("message", TEXT(), nullable=False, comment="异常的消息，可能含有用户数据"),
+    Column("traceback", TEXT(), nullable=False, comment="异常的调用栈文本，不含局部变量"),
+    _time_column("failed_at", comment="记录该异常的时间，数据库时钟的 UTC"),
+    comment="Result Inbox, version 15",
+    **_OPTIONS,
+)
+
 FEATURES: Final = {
     receiver_revocations: "revoking tasks",
     receiver_bodies: "large messages of Celery",
@@ -314,6 +328,7 @@ FEATURES: Final = {
     receiver_beat: "Celery's scheduler in the workers",
     receiver_receipts: "`once`",
     receiver_messages: "`first_time`",
+    receiver_failures: "tracebacks of failed results",
 }
 """The tables that only one feature needs."""
 

@@ -15,6 +15,7 @@ removal         decides which of these rows can be deleted together (no I/O)
 dependencies    finds the rows that must stay, because waiting tasks or receipts need them
 joins           deletes the joins of finished tasks and of abandoned chords
 chords          finds the chords that no task can complete any more
+failures        deletes the exceptions of events that have left the quarantine
 receipts        deletes the receipts of `once`
 messages        deletes the messages that `first_time` has recorded
 databases       does so in the other databases of a Django project

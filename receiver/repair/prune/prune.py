@@ -25,6 +25,7 @@ from receiver.records.body import BodyState, classify_body, without_result
 from receiver.records.queries import SIZES
 from receiver.repair import RepairRefused
 from receiver.repair.prune.dependencies import Dependencies
+from receiver.repair.prune.failures import remove_orphaned_failures
 from receiver.repair.prune.removal import split_into_batches
 from receiver.repair.prune.tasks import delete_rows, describe_events, lock_removable
 
@@ -139,7 +140,10 @@ class Pruner:
                 in_this_pass = in_this_pass.plus(await self._run_locked(work, dry_run=dry_run))
             pruned = pruned.plus(in_this_pass)
             if dry_run or not in_this_pass.events:
-                return pruned
+                break
+        if not dry_run:
+            await remove_orphaned_failures(self._rows, partial(self._lane.run, budget_s=_TIMES.statement_s))
+        return pruned
 
     async def _remove_tasks(
         self, tx: Transaction, event_ids: list[str], before: datetime, *, dry_run: bool

@@ -193,6 +193,8 @@ class RetentionJob:
         for name in self._names:
             await sweep.remove_from_inbox(name, thorough=thorough)
             await sweep.remove_from_quarantine(name)
+            if thorough:
+                await sweep.remove_failures(name)
         await sweep.remove_discarded_from_outbox()
         if thorough:
             await sweep.remove_unanswered_from_outbox()

@@ -29,6 +29,7 @@ from receiver.records.quarantine import QuarantineState as EntryState
 from receiver.repair.prune import tasks
 from receiver.repair.prune.common import Cleanup, run_paced, split_outbox_entries
 from receiver.repair.prune.dependencies import Dependencies
+from receiver.repair.prune.failures import remove_orphaned_failures
 from receiver.repair.prune.horizon import settled_until
 from receiver.repair.prune.receipts import keys_with_receipts
 from receiver.repair.prune.removal import BATCH_SIZE, sort_originals_first, split_into_batches, with_their_retries
@@ -256,6 +257,11 @@ class Sweep(Cleanup):
         if ids := [entry.delivery_id for entry in entries if entry.task_id not in outbox_rows.busy]:
             await tx.execute(quarantine.REMOVE_DISCARDED, {**scope, "ids": ids})
         await outbox.delete(tx, [row for row in outbox_rows.locked if row.task_id not in outbox_rows.busy])
+
+    async def remove_failures(self, name: str) -> None:
+        """Delete the exceptions of the events that have left the quarantine under this name of the receiver."""
+        rows = RowReader(self._lanes, {**self._scope, "consumer_name": name}, state.CALL_TIMEOUT_S)
+        await remove_orphaned_failures(rows, self._commit)
 
     async def remove_discarded_from_outbox(self) -> None:
         """Delete the outbox rows that an operator has discarded. They have the retention of failed tasks."""

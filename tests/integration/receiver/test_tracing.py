@@ -68,7 +68,7 @@ async def test_one_trace_goes_from_submit_through_the_handler_to_the_receivers_c
     ):
         async with running(runner, client):
             with spans.tracer.start_as_current_span("order") as order:
-                submitted = await client.submit("text.normalize", HIDDEN)
+                submitted = await client.submit("text.normalize", HIDDEN, key="order-17")
             assert await submitted.result() == HIDDEN.upper()
         await process.logged(outcome("applied"))
         process.send(signal.SIGTERM)
@@ -98,6 +98,7 @@ async def test_one_trace_goes_from_submit_through_the_handler_to_the_receivers_c
         "messaging.destination.subscription.name": subscription_id,
         "messaging.message.id": event["event_id"],
         "messaging.message.conversation_id": submitted.task_id,
+        "orbit.key": "order-17",
     }
     assert stored["attributes"] == {
         "db.system.name": "mysql",
@@ -106,6 +107,7 @@ async def test_one_trace_goes_from_submit_through_the_handler_to_the_receivers_c
         "messaging.system": "orbit",
         "messaging.message.id": event["event_id"],
         "messaging.consumer.group.name": "task-result-view",
+        "orbit.key": "order-17",
         "receiver.outcome": "applied",
     }
     texts = json.dumps(spans.ended()) + lines

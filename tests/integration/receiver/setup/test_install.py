@@ -39,6 +39,7 @@ OF_FEATURES = {
     "receiver_beat",
     "receiver_bodies",
     "receiver_control",
+    "receiver_failures",
     "receiver_messages",
     "receiver_receipts",
     "receiver_revocations",
