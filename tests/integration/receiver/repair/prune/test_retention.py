@@ -225,7 +225,7 @@ async def test_a_result_that_waited_for_a_repair_is_stored_although_later_tasks_
     await site.shop.sql("ALTER TABLE notes ADD CONSTRAINT defect CHECK (task_key <> 'late')")
     await site.run(early="ok")
     await site.shop.commit(jobs.moody.statement(["ok"], key="late"))
-    await eventually(lambda: site.shop.sql("SELECT 1 FROM receiver_quarantine"))
+    await eventually(lambda: site.shop.sql("SELECT 1 FROM receiver_failures"))
     await site.shop.commit(jobs.moody.statement(["ok"], key="later"))
     await eventually(site.keys, lambda keys: "later" in keys["inbox"])
     await site.acknowledged(but=1)
@@ -240,7 +240,7 @@ async def test_a_result_that_waited_for_a_repair_is_stored_although_later_tasks_
     assert [key for key, _ in await site.shop.notes()] == ["early", "late", "later"]
     await site.remove(NOTHING)
     assert await site.keys() == everywhere()
-    assert not await site.shop.sql("SELECT 1 FROM receiver_quarantine")
+    assert not await site.shop.sql("SELECT 1 FROM receiver_quarantine UNION SELECT 1 FROM receiver_failures")
 
 
 @pytest.mark.long
