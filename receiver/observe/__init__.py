@@ -3,6 +3,7 @@
 monitor, tally        /metrics, /livez and /readyz of a running receiver, and the counters behind them
 survey                runs the checks of `receiver status`, `receiver doctor` and the dashboard
 unanswered            stands in for the result of a query that has failed
+permissions           says what was left out for lack of a permission
 problems              turns their findings into advice
 outbox_problems       that advice for the outbox
 flow_problems         that advice for chords, and for tasks that wait for others

@@ -88,6 +88,14 @@ def summarize_event(stored: StoredEvent) -> EventSummary:
     return msgspec.structs.replace(summary, error_code=summary.error_code or continuation_in(result) or "")
 
 
+def last_task_event(events: Sequence[EventSummary]) -> EventSummary | None:
+    """Return the newest event of the last task, from the events of one key, which are sorted oldest first."""
+    # The newest event need not be that of the newest task: an operator can retry a task, and afterwards decide the
+    # outcome of the original one. So skip each task that another one names as its `retry_of`.
+    retried_ids = {event.retry_of for event in events}
+    return next((event for event in reversed(events) if event.task_id not in retried_ids), None)
+
+
 async def add_flow_progress(
     flows: FlowReader, entries: Sequence[OutboxEntry], *, members: bool = False
 ) -> list[OutboxEntry]:

@@ -6,7 +6,10 @@ and the quarantine (result refused). This package puts the pieces together.
 A *run* is one task in Orbit. A retry by Celery or an operator makes a new one, and a task is shown by its last run. An
 *announcement* is our internal task that tells Celery how a user's task has ended. Orbit has both under one Celery id.
 
+Without the permission tasks:read, there are no runs, and a task is only known by its result.
+
 reader      gathers the facts about some tasks from these places
+deliveries  reads results from Orbit without their tasks
 state       decides a task's state from those facts
 causes      explains error codes
 queues      the queues by their names, with their workers

@@ -10,6 +10,7 @@ failure of a Celery task's body, an announcement brings that exception to Celery
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -19,18 +20,22 @@ import msgspec
 from orbit.protocol.celery import HANDED_BACK, ID_LABEL, ID_LENGTH, failure_in_result, has_end, spellings_of
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.celery import CeleryFailure
+from orbit.protocol.http.permissions import Permission
 from orbit.protocol.http.tasks import OVER
 from orbit.protocol.json.values import parse_key, parse_time
 from orbit.sdk import HTTPError
 from orbit.sdk.task_ids import as_orbit_id, history_of
-from receiver.observe.find import summarize_event
-from receiver.observe.tasks.reader import QUERY_TIMEOUT_S, REF_PREFIXES, RUN_PREFIX
-from receiver.observe.tasks.state import DisplayState, Location, is_replaced, strip_outcome_prefix
+from receiver.observe.find import last_task_event, summarize_event
+from receiver.observe.tasks.deliveries import UNACKNOWLEDGED_STATES, find_delivery
+from receiver.observe.tasks.reader import DELIVERY_PREFIX, QUERY_TIMEOUT_S, REF_PREFIXES, RUN_PREFIX
+from receiver.observe.tasks.state import DisplayState, Location, describe_result, is_replaced, strip_outcome_prefix
 from receiver.observe.tasks.timeline import TimelineEntry, orbit_timeline, result_timeline
 from receiver.outbox.keys import is_derived
 from receiver.records import histories
 from receiver.records.access import RowReader, if_migrated
+from receiver.records.event_sql import CREATE_KEY_INDEX
 from receiver.records.outbox.states import RowState
+from receiver.records.queries import TooLarge
 from receiver.records.results.rows import stored_id
 from receiver.records.results.statements import WRITER_OF_STATE
 
@@ -72,10 +77,75 @@ class TaskHistory(NamedTuple):
 
 
 async def find_task(reader: TaskReader, text: str) -> Task | None:
-    """Return the task that has this `ref`, id or key, by its last run. Raises what `TaskReader` raises."""
+    """Return the task that has this `ref`, id or key, by its last run. Raises what `TaskReader` raises.
+
+    If it has ended, its `detail` also says how far its result has come.
+    """
+    task = await _find_last_run(reader, text) or await _find_by_result(reader, _without_id_prefix(text))
+    if task is None or (run := task.facts.run) is None:
+        return task
+    if task.status.place is not Location.ORBIT or run.task.state not in OVER or is_replaced(run):
+        return task
+    # Lists trust an acknowledgement. But after a restore, only the row shows whether the result is stored.
+    versions = await reader.read_stored_versions([run.task.task_id])
+    facts = replace(task.facts, is_stored=versions.get(run.task.task_id, 0) >= int(run.task.version))
+    return replace(task, status=task.status.with_sentence(describe_result(facts)))
+
+
+def _without_id_prefix(text: str) -> str:
+    rest = text.removeprefix(RUN_PREFIX).removeprefix(DELIVERY_PREFIX)
+    return rest if as_orbit_id(rest) else text
+
+
+async def _find_by_result(reader: TaskReader, text: str) -> Task | None:
+    """Find a task by a result that waits or is stored. This also works if Orbit does not show the task itself."""
+    if (orbit_id := as_orbit_id(text)) and (task := await _find_by_delivery(reader, orbit_id)):
+        return task
+    if not _is_key(text):
+        return None
+    # The inbox comes last, so that a result that is stored meanwhile is not missed.
+    return await _find_unstored_by_key(reader, text) or await _find_stored_by_key(reader, text)
+
+
+async def _find_by_delivery(reader: TaskReader, orbit_id: str) -> Task | None:
+    async def find() -> list[Task]:
+        record = await find_delivery(reader.client, reader.settings.subscription_id, orbit_id)
+        return await reader.tasks_from_deliveries([record] if record else [])
+
+    if not (tasks := await reader.if_permitted(Permission.EVENTS_CONSUME, find())):
+        return None
+    return await _follow_to_last_run(reader, await _read_task(reader, tasks[0].facts.task_id or "") or tasks[0])
+
+
+async def _find_unstored_by_key(reader: TaskReader, key: str) -> Task | None:
+    """Deliveries have no index by key, so this reads the events of the oldest ones."""
+    for state in UNACKNOWLEDGED_STATES:
+        page = await reader.client.list_deliveries(reader.settings.subscription_id, state=state, limit=_PAGE_SIZE)
+        for task in reversed(await reader.tasks_from_deliveries(page.deliveries)):
+            if key_of(task.facts) == key:
+                return task
+        if page.next and not reader.can_read_tasks:
+            reader.note_left_out(
+                f"Without the permission {Permission.TASKS_READ}, only the oldest {_PAGE_SIZE} waiting results are"
+                " searched by key. An id finds any."
+            )
+    return None
+
+
+async def _find_stored_by_key(reader: TaskReader, key: str) -> Task | None:
+    try:
+        events = [summarize_event(stored) for stored in await reader.inbox.events_with_key(key)]
+    except TooLarge:
+        reader.note_left_out(f"The inbox is too large to search it by key. Create an index: {CREATE_KEY_INDEX}")
+        return None
+    event = last_task_event([event for event in events if event.key == key])
+    return event and reader.task_from_inbox(event)
+
+
+async def _find_last_run(reader: TaskReader, text: str) -> Task | None:
     if is_ref(text) and (tasks := await reader.tasks_by_refs([text])):
         return await _follow_to_last_run(reader, tasks[0])
-    text = text.removeprefix(RUN_PREFIX) if as_orbit_id(text.removeprefix(RUN_PREFIX)) else text
+    text = _without_id_prefix(text)
     for find in (_find_by_orbit_id, _find_by_celery_id, _find_by_key, _find_in_flows, _find_in_outbox):
         if (task := await find(reader, text)) is not None:
             return await _follow_to_last_run(reader, task)
@@ -130,7 +200,7 @@ async def _find_by_orbit_id(reader: TaskReader, text: str) -> Task | None:
 
 
 async def _find_by_celery_id(reader: TaskReader, text: str) -> Task | None:
-    history = await history_of(reader.client, text)
+    history = await history_of(reader.client, text) if reader.can_read_tasks else None
     return None if history is None else await _read_task(reader, history.tasks[-1].task_id)
 
 
@@ -189,12 +259,12 @@ async def _follow_to_last_run(reader: TaskReader, task: Task) -> Task:
 
 
 async def _list_runs_with_key(reader: TaskReader, key: str) -> list[TaskSummary]:
-    return (await reader.client.find_tasks(key, limit=_PAGE_SIZE)).tasks
+    return (await reader.client.find_tasks(key, limit=_PAGE_SIZE)).tasks if reader.can_read_tasks else []
 
 
 async def _list_runs(reader: TaskReader, task: Task) -> tuple[list[TaskSummary], CeleryHistory | None]:
     """Return the runs of a task, the oldest first. For a Celery task, also return Orbit's whole history of its id."""
-    if task.call is not None and ID_LABEL in task.labels:
+    if task.call is not None and ID_LABEL in task.labels and reader.can_read_tasks:
         history = await reader.client.get_celery_history(task.labels[ID_LABEL])
         return history.tasks, history
     run = task.facts.run
@@ -263,7 +333,7 @@ def key_of(facts: TaskFacts) -> str | None:
         return facts.run.task.key or None
     if facts.unsent:
         return facts.unsent.entry.key
-    result = facts.stored or facts.refusal
+    result = facts.stored or facts.unstored or facts.refusal
     return None if result is None else result.key
 
 
@@ -282,7 +352,7 @@ async def _count_receipts(reader: TaskReader, task: Task) -> int:
 
 
 async def _find_member_task(reader: TaskReader, member: FlowMember) -> Task | None:
-    return await find_task(reader, member.task_id or member.id) or await find_earlier_step(reader, member.id)
+    return await _find_last_run(reader, member.task_id or member.id) or await find_earlier_step(reader, member.id)
 
 
 async def _read_sent_at(reader: TaskReader, task: Task, runs: Sequence[TaskSummary]) -> datetime | None:
@@ -350,8 +420,9 @@ async def _read_audit_logs(reader: TaskReader, runs: Sequence[TaskSummary]) -> d
     entries_by_run = {}
     for run in runs:
         try:
-            entries_by_run[run.task_id] = (await reader.client.list_audit(run.task_id)).entries
+            if page := await reader.if_permitted(Permission.TASKS_MANAGE, reader.client.list_audit(run.task_id)):
+                entries_by_run[run.task_id] = page.entries
         except HTTPError as error:
-            if error.status not in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND}:
+            if error.status != HTTPStatus.NOT_FOUND:
                 raise
     return entries_by_run

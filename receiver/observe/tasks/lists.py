@@ -10,6 +10,11 @@ batches, the newest task first. In cursors, sources have these names, most of th
     quarantined   the open entries of the quarantine, which wait for an operator
     given-up      the discarded entries of the quarantine
 
+Without the permission tasks:read, these replace the two searches:
+
+    deliveries    the unacknowledged deliveries in one state, which Orbit lists oldest first
+    inbox         the stored results
+
 A source only finds candidates. The filter is applied to the `Task` that `TaskReader` makes of each.
 
 Every source has its own order and its own cursor. So a list is only roughly in the order of time, but paging through it
@@ -36,11 +41,15 @@ from orbit.protocol.http.search import FOUND_MAX, KINDS_MAX
 from orbit.protocol.http.tasks import DeliveryState, TaskState
 from orbit.protocol.json.values import format_time, parse_time
 from receiver.inbox.attempts import RETRYING
+from receiver.observe.find import summarize_event
 from receiver.observe.flow_problems import HELD
+from receiver.observe.tasks.deliveries import UNACKNOWLEDGED_STATES
 from receiver.observe.tasks.reader import SHARED_HANDLERS
 from receiver.observe.tasks.state import NOT_SENT, DisplayState, Location, is_replaced
+from receiver.records.event_sql import CREATE_TIME_INDEX
 from receiver.records.outbox.states import RowState, valid_time
 from receiver.records.quarantine import MAX_EVENTS, QuarantineState
+from receiver.records.queries import TooLarge
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -269,7 +278,7 @@ def _choose_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _S
     # Tasks that wait for others, and tasks that could not be submitted, are only in the outbox.
     if task_filter.flows or task_filter.cause == NOT_SENT or task_filter.place is Location.OUTBOX:
         return sources
-    sources |= _orbit_sources(reader, task_filter)
+    sources |= _orbit_sources(reader, task_filter) if reader.can_read_tasks else _result_sources(reader, task_filter)
     if task_filter.place is Location.ORBIT:
         return sources
     return sources | _quarantine_sources(reader, task_filter)
@@ -302,6 +311,18 @@ def _orbit_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _So
             unstored = {**conditions, **_RESULT_CONDITIONS[state]}
             sources[f"results{number}"] = partial(_read_orbit, reader, unstored, "results")
     return sources
+
+
+def _result_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _Source]:
+    """Return the sources that need no tasks:read. The inbox has no index by state, so it is not read for rare ones."""
+    only_failed = task_filter.state is DisplayState.FAILED and task_filter.is_urgent is not False
+    if not only_failed and task_filter.state not in {None, DisplayState.SUCCEEDED}:
+        return {}
+    sources: dict[str, _Source] = {
+        f"deliveries{number}": partial(_read_deliveries, reader, state, only_failed=only_failed)
+        for number, state in enumerate(UNACKNOWLEDGED_STATES)
+    }
+    return sources if only_failed else sources | {"inbox": partial(_read_inbox, reader)}
 
 
 def _quarantine_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, _Source]:
@@ -381,6 +402,43 @@ def _is_listed(run: FoundTask, task: Task, home: str | None) -> bool:
         is_unstored = bool(run.delivery and run.delivery.state is not DeliveryState.ACKED) and not task.facts.is_stored
         return home == "results" and is_unstored
     return home in {None, _home_source(task)}
+
+
+async def _read_deliveries(
+    reader: TaskReader, state: DeliveryState, cursor: str, batch_size: int, *, only_failed: bool
+) -> _Batch:
+    """Read results that are not stored. With `only_failed`, only the failed ones that the quarantine lacks."""
+    subscription_id = reader.settings.subscription_id
+    page = await reader.client.list_deliveries(subscription_id, state=state, after=cursor or None, limit=batch_size)
+    records = page.deliveries
+    if only_failed and state is not DeliveryState.EXPIRED:
+        if not any(record.epoch for record in records):  # only the backlog follows, which was never sent
+            return _Batch([], None)
+        records = [record for record in records if record.cause]
+    entries = [
+        _Entry(task.facts.record.delivery_id, task)
+        for task in await reader.tasks_from_deliveries(records)
+        if task.facts.record and not (only_failed and task.facts.refusal)
+    ]
+    return _Batch(entries, page.next or None)
+
+
+async def _read_inbox(reader: TaskReader, cursor: str, batch_size: int) -> _Batch:
+    """Read the stored results. A task with several is listed by its last."""
+    at, event_id = _parse_cursor(cursor) or (reader.now.replace(tzinfo=None), "")
+    try:
+        rows = await reader.inbox.events_before(at, event_id, batch_size)
+    except TooLarge:
+        reader.note_left_out(f"The inbox is too large to list its results. Create an index: {CREATE_TIME_INDEX}")
+        return _Batch([], None)
+    events = {_format_cursor(row.accepted_at, row.event_id): summarize_event(row) for row in rows}
+    versions = await reader.read_stored_versions([event.task_id for event in events.values()])
+    entries = [
+        _Entry(position, reader.task_from_inbox(event))
+        for position, event in events.items()
+        if event.task_version == str(versions.get(event.task_id))
+    ]
+    return _Batch(entries, next(reversed(events)) if len(rows) == batch_size else None)
 
 
 async def _read_outbox(reader: TaskReader, state: RowState, queue_id: str, cursor: str, batch_size: int) -> _Batch:

@@ -16,7 +16,8 @@ The last handler is one of the CARRIERS, which can run any Celery task. It exist
 1,000 kinds, too few for each task in each queue. The other carrier runs the tasks whose messages are too large for
 Orbit.
 
-Below, "queue" means a queue name, except for the parameter `queue`, which is Orbit's one real queue.
+Below, "queue" means a queue name, except for the parameter `queue`, which is Orbit's one real queue. If
+the workers use no queue names, as with the plain SDK, tasks are shown under the name of that queue.
 """
 
 from __future__ import annotations
@@ -50,6 +51,7 @@ class QueueDirectory:
 
     def __init__(self, worker_list: WorkerList, queue: Queue) -> None:
         self.workers = worker_list.workers
+        self.orbit_name = None if worker_list.queue_names else queue.name
         self.is_all_paused = queue.paused
         self.paused = frozenset(queue.paused_names or ())
         self._name_by_kind = {
@@ -69,6 +71,7 @@ class QueueDirectory:
             self._name_by_kind.get(kind)
             or self._name_by_kind.get(plain)
             or queue_name_in_version(kind.handler_version)
+            or (kind.payload_version != PAYLOAD_VERSION and self.orbit_name)
             or UNKNOWN_QUEUE
         )
 
@@ -76,7 +79,7 @@ class QueueDirectory:
         """Return the kinds of the user's tasks in a queue."""
         # If no worker has reported this queue, a sender may still have named it. Its tasks then use the carriers, whose
         # PAYLOAD_VERSION is that of all Celery messages.
-        if name not in self.names and name not in {"", UNKNOWN_QUEUE}:
+        if name not in self.names and name not in {"", UNKNOWN_QUEUE, self.orbit_name}:
             return [TaskKind(carrier, version_for_queue(name), PAYLOAD_VERSION) for carrier in CARRIERS]
         return [
             kind
@@ -86,7 +89,8 @@ class QueueDirectory:
 
     def workers_of(self, name: str) -> list[WorkerRecord]:
         """Return the workers that say that they take tasks from a queue."""
-        return [worker for worker in self.workers if name in worker.queue_names and not worker.draining]
+        active = [worker for worker in self.workers if not worker.draining]
+        return active if name == self.orbit_name else [worker for worker in active if name in worker.queue_names]
 
     def is_unserved(self, name: str) -> bool:
         """Whether it is certain that no worker takes a queue's tasks.

@@ -8,19 +8,23 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import msgspec
 
 from orbit.protocol.celery import ANNOUNCEMENTS, ID_LABEL, PAYLOAD_VERSION, call_in
 from orbit.protocol.celery_names import CARRIERS, DJANGO_TASK_HANDLER, TASK_LABEL, name_of
+from orbit.protocol.http.permissions import Permission
 from orbit.protocol.http.search import SearchTasks
 from orbit.protocol.http.tasks import OVER, DeliveryState, TaskState
+from orbit.protocol.http.workers import WorkerList
 from orbit.protocol.json.values import parse_time
-from orbit.sdk import OrbitError
+from orbit.sdk import ErrorCode, HTTPError, OrbitError
 from orbit.sdk.dashboard import search_tasks
 from receiver.flows.reading import FlowReader
 from receiver.observe.find import EventSummary
+from receiver.observe.permissions import describe_left_out
+from receiver.observe.tasks.deliveries import read_deliveries, read_summaries
 from receiver.observe.tasks.queues import QueueDirectory, TaskKind
 from receiver.observe.tasks.state import TaskFacts, TaskStatus, decide_status
 from receiver.quarantine.rows import Quarantine
@@ -34,13 +38,13 @@ from receiver.records.revocations.statements import find_revocations
 from receiver.setup.binding import none_if_unsupported
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Awaitable, Mapping, Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.protocol.http.celery import CeleryCall
     from orbit.protocol.http.search import FoundTask, FoundTasks
-    from orbit.sdk import OrbitClient
+    from orbit.sdk import DeliveryRecord, OrbitClient
     from receiver.quarantine.rows import QuarantineEntry
     from receiver.records.outbox.unsent import UnsentTask
     from receiver.settings import ConsumeSettings
@@ -56,6 +60,8 @@ REF_PREFIXES: Final = (RUN_PREFIX, KEY_PREFIX, DELIVERY_PREFIX)
 
 _REVOCATION_TTL_S: Final = 3 * 3600
 """Celery's default for how long a revoked id stays revoked."""
+
+T = TypeVar("T")
 
 
 class OrbitTooOld(OrbitError):
@@ -112,6 +118,8 @@ class _Submission:
 class TaskReader:
     """Reads the tasks of one receiver, for one page or command.
 
+    `left_out` gets a sentence for each thing that could not be looked at, usually for lack of a permission.
+
     The methods raise OrbitError and NotCommitted, and are safe to cancel.
     """
 
@@ -122,7 +130,11 @@ class TaskReader:
         lanes: Lane | LanePool,
         queues: QueueDirectory,
         now: datetime,
+        *,
+        can_read_tasks: bool,
     ) -> None:
+        self.can_read_tasks = can_read_tasks
+        self.left_out = [] if can_read_tasks else [describe_left_out(Permission.TASKS_READ)]
         self.settings, self.client, self.lanes, self.queues, self.now = settings, client, lanes, queues, now
         queue_id = settings.credentials.queue_id
         self.outbox = UnsentTasks(lanes, queue_id, QUERY_TIMEOUT_S)
@@ -135,19 +147,40 @@ class TaskReader:
     async def open(cls, settings: ConsumeSettings, client: OrbitClient, lanes: Lane | LanePool) -> Self:
         """Ask for the queues, the workers and the database's time. `settings` must have their subscription."""
         now = await RowReader(lanes, {}, QUERY_TIMEOUT_S).now()
-        if (workers := await none_if_unsupported(client.list_workers())) is None:
-            raise OrbitTooOld
+        workers = await _none_if_denied(_list_workers(client))
         page = await client.list_queues()
         queue = next(queue for queue in page.queues if queue.queue_id == settings.credentials.queue_id)
-        return cls(settings, client, lanes, QueueDirectory(workers, queue), now.replace(tzinfo=UTC))
+        queues = QueueDirectory(workers or WorkerList(workers=[], queue_names={}), queue)
+        return cls(settings, client, lanes, queues, now.replace(tzinfo=UTC), can_read_tasks=workers is not None)
+
+    def note_left_out(self, sentence: str) -> None:
+        """Add a sentence to `left_out`, once."""
+        if sentence not in self.left_out:
+            self.left_out.append(sentence)
+
+    async def if_permitted(self, permission: Permission, call: Awaitable[T]) -> T | None:
+        """Return the answer to a call that needs this permission. Without it, note that, and return None."""
+        if (answer := await _none_if_denied(call)) is None:
+            self.note_left_out(describe_left_out(permission))
+        return answer
 
     async def search(self, **conditions: Any) -> FoundTasks:
         """Search Orbit's tasks. `conditions` are fields of `SearchTasks`."""
         return await search_tasks(self.client, SearchTasks(subscription_id=self.settings.subscription_id, **conditions))
 
     async def read_runs(self, task_ids: Sequence[str]) -> list[FoundTask]:
-        """Return the runs with these ids that Orbit has."""
-        return (await self.search(task_ids=list(task_ids), limit=len(task_ids))).tasks if task_ids else []
+        """Return the runs with these ids that Orbit has, and shows to this credential."""
+        if not task_ids or not self.can_read_tasks:
+            return []
+        return (await self.search(task_ids=list(task_ids), limit=len(task_ids))).tasks
+
+    async def read_stored_versions(self, task_ids: Sequence[str]) -> dict[str, int]:
+        """Return the version of the last stored result, for each of these tasks that has one."""
+        views = await self._rows.fetch(view_sql.DIGESTS, task_ids=list(task_ids))
+        return {task_id: version for task_id, version, *_ in views}
+
+    async def _read_deliveries(self, delivery_ids: Sequence[str]) -> list[DeliveryRecord]:
+        return await read_deliveries(self.client, self.settings.subscription_id, delivery_ids)
 
     async def tasks_by_refs(self, refs: Sequence[str]) -> list[Task]:
         """Return the tasks with these refs that still exist. An outbox row can have become a run in Orbit meanwhile."""
@@ -160,10 +193,13 @@ class TaskReader:
         submitted_ids = [
             row.entry.task_id for row in rows if row.entry.state == RowState.SUBMITTED and row.entry.task_id
         ]
+        refused = await self.quarantine.find_unstored(delivery_ids)
+        others = await self._read_deliveries(sorted(set(delivery_ids) - {entry.delivery_id for entry in refused}))
         return [
             *await self.tasks_from_runs(await self.read_runs(list(dict.fromkeys([*run_ids, *submitted_ids])))),
             *await self.tasks_from_outbox([row for row in rows if row.entry.state != RowState.SUBMITTED]),
-            *await self.tasks_from_quarantine(await self.quarantine.find_unstored(delivery_ids)),
+            *await self.tasks_from_quarantine(refused),
+            *await self.tasks_from_deliveries([other for other in others if other.state is not DeliveryState.ACKED]),
         ]
 
     async def tasks_from_runs(self, runs: Sequence[FoundTask]) -> list[Task]:
@@ -176,8 +212,7 @@ class TaskReader:
         refusals = {entry.task_id: entry for entry in entries}  # the results that the receiver has refused to store
         # A result can be stored although Orbit has no acknowledgement yet. The task's view then has the same version as
         # the run.
-        views = await self._rows.fetch(view_sql.DIGESTS, task_ids=unacknowledged)
-        stored_versions = {task_id: version for task_id, version, *_ in views}
+        stored_versions = await self.read_stored_versions(unacknowledged)
         submissions = [_submission_from_run(run) for run in runs]
         waiting = [
             submission.target
@@ -223,29 +258,43 @@ class TaskReader:
         runs = {
             run.task.task_id: run for run in await self.read_runs([entry.task_id for entry in entries if entry.task_id])
         }
-        events = await self.quarantine.read_abridged_events(
-            [entry.delivery_id for entry in entries if entry.task_id not in runs]
-        )
+        without_run = [entry.delivery_id for entry in entries if entry.task_id not in runs]
+        events = await self.quarantine.read_abridged_events(without_run)
+        records = {record.delivery_id: record for record in await self._read_deliveries(without_run)}
         tasks = []
         for entry in entries:
             run, ref = runs.get(entry.task_id or ""), f"{DELIVERY_PREFIX}{entry.delivery_id}"
             submission = (
                 _submission_from_run(run) if run else _submission_from_event(ref, events.get(entry.delivery_id, ""))
             )
-            tasks.append(
-                self._build_task(replace(submission, ref=ref), TaskFacts(run=run, refusal=entry, now=self.now))
-            )
+            facts = TaskFacts(run=run, refusal=entry, record=records.get(entry.delivery_id), now=self.now)
+            tasks.append(self._build_task(replace(submission, ref=ref), facts))
+        return tasks
+
+    async def tasks_from_deliveries(self, records: Sequence[DeliveryRecord]) -> list[Task]:
+        """Return the tasks of deliveries as their events describe them, in the same order."""
+        reading = read_summaries(self.client, self.settings.subscription_id, [record.event_id for record in records])
+        if not (events := await self.if_permitted(Permission.EVENTS_CONSUME, reading)):
+            return []
+        entries = await self.quarantine.find_unstored([record.delivery_id for record in records])
+        refusals = {entry.delivery_id: entry for entry in entries}
+        stored_versions = await self.read_stored_versions([event.task_id for event in events.values()])
+        tasks = []
+        for record in records:
+            if (event := events.get(record.event_id)) is None:
+                continue
+            refusal = refusals.get(record.delivery_id)
+            if refusal is None and stored_versions.get(event.task_id, 0) >= int(event.task_version):
+                tasks.append(self.task_from_inbox(event))
+                continue
+            submission = _submission_from_summary(f"{DELIVERY_PREFIX}{record.delivery_id}", event)
+            facts = TaskFacts(unstored=event, record=record, refusal=refusal, now=self.now)
+            tasks.append(self._build_task(submission, facts))
         return tasks
 
     def task_from_inbox(self, event: EventSummary) -> Task:
-        """Return a task that Orbit has removed, from the event that the inbox has stored for it."""
-        submission = _Submission(
-            ref=f"{RUN_PREFIX}{event.task_id}",
-            key=event.key,
-            kind=TaskKind(event.handler, handler_version="", payload_version=""),  # an event has no versions
-            labels=event.labels,
-            call=None,
-        )
+        """Return a task that Orbit has removed or does not show, from the event that the inbox has stored for it."""
+        submission = _submission_from_summary(f"{RUN_PREFIX}{event.task_id}", event)
         return self._build_task(submission, TaskFacts(stored=event, now=self.now))
 
     def _build_task(self, submission: _Submission, facts: TaskFacts) -> Task:
@@ -256,9 +305,10 @@ class TaskReader:
         queue = self.queues.name_of(
             TaskKind(name_of(announced_name), "v1", PAYLOAD_VERSION) if announced_name else submission.kind
         )
-        facts = replace(facts, obstacle=self.queues.obstacle_for(submission.kind, queue))
-        # A task from the inbox (`facts.stored`) never has a `call`, so only its label shows whether it has a Celery id.
-        may_have_celery_id = submission.call is not None or facts.stored is not None
+        if self.can_read_tasks:  # otherwise, nothing is known of the workers
+            facts = replace(facts, obstacle=self.queues.obstacle_for(submission.kind, queue))
+        # A task that is made from an event never has a `call`, so only its label shows whether it has a Celery id.
+        may_have_celery_id = submission.call is not None or (facts.stored or facts.unstored) is not None
         return Task(
             ref=submission.ref,
             id=(may_have_celery_id and submission.labels.get(ID_LABEL))
@@ -272,6 +322,21 @@ class TaskReader:
             status=decide_status(facts),
             facts=facts,
         )
+
+
+async def _list_workers(client: OrbitClient) -> WorkerList:
+    if (workers := await none_if_unsupported(client.list_workers())) is None:
+        raise OrbitTooOld
+    return workers
+
+
+async def _none_if_denied(call: Awaitable[T]) -> T | None:
+    try:
+        return await call
+    except HTTPError as error:
+        if error.code != ErrorCode.PERMISSION_DENIED:
+            raise
+        return None
 
 
 def application_task_name(handler: str, labels: Mapping[str, str], call: CeleryCall | None) -> str:
@@ -310,6 +375,11 @@ def _submission_from_run(run: FoundTask) -> _Submission:
 def _submission_from_outbox(row: UnsentTask) -> _Submission:
     kind = TaskKind(row.entry.handler, row.handler_version, row.payload_version)
     return _Submission(f"{KEY_PREFIX}{row.entry.key}", row.entry.key, kind, row.labels, row.call)
+
+
+def _submission_from_summary(ref: str, event: EventSummary) -> _Submission:
+    kind = TaskKind(event.handler, handler_version="", payload_version="")  # an event has no versions
+    return _Submission(ref, event.key, kind, event.labels, None)
 
 
 class _ResultWithPayload(msgspec.Struct):

@@ -12,7 +12,7 @@ once. The first row that applies decides:
 | has ended in Orbit with Celery's retry                    | waiting                                   |
 | is in Orbit                                               | Orbit's state                             |
 | is in the outbox                                          | waiting or scheduled, failed if refused   |
-| is only in the inbox, because Orbit has removed it        | the state of its last result              |
+| is only known by its result, stored or not                | the state of its last result              |
 
 A delivery is PENDING until a receiver takes it, LEASED while one has it or while it waits after a failure, and ACKED
 once the result is stored. It is EXPIRED when its attempts are used up, and DISCARDED when it was *given up*: by an
@@ -21,7 +21,7 @@ operator, or by a body that has failed for the last time. Its `cause` says why i
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
@@ -40,7 +40,7 @@ from receiver.records.quarantine import QuarantineState
 
 if TYPE_CHECKING:
     from orbit.protocol.http.search import FoundTask, ResultDelivery
-    from orbit.protocol.http.tasks import TaskSummary
+    from orbit.protocol.http.tasks import DeliveryRecord, TaskSummary
     from receiver.flows.reading import Flow
     from receiver.observe.find import EventSummary
     from receiver.quarantine.rows import QuarantineEntry
@@ -91,6 +91,7 @@ class PossibleEffect(StrEnum):
 NOT_SENT: Final = "not sent"
 """The cause of a task that the outbox could not submit to Orbit."""
 
+_STORED: Final = "Its result is stored."
 _FINAL_CANCELLATIONS: Final = {
     "REVOKED": "It was revoked.",
     "EXPIRED": "It has expired before it could start.",
@@ -101,12 +102,14 @@ _FINAL_CANCELLATIONS: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskFacts:
-    """What is known of a task's last run. At least one of the first four fields is set.
+    """What is known of a task's last run. At least one of the first five fields is set.
 
     run          the task in Orbit, with the delivery of its result
     unsent       its row in the outbox
     refusal      its result in the quarantine, unless that is stored by now
-    stored       its last event in the inbox, if Orbit has removed the task
+    stored       its last event in the inbox, if Orbit has removed the task or does not show it
+    unstored     its last event in Orbit, if there is no run and the inbox lacks the event
+    record       the delivery of its result, if there is no run
     flow         its progress, if it waits for other tasks
     is_stored    whether the inbox has the result although Orbit has no acknowledgement
     obstacle     why no worker takes tasks like this one
@@ -116,11 +119,24 @@ class TaskFacts:
     unsent: UnsentTask | None = None
     refusal: QuarantineEntry | None = None
     stored: EventSummary | None = None
+    unstored: EventSummary | None = None
+    record: DeliveryRecord | None = None
     flow: Flow | None = None
     is_stored: bool = False
     is_revoked: bool = False
     obstacle: str | None = None
     now: datetime
+
+    @property
+    def delivery(self) -> ResultDelivery | DeliveryRecord | None:
+        """The delivery of the task's result, if one is known."""
+        return (self.run.delivery or None) if self.run else self.record
+
+    @property
+    def task_id(self) -> str | None:
+        """The task's id in Orbit, if it is known."""
+        source = self.run.task if self.run else self.refusal or self.stored or self.unstored
+        return None if source is None else source.task_id
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +156,10 @@ class TaskStatus:
     effect: PossibleEffect | None = None
     is_urgent: bool = False
 
+    def with_sentence(self, sentence: str) -> TaskStatus:
+        """Return the status with one more sentence in its `detail`."""
+        return replace(self, detail=f"{self.detail} {sentence}".strip())
+
 
 def decide_status(facts: TaskFacts) -> TaskStatus:
     """Decide the state of a task."""
@@ -149,20 +169,42 @@ def decide_status(facts: TaskFacts) -> TaskStatus:
         return _orbit_status(facts.run, facts)
     if facts.unsent is not None:
         return _outbox_status(facts.unsent, facts)
+    if facts.unstored is not None:
+        return _event_status(facts.unstored, facts.now).with_sentence(describe_result(facts))
     assert facts.stored is not None
-    return _inbox_status(facts.stored, facts.now)
+    return _event_status(facts.stored, facts.now).with_sentence(_STORED)
+
+
+def describe_result(facts: TaskFacts) -> str:
+    """Say how far the result of an ended task has come, if it has not failed."""
+    if facts.is_stored:
+        return _STORED
+    if (delivery := facts.delivery) is None:
+        return "This receiver's subscription has no result of it."
+    if delivery.state is DeliveryState.ACKED:
+        return "Its result was acknowledged, but is no longer in the database: it was pruned, or lost in a restore."
+    if delivery.state is DeliveryState.DISCARDED or facts.refusal is not None:
+        return "Its result was given up."
+    if (
+        delivery.state is DeliveryState.LEASED
+        and delivery.lease_until
+        and _parse_time(delivery.lease_until) > facts.now
+    ):
+        return "A receiver has taken its result, and has not stored it yet."
+    return "Its result waits for a receiver."
 
 
 def _unstored_result_status(facts: TaskFacts) -> TaskStatus | None:
     """Return the status of a task whose result is not stored, or None if the result does not decide its state."""
-    run, refusal = facts.run, facts.refusal
-    delivery = (run.delivery or None) if run else None  # Orbit's record has UNSET if there is no delivery
+    run, refusal, delivery = facts.run, facts.refusal, facts.delivery
     # The result is stored, or there is none that could wait.
     if facts.is_stored or (refusal is None and (delivery is None or delivery.state is DeliveryState.ACKED)):
         return None
     at = refusal.first_seen_at.replace(tzinfo=UTC) if refusal else facts.now
     if run is not None:
         at = _parse_time(run.task.updated_at)
+    elif facts.unstored is not None:
+        at = _parse_time(facts.unstored.occurred_at)
     cause = strip_outcome_prefix(refusal.cause if refusal else (delivery and delivery.cause) or "unknown")
     is_given_up = (refusal is not None and refusal.state is QuarantineState.DISCARDED) or (
         delivery is not None and delivery.state is DeliveryState.DISCARDED
@@ -187,7 +229,7 @@ def _unstored_result_status(facts: TaskFacts) -> TaskStatus | None:
     )
 
 
-def _uncommitted_body_status(delivery: ResultDelivery, at: datetime) -> TaskStatus:
+def _uncommitted_body_status(delivery: ResultDelivery | DeliveryRecord, at: datetime) -> TaskStatus:
     if delivery.state is DeliveryState.LEASED:
         return TaskStatus(DisplayState.RUNNING, Location.RESULT, at, "It runs in a worker's transaction.")
     return TaskStatus(DisplayState.WAITING, Location.RESULT, at, "It waits for a worker's transaction.")
@@ -214,14 +256,16 @@ def _discarded_result_status(facts: TaskFacts, at: datetime, cause: str) -> Task
 
 
 def _describe_what_failed(run: FoundTask | None) -> str:
-    if run is not None and not run.task.uncommitted:
+    if run is None:
+        return "Its result cannot be stored."
+    if not run.task.uncommitted:
         return "It has run, but its result cannot be stored, so nothing follows from it."
     return "It was rolled back."
 
 
-def _describe_next_try(refusal: QuarantineEntry | None, delivery: ResultDelivery | None) -> str:
+def _describe_next_try(refusal: QuarantineEntry | None, delivery: ResultDelivery | DeliveryRecord | None) -> str:
     if (refusal and refusal.is_retry_requested) or (delivery and delivery.state is DeliveryState.PENDING):
-        return "The next try waits for a worker."
+        return "The next try waits for a worker or a receiver."
     if delivery is not None and delivery.state is DeliveryState.LEASED:
         return "It is tried again from time to time."
     return "It is not tried again by itself."
@@ -346,12 +390,12 @@ def _blocked_status(flow: Flow, at: datetime) -> TaskStatus:
     )
 
 
-def _inbox_status(stored: EventSummary, now: datetime) -> TaskStatus:
-    """Return the status of a task that Orbit has removed. A stored state without a DisplayState shows as cancelled."""
+def _event_status(event: EventSummary, now: datetime) -> TaskStatus:
+    """Return the status of a task from its last event. A state without a DisplayState shows as cancelled."""
     states_by_name = {state.value.upper(): state for state in DisplayState}
-    state = states_by_name.get(status_of(stored.state, stored.error_code), DisplayState.CANCELLED)
-    at = _parse_time(stored.occurred_at) if stored.occurred_at else now
-    return TaskStatus(state, Location.INBOX, at, "Only its result is still kept.", stored.error_code)
+    state = states_by_name.get(status_of(event.state, event.error_code), DisplayState.CANCELLED)
+    at = _parse_time(event.occurred_at) if event.occurred_at else now
+    return TaskStatus(state, Location.INBOX, at, cause=event.error_code)
 
 
 def strip_outcome_prefix(cause: str) -> str:

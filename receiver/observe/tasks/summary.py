@@ -12,10 +12,11 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.celery import ANNOUNCEMENTS, is_hashed
-from orbit.protocol.http.search import COUNTED, FOUND_MAX
+from orbit.protocol.http.causes import TaskCauses
+from orbit.protocol.http.permissions import Permission
+from orbit.protocol.http.search import COUNTED, FOUND_MAX, TaskFigures
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import parse_time
-from orbit.sdk import ErrorCode, HTTPError
 from orbit.sdk.dashboard import get_task_figures
 from receiver.observe.beat import BeatStore
 from receiver.observe.flow_problems import HELD
@@ -30,8 +31,6 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from orbit.page.problem import Problem
-    from orbit.protocol.http.causes import TaskCauses
-    from orbit.protocol.http.search import TaskFigures
     from receiver.observe.tasks.lists import TaskPage
     from receiver.observe.tasks.queues import QueueDirectory
     from receiver.observe.tasks.reader import TaskReader
@@ -100,6 +99,8 @@ class TasksOverview(NamedTuple):
     paused: list[str]
     missing_keys: Sequence[str] = ()
     """The ids of the encryption keys that unfinished tasks need, and their workers lack."""
+    has_counts: bool = True
+    """False if the credential may not count tasks. Then `queues` is empty, and `figures` has at most the causes."""
 
 
 class VerdictLevel(StrEnum):
@@ -120,16 +121,16 @@ class Verdict(NamedTuple):
 
 async def read_summary(reader: TaskReader) -> TasksOverview:
     """Read the summary. Raises what `TaskReader` raises."""
-    figures = await get_task_figures(reader.client)
+    figures, has_counts = await _read_figures(reader)
     failure_pages = [await read_page(reader, task_filter, MAX_FAILED_READ) for task_filter in _ATTENTION_FILTERS]
     # Permanent failures lie among any number of results that operators have discarded. With `within_s=0`, only the
     # newest batch is read, instead of searching on until the page is full.
     failure_pages.append(await read_page(reader, _PERMANENT_FAILURES, MAX_FAILED_READ, within_s=0))
-    unfinished = await read_unfinished_outside_orbit(reader, MAX_UNFINISHED_READ)
+    unfinished = await read_unfinished_outside_orbit(reader, MAX_UNFINISHED_READ) if has_counts else []
     groups = [await _with_real_name(reader, group) for group in groups_from_causes(figures.causes)]
     groups += [group for page in failure_pages for group in groups_from_page(page)]
     groups.sort(key=lambda group: (not group.is_urgent, group.cause != HELD, -group.count, group.name, group.cause))
-    queues = count_by_queue(reader.queues, figures, unfinished)
+    queues = count_by_queue(reader.queues, figures, unfinished) if has_counts else []
     is_all_paused = reader.queues.is_all_paused
     unserved = [
         queue.name
@@ -150,7 +151,18 @@ async def read_summary(reader: TaskReader) -> TasksOverview:
         failing_schedules=[*await _read_failing_schedules(reader), *await _read_failing_beat_entries(reader)],
         paused=paused,
         missing_keys=find_missing_keys(reader.queues, figures),
+        has_counts=has_counts,
     )
+
+
+async def _read_figures(reader: TaskReader) -> tuple[TaskFigures, bool]:
+    """Return as much of Orbit's figures as the credential may read, and whether that is all."""
+    causes = TaskCauses(causes=[], incomplete=[])
+    if reader.can_read_tasks:
+        if figures := await reader.if_permitted(Permission.WORKERS_CONSUME, get_task_figures(reader.client)):
+            return figures, True
+        causes = await reader.client.list_task_causes()
+    return TaskFigures(kinds=[], hour=[], day=[], causes=causes), False
 
 
 async def _read_failing_beat_entries(reader: TaskReader) -> list[str]:
@@ -162,16 +174,13 @@ async def _read_failing_beat_entries(reader: TaskReader) -> list[str]:
 async def _read_failing_schedules(reader: TaskReader) -> list[str]:
     """Return the names of Orbit's schedules that fail. An application without any needs no permission for them."""
     names, after = [], None
-    try:
-        while True:
-            page = await reader.client.list_schedules(after=after, limit=FOUND_MAX)
-            names += [schedule.name for schedule in page.schedules if schedule.last_error]
-            if not (after := page.next or None):
-                return names
-    except HTTPError as error:
-        if error.code != ErrorCode.PERMISSION_DENIED:
-            raise
-        return []
+    while page := await reader.if_permitted(
+        Permission.SCHEDULES_MANAGE, reader.client.list_schedules(after=after, limit=FOUND_MAX)
+    ):
+        names += [schedule.name for schedule in page.schedules if schedule.last_error]
+        if not (after := page.next or None):
+            break
+    return names
 
 
 async def _with_real_name(reader: TaskReader, group: CauseGroup) -> CauseGroup:
@@ -349,7 +358,8 @@ def decide_verdict(
         )
     level_without_problems = VerdictLevel.ATTENTION if parts else VerdictLevel.GOOD
     level = VerdictLevel.PROBLEM if problems else level_without_problems
-    sentence = ", and ".join(parts) or "everything works"
+    reservation = "" if summary and summary.has_counts else ", as far as it was checked"
+    sentence = ", and ".join(parts) or f"everything works{reservation}"
     return Verdict(level, sentence[0].upper() + sentence[1:], [*other_problems, *warnings])
 
 
