@@ -45,6 +45,7 @@ from receiver.observe.find import (
     add_flow_progress,
     find_events_by_key,
     find_failed_results,
+    last_task_event,
     summarize_event,
 )
 from receiver.observe.flow_problems import describe_progress
@@ -88,7 +89,8 @@ async def show_task(
             if history is not None:
                 # There is no view to print, so the fields of the history's newest task take its place.
                 print_with_history(Printer(as_json), run_of(history.tasks[-1]), history)
-            await print_task_state(settings, key or view_id)
+            if await print_task_state(settings, key or view_id):
+                raise SystemExit(EXIT_FAILURE)  # the state is the answer, but scripts ask whether a result is stored
             _exit_not_found(
                 settings,
                 f"task {task_id}" if key is None else f"key {key}",
@@ -169,7 +171,8 @@ async def _exit_if_blocked(settings: Settings, id_text: str, *, as_json: bool) -
         rows = await Outbox(lane, queue_id).find_by_keys(flow.join.key or "")
     fields = next((outbox_fields(entry) for entry in rows if entry.queue_id == flow.join.queue_id), {})
     Printer(as_json).members(fields | {"reason": word(describe_progress(flow))})
-    await print_task_state(settings, id_text)
+    if await print_task_state(settings, id_text):
+        raise SystemExit(EXIT_FAILURE)
     _exit_not_found(settings, f"task {printable(id_text)}", is_known=True)
 
 
@@ -200,10 +203,7 @@ async def _find_last_task_id(settings: Settings, queries: Queries, key: str, out
             raise
         print_stderr(f"manual retries are not shown: {error}")
         return outbox_entry.task_id or ""
-    # The newest event need not be that of the newest task: an operator can retry a task, and afterwards decide the
-    # outcome of the original one. So skip each task that another one names as its `retry_of`.
-    retried_ids = {event.retry_of for event in events}
-    return next((event.task_id for event in reversed(events) if event.task_id not in retried_ids), "")
+    return event.task_id if (event := last_task_event(events)) else ""
 
 
 async def _describe_outbox_task(outbox_entry: OutboxEntry) -> Members:

@@ -4,13 +4,14 @@ The order of the fields is public, because scripts read them by position. Fields
 after those of earlier releases.
 
 A *problem*, which includes an unanswered check, makes the command exit with 1. Warnings and notes are only printed.
+So is a check that was left out, because a credential with few permissions is no fault.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime
 from http.client import HTTPConnection
@@ -28,12 +29,13 @@ from orbit.sdk import OrbitClient, OrbitError
 from orbit.terminal.lines import printable
 from orbit.terminal.printer import Printer
 from receiver.commands.run import EXIT_FAILURE, print_stderr, with_settings
+from receiver.explanations import explain_error
 from receiver.inbox.outcome import Outcome
 from receiver.observe.problems import NO_QUARANTINE
 from receiver.observe.survey import CHECKS_KEY, Survey, result_or_unanswered, run_survey
 from receiver.observe.task_counts import is_queue_paused, read_causes, sum_reviews, sum_unstarted
 from receiver.observe.tasks.reader import TaskReader
-from receiver.observe.tasks.state import DisplayState
+from receiver.observe.tasks.state import DisplayState, Location
 from receiver.observe.tasks.summary import decide_verdict, read_summary
 from receiver.observe.unanswered import Unanswered
 from receiver.settings import load_consume_settings
@@ -42,7 +44,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from orbit.runtime.monitor import Address
-    from receiver.observe.tasks.queues import QueueDirectory
     from receiver.observe.tasks.summary import TasksOverview
     from receiver.settings import ConsumeSettings
 
@@ -78,6 +79,7 @@ def _print_as_text(report: dict[str, Any]) -> None:
     fields = dict(report)
     notes = [*fields.pop("notes", []), *_describe_beat_entries(fields.pop("beat_entries", []))]
     notes += [f"warning: {warning}" for warning in fields.pop("warnings", [])]
+    notes += fields.pop("left_out", [])
     # The sentences below say what these long fields contain. Only --json prints the fields themselves.
     for name in ("flows", "flows_stalled", "tasks_not_started_command", "outbox_changed_keys"):
         fields.pop(name, None)
@@ -96,8 +98,11 @@ def _print_as_text(report: dict[str, Any]) -> None:
 
 
 def _print_task_advice(report: dict[str, Any]) -> None:
-    if report.get("tasks_failed"):
-        print_stderr(f"tasks that have failed: {_format_count(report, 'tasks_failed')}; see: receiver tasks")
+    qualifier = "at least " if report.get("tasks_failed_capped") else ""
+    if results := report.get("results_failed", 0):
+        print_stderr(f"results that cannot be stored: {qualifier}{results}; see: receiver tasks")
+    if tasks := report.get("tasks_failed", 0) - results:
+        print_stderr(f"tasks that have failed: {qualifier}{tasks}; see: receiver tasks")
     if report.get("tasks_needing_review"):
         # The verdict is missing if Orbit is too old to list tasks for the dashboard. `receiver tasks` then fails too.
         command = "receiver tasks" if "verdict" in report else "orbit task list"
@@ -125,8 +130,8 @@ def _describe_beat_entries(entries: list[dict[str, Any]]) -> Iterator[str]:
 async def collect_status(settings: ConsumeSettings, http: Address | None) -> dict[str, Any]:
     """Return the report. Its first field, `problems`, is a list of messages.
 
-    Adding fields alternates with `_move_to_end` only to give all of them their public order. `causes` and
-    `task_overview` are None if they could not be read, and their fields are left out.
+    Adding fields alternates with `_move_to_end` only to give all of them their public order. If `causes` or
+    `task_overview` could not be read, their fields are absent.
     """
     async with OrbitClient(settings.url, settings.credentials) as client:
         survey, causes, is_paused, task_overview = await asyncio.gather(
@@ -151,10 +156,10 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
         report["queue_paused"] = True
     _move_to_end(report, _FLOW_FIELDS)
     summary = None
-    if task_overview is not None:
-        summary, queues = task_overview
-        if queues.paused:
-            report["paused_queues"] = sorted(queues.paused)
+    if not isinstance(task_overview, Unanswered):
+        summary, reader = task_overview
+        if reader.queues.paused:
+            report["paused_queues"] = sorted(reader.queues.paused)
         if failed_groups := [group for group in summary.groups if group.state is DisplayState.FAILED]:
             report["tasks_failed"] = sum(group.count for group in failed_groups)
         if any(group.is_capped for group in failed_groups):
@@ -167,12 +172,22 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
     _move_to_end(report, _STALL_FIELDS)
     if survey.warnings:
         report["warnings"] = [as_typed(f"{warning.title}. {warning.todo}") for warning in survey.warnings]
+    report |= _explain_task_counts(task_overview)
     # None means that the quarantine is missing or unusable. If the database has not answered at all, the field is
     # absent.
     if report.get("quarantined", 0) is None:
         problems.append(NO_QUARANTINE)
     messages = survey.unanswered + [f"{problem.source}: {problem.title}. {problem.todo}" for problem in problems]
     return {"problems": [as_typed(message) for message in messages]} | report
+
+
+def _explain_task_counts(task_overview: tuple[TasksOverview, TaskReader] | Unanswered) -> dict[str, Any]:
+    """Return the fields that say how many of `tasks_failed` are results, and what was not looked at."""
+    if isinstance(task_overview, Unanswered):
+        return {"left_out": [f"The failed tasks and the verdict are left out: {task_overview.reason}"]}
+    summary, reader = task_overview
+    results = sum(group.count for group in summary.groups if group.place is Location.RESULT and group.is_urgent)
+    return {name: value for name, value in (("results_failed", results), ("left_out", reader.left_out)) if value}
 
 
 def state_verdict(survey: Survey, summary: TasksOverview) -> str:
@@ -201,13 +216,16 @@ def _open_pool(settings: ConsumeSettings) -> LanePool:
 
 async def _read_task_overview(
     settings: ConsumeSettings, client: OrbitClient
-) -> tuple[TasksOverview, QueueDirectory] | None:
-    """Return the dashboard's task counts and queues. A failure is not reported as a problem, and returns None."""
-    with suppress(OrbitError, DatabaseError, TimeoutError):
+) -> tuple[TasksOverview, TaskReader] | Unanswered:
+    """Return the dashboard's task counts, and their reader."""
+    try:
         async with asyncio.timeout(QUERY_TIMEOUT_S), _open_pool(settings) as lanes:
             reader = await TaskReader.open(settings, client, lanes)
-            return await read_summary(reader), reader.queues
-    return None
+            return await read_summary(reader), reader
+    except (OrbitError, DatabaseError) as error:
+        return Unanswered(explain_error(error))
+    except TimeoutError:
+        return Unanswered(f"no answer within {QUERY_TIMEOUT_S:.0f} s")
 
 
 async def query_running_receiver(http: Address | None) -> dict[str, Any] | Unanswered:

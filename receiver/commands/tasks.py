@@ -75,13 +75,17 @@ async def tasks(
             for task_filter, name, queue in product(state_filters, names or [""], queues or [""])
         ]
         empty_message = "no such task needs a person" if names or queues else "no task needs a person"
-        with printer.table(nothing="there are no such tasks" if states else empty_message):
+        if states:
+            empty_message = "there are no such tasks"
+        with printer.table(nothing=empty_message if reader.can_read_tasks else "no such result was found"):
             async for task in _iterate_tasks(reader, filters):
                 if printed == limit:
                     print_stderr(f"there are more than {limit}; raise --limit")
                     break
                 printer.members(_task_fields(task))
                 printed += 1
+    for sentence in reader.left_out:
+        print_stderr(sentence)
 
 
 async def _parse_filter_values(reader: TaskReader, field: _Field, option_values: Sequence[str]) -> list[str]:
@@ -156,8 +160,8 @@ def _open_pool(settings: Settings) -> LanePool:
     return LanePool(settings.dsn, 1, name="receiver-tasks")
 
 
-async def print_task_state(settings: Settings, id_or_key: str) -> None:
-    """Print a task's state on stderr, as the dashboard words it.
+async def print_task_state(settings: Settings, id_or_key: str) -> bool:
+    """Print a task's state on stderr, as the dashboard words it. Return whether the task was found.
 
     Errors are ignored, because `receiver show` must also work without Orbit.
     """
@@ -169,10 +173,15 @@ async def print_task_state(settings: Settings, id_or_key: str) -> None:
             }
             consume_settings = await with_subscription(load_consume_settings(variables))
             async with OrbitClient(consume_settings.url, consume_settings.credentials) as client:
-                task = await find_task(await TaskReader.open(consume_settings, client, lanes), id_or_key)
+                reader = await TaskReader.open(consume_settings, client, lanes)
+                task = await find_task(reader, id_or_key)
         if task is not None:
             status, worker = task.status, task.facts.run and task.facts.run.task.worker
-            parts = [f"{task.name} {task.id}: {status.state.value}", status.cause, status.detail]
+            parts = [f"{task.name} {task.id}: {status.state.value}", status.cause, status.detail.removesuffix(".")]
             if worker:
                 parts.append(f"worker: {worker}")
             print_stderr(printable("; ".join(part for part in parts if part)))
+            return True
+        for sentence in reader.left_out:
+            print_stderr(sentence)
+    return False

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec import UNSET
 
 from orbit.mysql.errors import DatabaseError
+from orbit.protocol.http.unattended import DeliveryTrace, is_unattended
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import DeliveryState
 from receiver.inbox.attempts import RETRYING
@@ -27,6 +28,7 @@ from receiver.setup.binding import none_if_unsupported
 if TYPE_CHECKING:
     from collections.abc import Collection
 
+    from orbit.protocol.http.tasks import DeliveryPage
     from orbit.sdk import DeliveryRecord, OrbitClient
     from receiver.quarantine.rows import Quarantine
 
@@ -65,6 +67,8 @@ class Backlog(NamedTuple):
     """Why there can be more failed deliveries than `failing` has, or None if it is complete."""
     capped: tuple[DeliveryState, ...] = ()
     """The states that have more deliveries than were counted."""
+    is_unattended: bool = False
+    """Whether deliveries wait, and none shows a receiver. Acknowledged ones are not read, so ask the inbox too."""
 
     @property
     def stopped(self) -> bool:
@@ -130,6 +134,26 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
         given_up=given_up,
         uncounted=uncounted,
         capped=tuple(state for state, page in first_pages.items() if page.next is not UNSET),
+        is_unattended=is_unattended(
+            map(_trace_of, (*waiting, *expired)), parse_time(subscription.updated_at, "updated_at"), datetime.now(UTC)
+        )
+        and not _may_hide_lease(first_pages[DeliveryState.LEASED]),
+    )
+
+
+def _may_hide_lease(page: DeliveryPage) -> bool:
+    """Whether a receiver may hold a delivery beyond this page, behind those that wait after a failure."""
+    return page.next is not UNSET and any(delivery.cause for delivery in page.deliveries)
+
+
+def _trace_of(delivery: DeliveryRecord) -> DeliveryTrace:
+    return DeliveryTrace(
+        state=delivery.state,
+        attempts=delivery.attempts,
+        epoch=int(delivery.epoch or 0),
+        has_cause=bool(delivery.cause),
+        updated_at=parse_time(delivery.updated_at, "updated_at"),
+        lease_until=parse_time(delivery.lease_until, "lease_until") if delivery.lease_until else None,
     )
 
 

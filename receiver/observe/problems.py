@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.explanations import meaning
 from orbit.page.problem import Problem
 from orbit.page.words import span
+from orbit.protocol.http.unattended import UNATTENDED_S
 from orbit.runtime import advice as runtime_advice
 from orbit.terminal.shell import option
 from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
     from receiver.records.beat.lease import Lease
     from receiver.records.outbox.rows import OutboxSummary, TaskList
 
-RECENTLY_STORED_S: Final = 60.0
+RECENTLY_STORED_S: Final = UNATTENDED_S
 """A receiver that has stored an event within this time counts as working."""
 MAX_UNCONFIRMED_S: Final = 60.0
 MAX_UNSENT_S: Final = 60.0
@@ -86,7 +87,7 @@ def find_problems(
     missing: int | None = None,
     gone: int = 0,
     doubt_s: float = 0.0,
-    storing: bool = False,
+    storing: bool | None = False,
     mistakes: Iterable[RecordedMistake] = (),
     paused: bool = False,
     outbox: OutboxSummary | None = None,
@@ -105,7 +106,7 @@ def find_problems(
     missing       the number of acknowledged events that the database does not have
     gone          the number of lost events that Orbit has removed too, so that they cannot be replayed
     doubt_s       the age of the oldest unconfirmed COMMIT
-    storing       whether an event was stored a moment ago
+    storing       whether an event was stored a moment ago, or None if that is not known
     mistakes      recorded misuses that can double or lose rows, such as a handler's write outside of its transaction
     paused        whether a receiver waits for the end of a restore
     outbox        a summary of the table of tasks that the application has committed for Orbit
@@ -343,7 +344,7 @@ def _failed_deliveries_problem(
         bool(window_note) or cause is None or cause == DISCARDED or _may_be_slow_task(cause, has_plain_handler)
     )
     return Problem(
-        source="Orbit",
+        source=_source_of(cause),
         title=title,
         advice=window_note + advice,
         command=command,
@@ -352,6 +353,13 @@ def _failed_deliveries_problem(
         link=None if cause in {None, DISCARDED} else "#refused",
         tasks=None if needs_more_than_retry else "result",
     )
+
+
+def _source_of(cause: str | None) -> str:
+    """Return the part that is at fault if deliveries have this cause."""
+    if cause in {None, DISCARDED}:
+        return "Orbit"
+    return "handler" if _is_handler_failure(cause) else "receiver"
 
 
 def _advise_on_cause(cause: str, has_plain_handler: bool) -> str:
@@ -376,7 +384,7 @@ def _is_handler_failure(cause: str | None) -> bool:
 
 
 def _waiting_deliveries_problems(
-    backlog: Backlog, subscription_id: str, refused: int, *, is_explained: bool, storing: bool
+    backlog: Backlog, subscription_id: str, refused: int, *, is_explained: bool, storing: bool | None
 ) -> Iterator[Problem]:
     """Yield the problems of deliveries that wait without a known cause of failure.
 
@@ -398,6 +406,15 @@ def _waiting_deliveries_problems(
             advice="Orbit sends no events, but keeps them. To continue:",
             command=f"orbit sub resume {subscription_id}",
             section="OrbitDeliveriesWait",
+        )
+    elif backlog.is_unattended and storing is False and not is_explained:
+        yield Problem(
+            source="receiver",
+            title="Results wait, and no receiver takes them",
+            advice="Start a receiver, or a worker if it stores your results. If one runs, read its log, and restart it"
+            " if it hangs. Until then Orbit keeps the results.",
+            section="OrbitDeliveriesWait",
+            urgent=True,
         )
     elif backlog.overdue_s > MAX_OVERDUE_S and not is_explained:
         yield Problem(

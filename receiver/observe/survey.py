@@ -336,6 +336,7 @@ async def _read_database_fields(
         if tables.searchable and not is_brief:
             (fields["stored_last_24_h"],) = await queries.count_stored([(tables.now - DAY, tables.now + DAY)])
     except TooLarge as error:  # the inbox has too many rows to search without an index by time
+        fields[SYMPTOMS_KEY]["storing"] = None
         return fields | {"note": str(error)}
     if oldest is not None and newest is not None:
         fields |= {"oldest_event_at": format_time(oldest), "newest_event_at": format_time(newest)}

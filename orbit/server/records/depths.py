@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.mysql.statement import Statement
 from orbit.protocol.http.tasks import DeliveryState, TaskState
+from orbit.protocol.http.unattended import UNATTENDED_S
 from orbit.server.decide import queue_names
 from orbit.server.decide.delivery import Phase
 from orbit.server.decide.dispatch import PRIORITY_MAX
@@ -28,6 +29,7 @@ from orbit.server.records.tables import (
     subscriptions,
     tasks,
 )
+from orbit.server.records.unattended import read_unattended
 from orbit.server.records.unmigrated import column_or_null
 
 if TYPE_CHECKING:
@@ -39,6 +41,8 @@ if TYPE_CHECKING:
 MOST: Final = 10_000
 KEYED: Final = 1_000
 QUEUES: Final = 1_000
+SUSPECTS: Final = 20
+"""So many subscriptions are checked for a consumer, because each takes statements of its own."""
 
 TASK_STATES: Final = (TaskState.WAITING, TaskState.LEASED, TaskState.RUNNING, TaskState.NEEDS_REVIEW)
 """The states of tasks that have not ended."""
@@ -185,7 +189,7 @@ class SubscriptionDepth(NamedTuple):
     """What waits for a subscription. `pending_s` is the age of its oldest delivery that no consumer has.
 
     A retry only counts from when it is due, because it was meant to wait until then. Before that, it is in `delayed`
-    and not in `deliveries`. `receiver` is the name in its binding.
+    and not in `deliveries`. `receiver` is the name in its binding. It `is_unattended` if no consumer takes its events.
     """
 
     subscription_id: str
@@ -197,6 +201,7 @@ class SubscriptionDepth(NamedTuple):
     deliveries: dict[DeliveryState, int]
     delayed: int = 0
     receiver: str | None = None
+    is_unattended: bool = False
 
 
 class Depths(NamedTuple):
@@ -243,7 +248,23 @@ async def read_depths(tx: Transaction) -> Depths:
     ]
     ((overdue_s,),) = await tx.fetch(OVERDUE)
     ((failing, late_s),) = await tx.fetch(SCHEDULES)
-    return Depths(queues, subscriptions, float(overdue_s), failing, float(late_s))
+    return Depths(queues, await _mark_unattended(tx, subscriptions), float(overdue_s), failing, float(late_s))
+
+
+async def _mark_unattended(tx: Transaction, depths: list[SubscriptionDepth]) -> list[SubscriptionDepth]:
+    suspects = [
+        depth
+        for depth in depths
+        if depth.enabled and depth.pending_s >= UNATTENDED_S and not depth.deliveries[DeliveryState.LEASED]
+    ]
+    # Those that have waited longest are reported for their age anyway.
+    suspects.sort(key=lambda depth: depth.pending_s)
+    unattended = {
+        depth.subscription_id
+        for depth in suspects[:SUSPECTS]
+        if await read_unattended(tx, depth.subscription_id, depth.deliveries[DeliveryState.EXPIRED])
+    }
+    return [depth._replace(is_unattended=depth.subscription_id in unattended) for depth in depths]
 
 
 async def _oldest(tx: Transaction, queue_id: str, left_out: Iterable[Kind]) -> float:

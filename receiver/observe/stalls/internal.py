@@ -123,7 +123,7 @@ async def list_internal_tasks(
             runs |= {run.task.task_id: run for run in page if run.task.state in states}
     except HTTPError as error:
         # A receiver also works if its credentials lack the permission tasks:read, and with an Orbit server before
-        # release 0.8.0, which cannot list these tasks.
+        # release 0.8.0, which cannot list these tasks. `status` and the dashboard name that permission.
         if error.status not in {HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND, HTTPStatus.BAD_REQUEST}:
             raise
     return list(runs.values())

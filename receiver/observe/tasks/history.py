@@ -139,7 +139,7 @@ async def _find_stored_by_key(reader: TaskReader, key: str) -> Task | None:
         reader.note_left_out(f"The inbox is too large to search it by key. Create an index: {CREATE_KEY_INDEX}")
         return None
     event = last_task_event([event for event in events if event.key == key])
-    return event and reader.task_from_inbox(event)
+    return None if event is None else reader.task_from_inbox(event)
 
 
 async def _find_last_run(reader: TaskReader, text: str) -> Task | None:

@@ -118,6 +118,8 @@ class QueueDirectory:
         """Say why the tasks of a queue do not start, if it is not just that the workers are busy."""
         if self.is_all_paused or name in self.paused:
             return PAUSED
+        if name == self.orbit_name and self.workers_of(name):  # these workers do not report their handlers
+            return "It needs a free worker that has its handler."
         if not self.is_unserved(name):
             # Either a worker names this queue, or one reports no names at all, and so may or may not serve it.
             return None if self.workers_of(name) else "Only a worker of an older release may serve its queue."

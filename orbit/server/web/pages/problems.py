@@ -114,13 +114,22 @@ def _deliveries(subscriptions: Sequence[SubscriptionDepth]) -> Iterator[Problem]
             urgent=True,
             link=f"find?id={expired[0].subscription_id}",
         )
-    late = [depth for depth in subscriptions if depth.enabled and depth.pending_s > WAIT_S]
+    if unattended := [depth for depth in subscriptions if depth.is_unattended]:
+        yield Problem(
+            title="Results wait, and no receiver takes them",
+            advice=f"For {_list([_name(depth) for depth in unattended])}. Start the receiver, or read its log if it"
+            " runs. If nobody needs the subscription any more, pause it.",
+            section="OrbitDeliveriesWait",
+            urgent=True,
+            link=f"find?id={unattended[0].subscription_id}",
+        )
+    late = [depth for depth in subscriptions if depth.enabled and depth.pending_s > WAIT_S and not depth.is_unattended]
     late.sort(key=lambda depth: depth.pending_s, reverse=True)
     if late:
         yield Problem(
             title=f"Events wait for up to {span(late[0].pending_s)}",
-            advice=f"For {_list([_name(depth) for depth in late])}. No consumer takes them. Check that one runs. If"
-            " nobody needs the subscription any more, pause it.",
+            advice=f"For {_list([_name(depth) for depth in late])}. Check that a consumer runs. If it does not keep"
+            " up, start another.",
             section="OrbitDeliveriesWait",
             link=f"find?id={late[0].subscription_id}",
         )
