@@ -17,7 +17,7 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.retry import retry
 from orbit.sdk import HTTPError, OrbitError, new_operation_key
 from orbit.sdk.events.handling import NeverAtOnce
-from orbit.sdk.usercode.exceptions import class_name, details, line_of
+from orbit.sdk.usercode.exceptions import class_name, line_of
 from receiver.handler.hand_backs import CELERY_BODIES, handed_back_versions
 from receiver.inbox.attempts import RETRYING, GivingUp, Retrying
 from receiver.inbox.decision import Pause, Release, retry_delay
@@ -28,6 +28,7 @@ from receiver.repair.discards import give_up
 
 if TYPE_CHECKING:
     from orbit.sdk import Delivery, OrbitClient
+    from receiver.consume.reporting import ExceptionFields
     from receiver.quarantine.rows import Quarantine
 
 _EXTRA_ATTEMPTS: Final = 10
@@ -44,9 +45,10 @@ class OwnRetries:
     The methods are safe to cancel and raise nothing. What they leave undone shows in the next delivery or in `status`.
     """
 
-    def __init__(self, client: OrbitClient, quarantine: Quarantine) -> None:
+    def __init__(self, client: OrbitClient, quarantine: Quarantine, exception_fields: ExceptionFields) -> None:
         self._client = client
         self._quarantine = quarantine
+        self._exception_fields = exception_fields
         self._given_up: list[str] = []
 
     async def release_for(self, deliveries: Sequence[Delivery], decision: Release | Pause) -> Exception | None:
@@ -96,7 +98,9 @@ class OwnRetries:
             # Nothing may be discarded without that record, so the delivery comes again like any that has failed.
             _log.warning("failure of a task not recorded", **log_fields, reason=str(problem))
             return NeverAtOnce(retry_delay(delivery.attempt), cause=f"{failure.outcome}: {failure.signature}")
-        _log.error("task has failed for good", **log_fields, reason=failure.signature, **details(error))
+        _log.error(
+            "task has failed for good", **log_fields, reason=failure.signature, **self._exception_fields(failure)
+        )
         return NeverAtOnce(_DELAY_UNTIL_DISCARD_S, cause=DISCARDED)
 
     async def _grant_attempts_if_needed(self, delivery: Delivery) -> None:

@@ -18,6 +18,7 @@ from receiver.consume import app_hooks
 from receiver.consume.database import Database, open_database
 from receiver.consume.own_retries import OwnRetries
 from receiver.consume.path import open_event_path
+from receiver.consume.reporting import ExceptionFields
 from receiver.consume.services import Services
 from receiver.consume.subscription import SubscriptionRefused as SubscriptionRefused  # noqa: PLC0414 - exported
 from receiver.consume.subscription import find_subscription, retry_while_unavailable
@@ -82,7 +83,7 @@ async def consume(
             database,
             draining=shutdown.drain,
             observer=app_hooks.back_pressure(settings),
-            retry_rules=partial(OwnRetries, client),
+            retry_rules=partial(OwnRetries, client, exception_fields=ExceptionFields()),
         ) as path,
         aclosing(Services(settings, client, database, path, shutdown.drain)) as services,
         AsyncExitStack() as stack,

@@ -42,7 +42,7 @@ class Rig:
             self.queue,
             self.tally,
             lambda *kept: self.kept.append(kept[2]),
-            retry_rules=lambda: OwnRetries(None, None),
+            retry_rules=lambda: OwnRetries(None, None, None),
             name="n",
             subscription_id="s",
         )
