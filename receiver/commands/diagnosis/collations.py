@@ -9,6 +9,7 @@ from orbit.mysql.checks.tables import read_tables
 from orbit.mysql.connection.session import COLLATION, for_server
 from orbit.protocol.embedded import FENCE_TABLE
 from receiver.commands.diagnosis.check import Check, CheckState
+from receiver.records.migrate import conversion_ddl
 from receiver.records.schema import SHAPES, include_name, include_name_embedded, metadata
 from receiver.setup.install import read_table_names
 
@@ -29,7 +30,7 @@ async def check_collations(transaction: Transaction) -> list[Check]:
     if not (converted := sorted(name for name, shape in shapes.items() if _is_converted(name, shape))):
         return []
     collation = for_server(COLLATION, await read_version(transaction))
-    statements = [f"ALTER TABLE `{name}` CONVERT TO CHARACTER SET utf8mb4 COLLATE {collation};" for name in converted]
+    statements = [conversion_ddl(name, collation) for name in converted]
     state = CheckState.FAILED if SHAPES.keys() & converted else CheckState.WARNING  # only these prevent a start
     detail = f"keys that differ can count as equal, because these tables lack {collation}: {', '.join(converted)}"
     advice = f"each statement copies its table, and blocks writes to it meanwhile; run: {' '.join(statements)}"
