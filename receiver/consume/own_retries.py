@@ -56,7 +56,7 @@ class OwnRetries:
         error = decision.error
         if isinstance(error, HandlerFailed) and isinstance(error.error, Retrying | GivingUp):
             (delivery,) = deliveries  # such a function is called for one event
-            release = await self._prepare_release(delivery, error.error)
+            release = await self._prepare_release(delivery, error.error, has_decrypted=error.has_decrypted)
             if release.cause == DISCARDED:
                 self._given_up.append(delivery.delivery_id)
             return release
@@ -68,7 +68,9 @@ class OwnRetries:
             ]
         return None
 
-    async def _prepare_release(self, delivery: Delivery, decision: Retrying | GivingUp) -> NeverAtOnce:
+    async def _prepare_release(
+        self, delivery: Delivery, decision: Retrying | GivingUp, *, has_decrypted: bool
+    ) -> NeverAtOnce:
         """Prepare the release of a delivery, and return the exception that tells the SDK to release it.
 
         The cause RETRYING marks a retry that the function has asked for, and DISCARDED one that `finish` will discard.
@@ -79,6 +81,7 @@ class OwnRetries:
         failure = HandlerFailed(
             event.event_id, class_name(error), line_of(error), errno=None, reason=GIVEN_UP_SUFFIX, error=error
         )
+        failure.has_decrypted = has_decrypted
         log_fields = {
             "event_id": event.event_id,
             "key": event.key,

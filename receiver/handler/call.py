@@ -176,7 +176,9 @@ class Handler:
             raise database_failure
         for failure in (raised, recorded_failure, database_failure):
             if failure is not None:
-                raise _to_handler_failed(function, events[0], failure)
+                failed = _to_handler_failed(function, events[0], failure)
+                failed.has_decrypted = encryption.is_encrypted
+                raise failed
         await call.dbapi.clean_up()
 
     async def conclude(self, transaction: mysql.Transaction, events: Sequence[Event]) -> None:

@@ -138,6 +138,8 @@ class HandlerFailed(EventRefused):
     """
 
     outcome = Outcome.HANDLER_FAILED
+    has_decrypted = False
+    """Whether the call has read encrypted data, which the message of `error` could then quote."""
 
     def __init__(  # noqa: PLR0917 - an exception is copied by its positional arguments
         self,

@@ -38,9 +38,9 @@ class Failure:
     traceback: str
 
 
-def describe_failure(event: Event, error: BaseException) -> Failure:
-    """Return what is kept of an exception. For an encrypted task, that is only the stack. This never raises."""
-    if _is_encrypted(event):
+def describe_failure(event: Event, error: BaseException, *, has_decrypted: bool = False) -> Failure:
+    """Return what is kept of an exception. With encrypted data, that is only the stack. This never raises."""
+    if has_decrypted or _is_encrypted(event):
         return Failure(ENCRYPTED, stack_text(error))
     try:
         message = str.__str__(str(error))

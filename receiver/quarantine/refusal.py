@@ -77,7 +77,7 @@ class RefusedEvent:
             text, sha256 = event.text, event.sha256
             event_id, task_id, key, handler = event.event_id, event.task_id, event.key, event.handler
             if isinstance(error, HandlerFailed) and error.error is not None:
-                failure = describe_failure(event, error.error)
+                failure = describe_failure(event, error.error, has_decrypted=error.has_decrypted)
                 # With `unknown_type`, this process has no function for the task, so the exception is ours.
                 if handed_back_versions(event) in CELERY_BODIES and not error.unknown_type:
                     message = failure.message or None
