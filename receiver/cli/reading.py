@@ -60,9 +60,11 @@ def status() -> None:
 
     This checks the database, Orbit, and with --http a running receiver. The exit code is 0 if there are no problems,
     and 1 otherwise. `verdict` is the sentence on the dashboard's first page, and `warnings` has uncertain findings.
+    `left_out` says what was not checked, and which permission that needs. It does not affect the exit code.
 
     Results: `behind_s` is the age of the oldest unacknowledged delivery. `stored_last_24_h` counts the events of all
     instances. `failing` counts the results that could not be stored; the quarantine only keeps the first 1,000.
+    `results_failed` is their share of `tasks_failed`. It is a problem if no receiver takes waiting results for 45 s.
 
     Lost results: the command looks for Orbit's acknowledged events in the inbox. Orbit has deleted those up to
     `not_compared_until`, and only remembers the newest of them, so earlier losses cannot be detected.
@@ -128,6 +130,8 @@ def show() -> None:
 @json_option
 def show_task() -> None:
     """Show the view of a task: its newest known state.
+
+    One line on stderr says how far the task and its result have come, in the words of the dashboard.
 
     If a result of the task has failed, this says so, with the cause and the id of its delivery. With --key, it also
     says what has become of the task in the outbox. The exit code is 1 while no result is stored.

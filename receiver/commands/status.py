@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from orbit.runtime.monitor import Address
+    from orbit.sdk import TaskCauses
     from receiver.observe.tasks.summary import TasksOverview
     from receiver.settings import ConsumeSettings
 
@@ -142,15 +143,7 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
         )
     report, problems = dict(survey.fields), list(survey.problems)
     if causes is not None:
-        reviews, unstarted = sum_reviews(causes), sum_unstarted(causes)
-        report["tasks_needing_review"] = reviews.tasks
-        if reviews.is_capped:
-            report["tasks_needing_review_capped"] = True
-        report["tasks_not_started"] = unstarted.tasks
-        if unstarted.is_capped:
-            report["tasks_not_started_capped"] = True
-        if unstarted.tasks:
-            report["tasks_not_started_command"] = as_typed(unstarted.command)
+        report |= _review_and_start_fields(causes)
     _move_to_end(report, _LATE_OUTBOX_FIELDS)
     if is_paused:  # not a problem, because an operator has done it on purpose
         report["queue_paused"] = True
@@ -172,6 +165,8 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
     _move_to_end(report, _STALL_FIELDS)
     if survey.warnings:
         report["warnings"] = [as_typed(f"{warning.title}. {warning.todo}") for warning in survey.warnings]
+    if summary is not None and not summary.has_counts:  # such a credential got these fields in a later release
+        _move_to_end(report, ("paused_queues", "tasks_failed", "tasks_failed_capped", "verdict"))
     report |= _explain_task_counts(task_overview)
     # None means that the quarantine is missing or unusable. If the database has not answered at all, the field is
     # absent.
@@ -179,6 +174,20 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
         problems.append(NO_QUARANTINE)
     messages = survey.unanswered + [f"{problem.source}: {problem.title}. {problem.todo}" for problem in problems]
     return {"problems": [as_typed(message) for message in messages]} | report
+
+
+def _review_and_start_fields(causes: TaskCauses) -> dict[str, Any]:
+    fields: dict[str, Any] = {}
+    reviews, unstarted = sum_reviews(causes), sum_unstarted(causes)
+    fields["tasks_needing_review"] = reviews.tasks
+    if reviews.is_capped:
+        fields["tasks_needing_review_capped"] = True
+    fields["tasks_not_started"] = unstarted.tasks
+    if unstarted.is_capped:
+        fields["tasks_not_started_capped"] = True
+    if unstarted.tasks:
+        fields["tasks_not_started_command"] = as_typed(unstarted.command)
+    return fields
 
 
 def _explain_task_counts(task_overview: tuple[TasksOverview, TaskReader] | Unanswered) -> dict[str, Any]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from orbit.protocol.http.permissions import Permission, with_option
+from orbit.protocol.http.permissions import Permission
 
 _NEEDED_FOR: Final = {
     Permission.TASKS_READ: "workers, flows, and tasks that are unfinished, have failed or need a review",
@@ -17,4 +17,4 @@ _NEEDED_FOR: Final = {
 
 def describe_left_out(permission: Permission) -> str:
     """Return a sentence that names the permission, and what it would show."""
-    return f"Left out without the permission {with_option(permission)}: {_NEEDED_FOR[permission]}."
+    return f"Left out without the permission {permission}: {_NEEDED_FOR[permission]}."
