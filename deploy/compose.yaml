@@ -30,6 +30,7 @@ services:
     ports:
       - 127.0.0.1:${ORBIT_PORT:-8080}:8080
       - 127.0.0.1:${METRICS_PORT:-9464}:9464
+      - 127.0.0.1:${PAGE_PORT:-9480}:9480
 
   mysql:
     image: mysql:8.4
@@ -100,12 +101,13 @@ services:
 
   receiver:
     <<: *program
-    command: [consume, --wait, --http, "0.0.0.0:9464"]
+    command: [consume, --wait, --http, "0.0.0.0:9464", --page, "0.0.0.0:9480", --page-buttons]
     environment:
       <<: *client
       ORBIT_RECEIVER_DSN: mysql://inbox:trial@127.0.0.1:3306/shop
       PYTHONPATH: /trial
       RECEIVER_HANDLER: results:on_result
+      RECEIVER_PAGE_TOKEN: only-for-this-trial
     healthcheck:
       test: [CMD, python, -c, "from urllib.request import urlopen; urlopen('http://127.0.0.1:9464/readyz')"]
       interval: 5s

@@ -6,6 +6,7 @@ import re
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit.page.tracebacks import split_traceback
 from orbit.protocol.celery import has_end, has_message, status_of, without_end
 from orbit.runtime.advice import as_typed
 
@@ -90,6 +91,7 @@ FILTERS: Final[Mapping[str, Callable[..., Any]]] = {
     "short": short,
     "size": size,
     "span": span,
+    "split_traceback": split_traceback,
     "state": state,
     "status": status_of,
     "time": datetime.fromisoformat,

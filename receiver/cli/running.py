@@ -22,6 +22,13 @@ _wait_option: Final = click.option(
     show_envvar=True,
     help="If MySQL or Orbit is unavailable at the start, wait for it instead of exiting.",
 )
+_page_buttons_option: Final = click.option(
+    "--page-buttons",
+    is_flag=True,
+    envvar="RECEIVER_PAGE_BUTTONS",
+    show_envvar=True,
+    help="Let visitors of --page retry, cancel and resolve tasks. This needs a password in RECEIVER_PAGE_TOKEN.",
+)
 
 _NOT_NEEDED: Final = "leave it out, because it has no meaning without a broker"
 _ADVICE_FOR_CELERY_OPTIONS: Final = {
@@ -105,6 +112,7 @@ def demo() -> None:
 )
 @_wait_option
 @serving_options
+@_page_buttons_option
 @log_level_option
 def consume() -> None:
     """Store each result exactly once, and call your handler.
@@ -115,8 +123,8 @@ def consume() -> None:
 
     After SIGTERM or SIGINT, it finishes its running transactions, within 10 s. A second signal stops it at once.
 
-    With an address that other machines can reach, --page needs a token in RECEIVER_PAGE_TOKEN. It is the password in
-    the browser.
+    --page serves the dashboard, where you can find and read a failed result, and with --page-buttons retry it. Buttons,
+    or an address that other machines can reach, need a token in RECEIVER_PAGE_TOKEN. It is the password in the browser.
     """
 
 
@@ -192,13 +200,7 @@ class WorkCommand(LazyCommand):
 )
 @_wait_option
 @serving_options
-@click.option(
-    "--page-buttons",
-    is_flag=True,
-    envvar="RECEIVER_PAGE_BUTTONS",
-    show_envvar=True,
-    help="Let visitors of --page retry, cancel and resolve tasks. This needs a password in RECEIVER_PAGE_TOKEN.",
-)
+@_page_buttons_option
 @log_level_option
 @celery_loglevel_option
 def work() -> None:

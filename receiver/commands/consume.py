@@ -13,7 +13,7 @@ from orbit.runtime.process import systemd
 from orbit.runtime.shutdown import shutdown_signals
 from receiver.commands.errors import log_fatal_error
 from receiver.commands.ignored import warn_of_ignored_settings
-from receiver.commands.page_servers import make_page_server
+from receiver.commands.page_servers import make_dashboard_server
 from receiver.commands.run import EXIT_FAILURE, fail, read_settings, run_or_exit
 from receiver.commands.waiting import wait_for_services
 from receiver.consume.run import DRAIN_S, consume
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 _log: Final = get_logger(__name__)
 
 
-def consume_command(http: Address | None, page: Address | None, *, wait: bool) -> None:
+def consume_command(http: Address | None, page: Address | None, *, page_buttons: bool, wait: bool) -> None:
     """Consume with the settings of the environment."""
-    serve_page = make_page_server(page)
+    serve_page = make_dashboard_server(page, has_buttons=page_buttons)
     if wait:
         wait_for_services(http)
     settings = read_settings(load_consume_settings)

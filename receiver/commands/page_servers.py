@@ -1,7 +1,4 @@
-"""Handle the option --page, with which a running receiver serves web pages.
-
-The functions here check the access rules and the optional web dependencies at the start.
-"""
+"""Handle the option --page, with which a running receiver serves the dashboard."""
 
 from __future__ import annotations
 
@@ -14,31 +11,16 @@ from orbit.runtime.extras import MissingExtra, needing
 from receiver.commands.run import EXIT_USAGE, fail, read_settings
 
 if TYPE_CHECKING:
-    from orbit.page.access import Access
     from orbit.runtime.monitor import Address
     from receiver.consume.run import ServePage
 
 _TOKEN_VARIABLE: Final = "RECEIVER_PAGE_TOKEN"  # noqa: S105 - the name of a variable
 
 
-def make_page_server(address: Address | None) -> ServePage | None:
-    """Return the function that serves the page of `receiver consume`, or None without an address.
-
-    Ends the process with 2 if the page may not be served at this address, or the extra `web` is not installed.
-    """
-    if address is None:
-        return None
-    access = _read_access_rules(address)
-    try:
-        with needing("web"):
-            from receiver.observe.page.views import serve_pages
-    except MissingExtra as error:
-        fail(f"--page {error}", EXIT_USAGE)
-    return partial(serve_pages, access)
-
-
 def make_dashboard_server(address: Address | None, *, has_buttons: bool) -> ServePage | None:
-    """Return the function that serves the dashboard of `receiver work`, or None without an address.
+    """Return the function that serves the dashboard, or None without an address.
+
+    Ends the process with 2 if it may not be served at this address, or the extra `web` is not installed.
 
     Buttons change tasks, so they need a password even on a loopback address, which any local program can reach.
     `has_buttons` without an address is no error, because all workers may share the variable RECEIVER_PAGE_BUTTONS,
@@ -46,7 +28,7 @@ def make_dashboard_server(address: Address | None, *, has_buttons: bool) -> Serv
     """
     if address is None:
         return None
-    access = replace(_read_access_rules(address), has_buttons=has_buttons)
+    access = read_settings(lambda variables: read_access(address, variables, _TOKEN_VARIABLE))
     if has_buttons and access.token is None:
         fail(
             f"--page-buttons lets visitors change tasks, so it needs a password in {_TOKEN_VARIABLE}"
@@ -58,8 +40,4 @@ def make_dashboard_server(address: Address | None, *, has_buttons: bool) -> Serv
             from receiver.dashboard.worker import serve_pages
     except MissingExtra as error:
         fail(f"--page {error}", EXIT_USAGE)
-    return partial(serve_pages, access)
-
-
-def _read_access_rules(address: Address) -> Access:
-    return read_settings(lambda variables: read_access(address, variables, _TOKEN_VARIABLE))
+    return partial(serve_pages, replace(access, has_buttons=has_buttons))

@@ -1,10 +1,13 @@
 """The dashboard: web pages that list the user's tasks, with buttons to retry, resolve and cancel them.
 
-Django's admin, `asgi_app` and `receiver work --page` show the same pages.
+Django's admin, `asgi_app` and the option `--page` of `consume` and `work` show the same pages.
 
 request     what a web server passes to the pages: the request, and the connections
 site        routes a request to its view, renders it, and turns an outage into a message
-pages       the views that only read
+pages       the overview, and the lists of tasks, workers and schedules
+search      the search, and the page of a task
+stored      reads what the receiver's own tables have about an id or a key
+documents   reads what is only shown on request: a payload, a result, and a handler's exception
 arrivals    pairs the messages of `first_time` with their tasks
 resends     finds the tasks whose message has come again, so that a bulk retry leaves them out
 arguments   reads a Celery task's whole arguments, unless its sender hides them
@@ -12,7 +15,12 @@ decisions   the views behind the buttons: a confirmation, then the change and it
 changes     applies an action to some tasks
 fields      parses a list's filter from a request, and writes it into links
 frame       the static files, and the HTML layout around a page
-worker      serves the pages at the address of `receiver work --page`
+
+Only a running receiver imports these:
+
+worker      serves the pages at the address of `--page`
+results     the pages with this process's figures, and the stored events
+snapshots   reads and caches their data
 
 Only an application's web process imports these:
 

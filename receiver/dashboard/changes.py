@@ -125,9 +125,8 @@ def _delivery_id(task: Task) -> str:
     """Return the id under which Orbit delivers the task's result, from the quarantine or else from Orbit."""
     if task.facts.refusal is not None:
         return task.facts.refusal.delivery_id
-    assert task.facts.run is not None
-    assert task.facts.run.delivery
-    return task.facts.run.delivery.delivery_id
+    assert task.facts.delivery is not None
+    return task.facts.delivery.delivery_id
 
 
 async def _change_outbox_rows(reader: TaskReader, action: Action, tasks: Sequence[Task]) -> list[Task]:

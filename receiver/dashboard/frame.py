@@ -1,7 +1,7 @@
 """The dashboard's static files, and its *frame*: the HTML layout (`<html>`, `<head>`, `<body>`) around a page.
 
 A page is rendered as a `Fragment`, so that Django's admin can put it into the admin's own layout. The ASGI app and
-`receiver work --page` have no layout of their own, and use `render_in_frame`.
+`--page` have no layout of their own, and use `render_in_frame`.
 """
 
 from __future__ import annotations

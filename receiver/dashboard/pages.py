@@ -1,30 +1,22 @@
-"""The dashboard's read-only views: the overview, the list of tasks, one task, the workers and the schedules."""
+"""The dashboard's read-only views: the overview, the list of tasks, the workers and the schedules."""
 
 from __future__ import annotations
 
 import asyncio
-import re
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import DatabaseError
 from orbit.page.charts import Bar, Chart, chart
-from orbit.page.search import parse_search
 from orbit.page.site import Content
-from orbit.protocol.celery import has_end, has_message, is_hashed, spellings_of, without_end
-from orbit.protocol.encrypted import ENCRYPTED, key_id_in
-from orbit.protocol.errors import InvalidValue
+from orbit.protocol.celery import is_hashed
 from orbit.protocol.http.search import FOUND_MAX
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import ErrorCode, HTTPError, OrbitError
-from receiver.dashboard.arguments import is_large, read_whole_arguments
-from receiver.dashboard.arrivals import Arrivals, find_arrivals
 from receiver.dashboard.fields import format_cursors, link, parse_cursors, parse_filter, pick_conditions
 from receiver.explanations import explain_error
 from receiver.observe.beat import BeatStore, beat_problems
-from receiver.observe.messages import parse_lookups
 from receiver.observe.survey import run_survey
-from receiver.observe.tasks.history import find_earlier_step, find_task, is_ref, read_history
 from receiver.observe.tasks.lists import read_page
 from receiver.observe.tasks.reader import QUERY_TIMEOUT_S, SHARED_HANDLERS, TaskReader
 from receiver.observe.tasks.state import Action
@@ -39,24 +31,11 @@ if TYPE_CHECKING:
     from orbit.protocol.http.search import PeriodFigures
     from receiver.dashboard.request import Connections, PageRequest
     from receiver.observe.survey import Survey
-    from receiver.observe.tasks.reader import Task
     from receiver.observe.tasks.summary import TasksOverview
 
 PAGE_SIZE: Final = 50
 LOSS_CHECK_TIMEOUT_S: Final = 3.0
 """A check for lost results that takes longer counts as unanswered."""
-_NAME_AND_ID: Final = re.compile(r"\S*\[(.+)\]")
-"""Celery's log writes a task as `name[id]`, and an operator can paste that into the search."""
-
-
-class Documents(NamedTuple):
-    """A task's payload and return value, which its page only shows on request.
-
-    Either is None if there is none, or if it could reveal hidden arguments.
-    """
-
-    payload: str | None
-    value: str | None
 
 
 async def overview(connections: Connections, request: PageRequest) -> Content:
@@ -83,12 +62,14 @@ async def overview(connections: Connections, request: PageRequest) -> Content:
         "queues": reader.queues,
         "now": reader.now,
         "flows_waiting": surveyed.fields.get("flows_waiting", 0),
+        "missing_permissions": reader.left_out,
+    }
+    if summary.has_counts:
         # Each chart comes with the time at which it begins, for its links to the lists of that period's tasks.
-        "charts": [
+        values["charts"] = [
             (_chart("Last hour", summary.figures.hour, "5 min", request.zone), summary.figures.hour[0].begins_at),
             (_chart("Last day", summary.figures.day, "an hour", request.zone), summary.figures.day[0].begins_at),
-        ],
-    }
+        ]
     return Content("overview.html", values)
 
 
@@ -147,83 +128,10 @@ async def task_list(reader: TaskReader, request: PageRequest) -> Content:
     return Content("list.html", values)
 
 
-async def task_detail(reader: TaskReader, request: PageRequest) -> Content:
-    """Show the task or the messages that the field `id` names. With `documents`, also a task's payload and value.
-
-    A step of a Celery chain is never sent if an earlier step has failed. Its id then leads to that earlier step, and
-    `later_step` makes the page say so.
-    """
-    text = request.fields.get("id", "").strip()
-    # A ref, such as "run:<id>", comes from the dashboard's own links. Anything else was typed by an operator.
-    if is_ref(text) and (task := await find_task(reader, text)):
-        lookups = [lookup for lookup in parse_lookups(task.id) if lookup.source]
-        return await _task_page(reader, request, task, await find_arrivals(reader, lookups))
-    arrivals = await find_arrivals(reader, parse_lookups(text))
-    try:
-        text = text if is_ref(text) else parse_search(text)[0]
-    except InvalidValue:
-        if not (arrivals.shown or arrivals.gaps):
-            raise
-        return Content("arrivals.html", {"arrivals": arrivals})  # a message's key need not be a valid id of a task
-    if arrivals.shown:
-        return await _message_detail(reader, request, text, arrivals)
-    if log_match := _NAME_AND_ID.fullmatch(text):
-        # The whole text can be a task's key or id too. Only if it is not, take the id in the brackets.
-        text = text if await find_task(reader, text) else log_match[1]
-    exact_match = await find_task(reader, text)
-    if (task := exact_match or await find_earlier_step(reader, text)) is None:
-        return Content("unknown.html", {"text": text, "arrivals": arrivals}, HTTPStatus.NOT_FOUND)
-    later_step = "" if exact_match or task.id in spellings_of(text) else text
-    return await _task_page(reader, request, task, arrivals, later_step)
-
-
-async def _message_detail(reader: TaskReader, request: PageRequest, text: str, arrivals: Arrivals) -> Content:
-    """Show the messages that a search has found, on a task's page if the text is also that task's id."""
-    tasks = {arrival.message.task_id: arrival.task for arrival in arrivals.shown}
-    if task := tasks.get(text) or await find_task(reader, text):
-        return await _task_page(reader, request, task, arrivals)
-    return Content("arrivals.html", {"arrivals": arrivals})
-
-
-async def _task_page(
-    reader: TaskReader, request: PageRequest, task: Task, arrivals: Arrivals, later_step: str = ""
-) -> Content:
-    history, wants_documents = await read_history(reader, task), "documents" in request.fields
-    defers_arguments = is_large(history) and not wants_documents
-    values = {
-        "history": history,
-        "arrivals": arrivals,
-        "whole_arguments": {} if defers_arguments else await read_whole_arguments(reader, history),
-        "defers_arguments": defers_arguments,
-        "documents": await _read_documents(reader, task) if wants_documents else None,
-        "later_step": later_step,
-    }
-    return Content("task.html", values)
-
-
-async def _read_documents(reader: TaskReader, task: Task) -> Documents:
-    """Fetch a task's payload and return value from Orbit.
-
-    A sender can hide a Celery task's arguments from monitoring, with `argsrepr` and `kwargsrepr`. But the payload is
-    the whole message, with the real arguments. So it is left out, and so are the parts of a result that have messages.
-    """
-    if task.facts.run is None:
-        return Documents(None, None)
-    if key_id_in(task.facts.run.task.handler_version):
-        return Documents(None if task.call is not None else ENCRYPTED, ENCRYPTED)
-    full_task = await reader.client.get_task(task.facts.run.task.task_id)
-    value = bytes(full_task.result).decode() if full_task.result else None
-    # A Celery task's result can wrap its return value in an "end", which also has the messages of the next steps. Only
-    # the value is kept. Any other result that contains a message is hidden entirely.
-    if value is not None and has_end(value):
-        value = without_end(value)
-    elif value is not None and has_message(value):
-        value = None
-    return Documents(None if task.call is not None else bytes(full_task.payload).decode(), value)
-
-
 async def workers(reader: TaskReader, _: PageRequest) -> Content:
     """Show the workers, each with the tasks that it runs."""
+    if not reader.can_read_tasks:
+        return Content("message.html", {"title": "The workers are not known", "text": ""})
     sorted_workers = sorted(reader.queues.workers, key=lambda worker: (worker.name, worker.started_at))
     runs = await reader.read_runs([task_id for worker in sorted_workers for task_id in worker.task_ids][:FOUND_MAX])
     tasks = {

@@ -23,14 +23,18 @@ from orbit.protocol.errors import InvalidValue
 from orbit.runtime.monitor import Page
 from orbit.sdk import HTTPError, InvalidRequest, OrbitError
 from receiver.dashboard import decisions, pages
+from receiver.dashboard.documents import visible_value
 from receiver.dashboard.fields import link, parse_count
 from receiver.dashboard.frame import STATIC_FILES, Fragment, static_file
 from receiver.dashboard.request import Connections, Unavailable
+from receiver.dashboard.search import search
 from receiver.observe.flow_problems import MEMBER_STATE_PHRASES, describe_completed_members
 from receiver.observe.tasks.causes import explain_cause
 from receiver.observe.tasks.reader import TaskReader, format_arguments
 from receiver.observe.tasks.state import DisplayState
+from receiver.quarantine.failure import NOT_KEPT
 from receiver.records.fence import is_paused
+from receiver.records.queries import TooLarge
 
 if TYPE_CHECKING:
     from jinja2 import Environment
@@ -45,11 +49,10 @@ Connect: TypeAlias = Callable[[], AbstractAsyncContextManager[Connections]]
 _View: TypeAlias = Callable[[TaskReader, "PageRequest"], Awaitable[Content | Page]]
 
 _CLIENT_ERRORS: Final = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT})
-# These views run the health checks, and must also work while the tasks cannot be read. So they get no `TaskReader`.
-_SURVEY_VIEWS: Final = {"": pages.overview, "machinery": pages.machinery}
+# These views must also work while the tasks cannot be read. So they get no `TaskReader`.
+_TOLERANT_VIEWS: Final = {"": pages.overview, "machinery": pages.machinery, "task": search, "find": search}
 _READING_VIEWS: Final[dict[str, _View]] = {
     "list": pages.task_list,
-    "task": pages.task_detail,
     "workers": pages.workers,
     "schedules": pages.schedules,
 }
@@ -58,14 +61,24 @@ _CHANGING_VIEWS: Final[dict[str, _View]] = {
     "queue": decisions.change_queue,
     "run": decisions.run_schedule,
 }
-PATHS: Final = frozenset({*STATIC_FILES, *_SURVEY_VIEWS, *_READING_VIEWS, *_CHANGING_VIEWS})
+PATHS: Final = frozenset({*STATIC_FILES, *_TOLERANT_VIEWS, *_READING_VIEWS, *_CHANGING_VIEWS})
 
 
 async def respond(request: PageRequest, connect: Connect, within_s: float = REQUEST_TIMEOUT_S) -> Content | Page:
     """Return a template with its values for `render`, or a finished response such as a redirect. Safe to cancel."""
     if request.path in STATIC_FILES:
         return static_file(request.path)
-    page = await _run_view_safely(request, connect, within_s)
+    return await respond_with(request, _route(request, connect, within_s))
+
+
+async def respond_with(request: PageRequest, view: Awaitable[Content | Page]) -> Content | Page:
+    """Await a view, turn its expected errors into pages, and add the values that every page needs. Safe to cancel."""
+    try:
+        page = await view
+    except (InvalidValue, InvalidRequest, TooLarge) as error:
+        page = _message_page("This cannot be done", str(error), HTTPStatus.BAD_REQUEST)
+    except (Unavailable, OrbitError, DatabaseError, TimeoutError) as error:
+        page = _error_page(request, error)
     if isinstance(page, Page):
         return page
     # After a change, the operator is redirected with these fields, so that the next page can report what was done.
@@ -76,31 +89,27 @@ async def respond(request: PageRequest, connect: Connect, within_s: float = REQU
     return page._replace(values={"request": request, "done": done, **page.values})
 
 
-async def _run_view_safely(request: PageRequest, connect: Connect, within_s: float) -> Content | Page:
-    """Check the path and the permission, connect, and run the view. Turn expected errors into pages."""
+async def _route(request: PageRequest, connect: Connect, within_s: float) -> Content | Page:
+    """Check the path and the permission, connect, and run the view."""
     if request.path not in PATHS:
         return _message_page("There is no such page", "", HTTPStatus.NOT_FOUND)
     if request.path in _CHANGING_VIEWS and not request.may_change:
         return _message_page("You may not change tasks", request.read_only_reason, HTTPStatus.FORBIDDEN)
-    try:
-        async with asyncio.timeout(within_s), connect() as connections:
-            return await _run_view(request, connections)
-    except (InvalidValue, InvalidRequest) as error:
-        return _message_page("This cannot be done", str(error), HTTPStatus.BAD_REQUEST)
-    except (Unavailable, OrbitError, DatabaseError, TimeoutError) as error:
-        return _error_page(request, error)
+    async with asyncio.timeout(within_s), connect() as connections:
+        return await _run_view(request, connections)
 
 
 async def _run_view(request: PageRequest, connections: Connections) -> Content | Page:
-    if request.path in _SURVEY_VIEWS:
-        return await _SURVEY_VIEWS[request.path](connections, request)
+    if request.path in _TOLERANT_VIEWS:
+        return await _TOLERANT_VIEWS[request.path](connections, request)
     if request.path in _CHANGING_VIEWS and await is_paused(connections.lanes, connections.settings.scope):
         raise Unavailable("A backup is being restored, so nothing can be changed now. The overview says what to do.")
     reader = await TaskReader.open(connections.settings, connections.client, connections.lanes)
     page = await (_READING_VIEWS | _CHANGING_VIEWS)[request.path](reader, request)
     if isinstance(page, Page):
         return page
-    return page._replace(values={"now": reader.now, "queues": reader.queues, **page.values})
+    common = {"now": reader.now, "queues": reader.queues, "missing_permissions": reader.left_out}
+    return page._replace(values={**common, **page.values})
 
 
 def _error_page(request: PageRequest, error: Exception) -> Content:
@@ -110,6 +119,8 @@ def _error_page(request: PageRequest, error: Exception) -> Content:
     text = str(error) or "The database or Orbit has not answered in time."
     if isinstance(error, OrbitError | DatabaseError):
         text = pages.describe_error(error)
+    if isinstance(error, HTTPError) and error.status == HTTPStatus.FORBIDDEN and not request.is_post:
+        return _message_page("This needs a further permission", text, HTTPStatus.FORBIDDEN)
     if not (request.is_post and "confirmed" in request.fields):
         return _message_page("The tasks cannot be read", text, HTTPStatus.SERVICE_UNAVAILABLE)
     # Every form adds the CSRF token by itself.
@@ -136,9 +147,15 @@ def _templates() -> Environment:
         "arguments": format_arguments,
         "meaning": explain_cause,
         "members_done": describe_completed_members,
+        "visible_value": visible_value,
     }
     templates.filters["local"] = _format_local_time
-    templates.globals |= {"link": link, "states": list(DisplayState), "fates": MEMBER_STATE_PHRASES}
+    templates.globals |= {
+        "link": link,
+        "states": list(DisplayState),
+        "fates": MEMBER_STATE_PHRASES,
+        "not_kept": NOT_KEPT,
+    }
     return templates
 
 

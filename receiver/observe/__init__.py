@@ -1,4 +1,4 @@
-"""What operators and monitoring systems see of a receiver: its metrics, its problems, its tasks and its web pages.
+"""What operators and monitoring systems see of a receiver: its metrics, its problems and its tasks.
 
 monitor, tally        /metrics, /livez and /readyz of a running receiver, and the counters behind them
 survey                runs the checks of `receiver status`, `receiver doctor` and the dashboard
@@ -14,7 +14,7 @@ find                  looks up stored and failed results
 messages              looks up the messages of `first_time`
 search_cache          spares the dashboard from repeating slow searches
 embedded_node         fetches the pages and metrics of an embedded Orbit
-page/, stalls/, tasks/   the diagnostic pages, the search for stalled flows, and the lists of tasks
+stalls/, tasks/       the search for stalled flows, and the lists of tasks
 
 Only `mistakes` and `beat` write rows.
 """

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.timeout(1200)
 [GUIDE] = Page("inbox.md").blocks("With Docker Compose")
 CHANGE_FOLDER, UP, *SUBMIT, SELECT = GUIDE.splitlines()
 MYSQL = "mysql -ptrial --skip-column-names shop"
+PAGE = "127.0.0.1:9480"
 
 
 class Trial:
@@ -75,13 +76,14 @@ def test_the_image_runs_this_version_without_root(engine):
 def test_the_guide_leads_to_a_result(trial):
     trial.follow("order-1")
     trial.run("docker compose exec receiver receiver status")
+    assert "succeeded" in trial.run(f"curl --fail --user me:only-for-this-trial 'http://{PAGE}/task?id=order-1'")
 
 
 def test_ports_are_published_only_on_loopback(trial):
     listening = {line.split()[3] for line in trial.run("ss --no-header --listening --tcp --numeric").splitlines()}
 
-    assert listening == {"127.0.0.1:8080", "127.0.0.1:9464"}
-    for address in listening:
+    assert listening == {"127.0.0.1:8080", "127.0.0.1:9464", PAGE}
+    for address in listening - {PAGE}:
         trial.run(f"curl --fail http://{address}/readyz")
 
 

@@ -5,8 +5,8 @@ const EVERY_MS = 5000;
 const main = () => document.querySelector("main");
 const lost = document.getElementById("lost");
 
-// Nobody likes it when text disappears while they select it.
-const selecting = () => !document.getSelection().isCollapsed;
+// Nobody likes it when text disappears while they select or read it.
+const isInUse = () => !document.getSelection().isCollapsed || main().querySelector("details[open]");
 
 function show(next) {
   const fresh = next.querySelector("main");
@@ -21,7 +21,7 @@ function show(next) {
 }
 
 async function update() {
-  if (document.hidden || selecting()) return;
+  if (document.hidden || isInUse()) return;
   try {
     const answer = await fetch(location.href, { signal: AbortSignal.timeout(EVERY_MS * 2) });
     const text = await answer.text();

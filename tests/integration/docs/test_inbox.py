@@ -27,7 +27,7 @@ def test_the_compose_file_has_the_handler_of_the_guide():
 @pytest.mark.medium
 @pytest.mark.timeout(600)
 def test_the_walk_through_updates_both_orders(runs):
-    _pip, dev, *steps, select = (START + FOLLOW).splitlines()
+    _pip, dev, *steps, select = (START + FOLLOW).replace(":9480", ":0").splitlines()
     fail, fix = PAGE.blocks("When the handler fails")
     (runs.folder / "here/results.py").write_text(HANDLER)
 

@@ -6,6 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from orbit.sandbox.mysql.ports import free_port
 from tests.integration.docs.host import Host
 from tests.support.contract.pages import Page
 from tests.support.database.local import local_server
@@ -58,6 +59,12 @@ def test_the_service_applies_each_result_once_through_a_failure_and_a_kill(host)
     host.run(VARIABLES + submit)
     wait_until(lambda: "LookupError" in host.run(VARIABLES + "receiver quarantine list"), "the failure", deadline_s=90)
     assert "LookupError" in host.run(VARIABLES + "! receiver status 2>&1")
+
+    address, [dashboard] = f"127.0.0.1:{free_port()}", PAGE.blocks("Open the dashboard")
+    host.run("systemctl stop receiver")
+    host.run(dashboard.replace("127.0.0.1:9480", address).replace("restart", "start"))
+    page = host.run(f'{VARIABLES}curl --fail -u "me:$RECEIVER_PAGE_TOKEN" "{address}/task?id=order-2&documents=on"')
+    assert ("no such order" in page, "Retry…" in page) == (True, True)
 
     host.kill("receiver")
     host.run(VARIABLES + SUBMIT.replace("order-1", "order-3"))

@@ -195,7 +195,7 @@ async def test_page_status_doctor_and_log_suggest_commands_that_work(variables, 
         async with httpx.AsyncClient(trust_env=False) as client:
 
             async def page():
-                return (await client.get(served["url"])).text
+                return (await client.get(served["url"] + "machinery")).text
 
             shown = await eventually(page, lambda text: "receiver quarantine" in text)
         texts = [shown, json.dumps(process.log)]

@@ -15,7 +15,7 @@ from orbit.server.records.task_reads import BY_KEY
 from receiver.records.event_sql import CREATE_KEY_INDEX, IDS_BY_KEY
 from receiver.settings import load_consume_settings
 from receiver.testing import QUEUE_ID, apply, make_event
-from tests.integration.receiver.observe.page.test_views import Scene
+from tests.integration.receiver.dashboard.test_results import Scene
 from tests.integration.server.web.pages.test_views import served
 from tests.support.contract.pages import Page
 from tests.support.database.admin import named_rows

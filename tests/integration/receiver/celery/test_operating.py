@@ -112,16 +112,18 @@ async def test_screenshot_from_an_id_to_the_cause_and_a_repeated_task(bookshop, 
         await page.get_by_label("Id or key of a task").fill(CHARGE)
         await browser.follow(page.get_by_role("button", name="Find"))
         text = await browser.text()
-        await page.get_by_text("In the machinery").click()
-        await browser.follow(page.locator("details").get_by_role("link"))
+        assert text.count("Asked for a retry") == 2
         if bookshop.is_embedded:
+            await page.get_by_text("In the machinery").click()
+            await browser.follow(page.locator("details").get_by_role("link"))
             for folder in (ROOT / "tests/support/bookshop", ROOT):  # the image must not depend on the checkout
-                await page.locator("pre", has_text="Traceback").evaluate(RELOCATE, str(folder))
+                await page.locator(".traceback").evaluate(RELOCATE, str(folder))
             await browser.keep("celery-page")
+            history = page.get_by_role("region", name="History").locator(".state")
+            assert await history.all_inner_texts() == ["retried", "retried", "failed"]
         for wanted in ("bookshop.tasks.charge", "(1041, '****')", "'EUR'", "<503> for order 1041", "in call_provider"):
             assert (wanted in text, wanted in await browser.text()) == (True, True)
-        history = page.get_by_role("region", name="History").locator(".state")
-        assert await history.all_inner_texts() == ["retried", "retried", "failed"]
+        assert "bookshop/tasks.py" in (await page.locator(".traceback").inner_text()).split("File ")[1]
         await page.set_viewport_size({"width": 360, "height": 700})
         assert await browser.overflow() == 0
         await assert_no_page_has_the_secret(client)
@@ -153,7 +155,7 @@ async def test_pages_and_commands_find_a_uuid_in_capitals(bookshop):
 
 async def test_a_review_sends_its_reader_to_the_result_backend(bookshop):
     async with bookshop.working("print_label.apply_async((1042,), task_id='label')") as (_, client):
-        assert "AsyncResult" in await page_with(client, "label", 'class="review"')
+        assert "AsyncResult" in await page_with(client, "label", "state needs_review")
 
 
 async def test_a_body_is_only_a_success_after_its_commit(bookshop, chromium):

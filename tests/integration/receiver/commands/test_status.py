@@ -154,7 +154,7 @@ async def test_open_reviews_are_counted_and_are_no_problem(
     async with ReceiverProcess("consume", "--page", "127.0.0.1:0", variables=variables) as process:
         (line,) = await process.logged(message("page"))
         async with httpx.AsyncClient(trust_env=False, timeout=30) as browser:
-            assert "2; see: orbit task list" in (await browser.get(line["url"])).text
+            assert "2; see: orbit task list" in (await browser.get(line["url"] + "results")).text
 
 
 async def test_reviews_are_absent_without_the_permission_to_read_tasks(

@@ -94,6 +94,8 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
         assert (await desk.open(question.action, question.form)).status == 200
         question = await desk.open(first.link("Retry shop.ship"))
         assert "1 task may already have had an effect" in question.text
+        failed = (await desk.open(first.link("Retry shop.charge"))).text
+        assert ("inside once are not repeated" in failed, "may already" in failed) == (True, False)
         wrong = await desk.press(first.link("Resolve shop.ship"), outcome="succeeded", value="order 7")
         assert (wrong.status, "confirmed" in wrong.form) == (400, True)
         await desk.press(first.link("Resolve shop.ship"), outcome="succeeded", note="it has left the house")

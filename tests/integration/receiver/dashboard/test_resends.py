@@ -93,7 +93,7 @@ async def test_a_resent_task_is_only_retried_by_itself(desk, ran):
     assert await desk.listed(state="failed") == ["bank:resent"]
     question = await desk.open(f"change?do=retry&{resent.ref}=on")
     assert "once does not cover that" in question.text
-    assert "except for writes" not in question.text
+    assert "are not repeated" not in question.text
     assert "1 task was retried" in (await desk.open(question.action, question.form)).text
 
 

@@ -89,10 +89,10 @@ async def test_one_search_finds_tasks_with_and_without_a_result(embedded):
         await add_waiting_task(embedded)
         (waiting,) = await embedded.sql("SELECT task_id FROM orbit_tasks WHERE state = 'WAITING'")
         found = {one: await client.get("/find", params={"id": one}) for one in ("paid", "later", waiting["task_id"])}
-        assert [(one.status_code, one.url.path) for one in found.values()] == [
-            (200, "/find"),
-            (200, "/tasks/find"),
-            (200, "/tasks/find"),
+        assert [re.findall(r'class="state (\w+)', page.text)[0] for page in found.values()] == [
+            "succeeded",
+            "scheduled",
+            "scheduled",
         ]
         assert (await client.get("/find?id=unknown")).status_code == 404
 
@@ -113,15 +113,15 @@ async def test_one_search_finds_tasks_with_and_without_a_result(embedded):
         assert {(await client.get(path)).status_code for path in ("/page.js", "/good.svg", "/bad.svg")} == {200}
 
 
-async def test_receiver_consume_keeps_its_two_overviews(embedded):
+async def test_receiver_consume_has_the_same_pages(embedded):
     variables = embedded.variables | {"RECEIVER_HANDLER": APP}
     async with embedded.working():
         await charged(embedded, "paid")
     async with ReceiverProcess("consume", "--page", ANY_PORT, variables=variables) as one, visitor(one) as client:
         for path in ("/", "/tasks/"):
             answer = await client.get(path)
-            assert (answer.url.path, bool(VERDICT.search(answer.text))) == (path, True)
-        assert (await client.get("/list")).status_code == 404
+            assert (answer.url.path, bool(VERDICT.search(answer.text))) == ("/", True)
+        assert (await client.get("/tasks/orbit")).status_code == 200
 
 
 @pytest.mark.medium
@@ -178,7 +178,7 @@ async def test_while_the_node_is_away_the_page_says_so_and_the_rest_works(embedd
             os.kill(node, signal.SIGKILL)
         assert (first.status_code, tasks.status_code, results.status_code) == (200, 503, 200)
         assert "cannot be read" in first.text
-        assert all("node does not answer" in one.text for one in (tasks, search))
+        assert ("node does not answer" in tasks.text, "is not known" in search.text) == (True, True)
         assert all("data-live" in one.text for one in (first, tasks)), "the page must come back by itself"
         assert ("receiver_build_info" in text, "orbit_build_info" in text) == (True, False)
         await worker.logged(message("the embedded node runs again"))
@@ -234,17 +234,18 @@ async def test_the_advice_of_a_django_site_works_as_typed(site, own_database, ch
 
         async def search(state):
             (task,) = await own_database.sql("SELECT task_id FROM orbit_tasks WHERE state = %s", state)
-            await page.get_by_label("Task or event").fill(task["task_id"])
+            await page.get_by_role("textbox").fill(task["task_id"])
             await browser.follow(page.get_by_role("button", name="Find"))
 
         await browser.open(line["url"])
         await browser.follow(page.get_by_role("link", name="The machinery"))
         await browser.follow(page.get_by_role("link", name="Inside Orbit"))
         await search("WAITING")
-        assert "waiting" in await browser.text()
+        assert "scheduled" in await browser.text()
         await search("FAILED")
-        results = page.url
-        await browser.follow(page.get_by_role("link", name="Attempts and payload"))
+        results = page.url.replace("/task?", "/find?")
+        await page.get_by_text("In the machinery").click()
+        await browser.follow(page.locator("details").get_by_role("link"))
         assert "attempt 1" in await browser.text()
         command = shlex.split(await page.locator("pre", has_text="task retry").inner_text())
         await browser.follow(page.get_by_role("link", name="Results of this task"))

@@ -147,5 +147,5 @@ async def test_the_page_and_the_metrics_show_edited_rows(edited):
         (metrics,), (page,) = [await running.logged(message(text)) for text in ("monitoring", "page")]
         async with httpx.AsyncClient(timeout=30) as http:
             assert "receiver_outbox_tasks{" in (await http.get(f"http://{metrics['address']}/metrics")).text
-            for path in ("", "find?id=waiting-0000-00-00", "find?id=texts"):
+            for path in ("results", "find?id=waiting-0000-00-00", "find?id=texts"):
                 assert "In the outbox" in (await http.get(page["url"] + path)).text

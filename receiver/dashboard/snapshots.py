@@ -1,13 +1,13 @@
-"""Read the data for the receiver's diagnostic web pages, which are in `receiver.observe.page.views`.
+"""Read and cache the data for the page "Results" of a running receiver.
 
-The pages run inside the receiver's process and refresh themselves. So the data for the overview is cached for a few
-seconds, and the load on the database and Orbit does not grow with the number of visitors.
+That page refreshes itself. With the cache, the load on the database and Orbit does not grow with its visitors.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
@@ -16,13 +16,12 @@ from orbit.mysql.pool import LanePool
 from orbit.page.share import uninterrupted
 from orbit.runtime.recent import CachedValue
 from orbit.sdk import OrbitError
-from receiver.flows.reading import FlowReader
+from receiver.flows.reading import FlowOverview, FlowReader
 from receiver.observe.backlog import Backlog, read_backlog
-from receiver.observe.survey import Symptoms, read_symptoms
 from receiver.observe.task_counts import count_reviews
 from receiver.observe.unanswered import Unanswered
 from receiver.quarantine.rows import Quarantine
-from receiver.records.outbox.rows import Outbox
+from receiver.records.outbox.rows import Outbox, OutboxSummary
 from receiver.records.queries import Queries, TooLarge
 
 if TYPE_CHECKING:
@@ -38,8 +37,6 @@ if TYPE_CHECKING:
 
 QUERY_TIMEOUT_S: Final = 2.0
 """The database and Orbit must answer within this time."""
-SEARCH_TIMEOUT_S: Final = 4.0
-"""Everything about one id must be found within this time."""
 DATABASE_EVERY_S: Final = 4.0
 ORBIT_EVERY_S: Final = 10.0
 MAX_EVENTS_SHOWN: Final = 12
@@ -59,7 +56,7 @@ T = TypeVar("T")
 
 
 class DatabaseSnapshot(NamedTuple):
-    """What the overview shows from the database.
+    """What the page shows from the database.
 
     `events` are the newest stored events, or None if the inbox table is too large to search without an index. `oldest`
     is when the oldest event of that table was stored. `refused` are the events that wait for an operator in the
@@ -73,7 +70,8 @@ class DatabaseSnapshot(NamedTuple):
     oldest: datetime | None
     day: DayCounts | None
     refused: list[QuarantineEntry] | None
-    symptoms: Symptoms
+    outbox: OutboxSummary | None
+    flows: FlowOverview | None
 
 
 class DayCounts(NamedTuple):
@@ -148,16 +146,14 @@ class PageData:
         if "receiver_inbox" not in tables.sizes:
             return Unanswered("the table receiver_inbox does not exist")
         refused = await self.quarantine.list_open(MAX_REFUSED_SHOWN) if "receiver_quarantine" in tables.sizes else None
-        symptoms = await read_symptoms(self.lanes, self.settings, QUERY_TIMEOUT_S)
-        try:
-            if tables.searchable:  # the inbox has an index by time, or is small enough to do without
+        events = oldest = None
+        if tables.searchable:  # the inbox has an index by time, or is small enough to do without
+            with suppress(TooLarge):  # more rows than MySQL has estimated
                 # The events before a time in the future are the newest ones.
                 events = await self.queries.events_before(tables.now + PERIOD, "", MAX_EVENTS_SHOWN)
                 oldest, _ = await self.queries.time_range()
-                return DatabaseSnapshot(tables, events, oldest, day=None, refused=refused, symptoms=symptoms)
-        except TooLarge:
-            pass  # more rows than MySQL has estimated
-        return DatabaseSnapshot(tables, events=None, oldest=None, day=None, refused=refused, symptoms=symptoms)
+        outbox, flows = await self.outbox.summary(), await self.flows.overview()
+        return DatabaseSnapshot(tables, events, oldest, day=None, refused=refused, outbox=outbox, flows=flows)
 
     async def _count_day(self, now: datetime) -> DayCounts:
         """Count the events of the last day for the chart, by period.
@@ -194,12 +190,12 @@ class PageData:
         return DayCounts(period_starts[-1], [self._counts_by_period.get(begin) for begin in reversed(period_starts)])
 
 
-async def result_or_unanswered(query: Awaitable[T], within_s: float | None = None) -> T | Unanswered:
+async def result_or_unanswered(query: Awaitable[T]) -> T | Unanswered:
     """Return the result of a query to the database or Orbit, or the reason why it has failed."""
     try:
-        async with asyncio.timeout(within_s or QUERY_TIMEOUT_S):
+        async with asyncio.timeout(QUERY_TIMEOUT_S):
             return await query
     except (DatabaseError, OrbitError) as error:
         return Unanswered(str(error))
     except TimeoutError:
-        return Unanswered(f"no answer within {within_s or QUERY_TIMEOUT_S:.0f} s")
+        return Unanswered(f"no answer within {QUERY_TIMEOUT_S:.0f} s")

@@ -1,4 +1,4 @@
-"""The receiver's page in a real browser: what it says in good times, with problems, and in an outage."""
+"""What a running receiver's dashboard says of its results in good times, with problems, and in an outage."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ from orbit.mysql.pool import LanePool
 from orbit.page.access import Access
 from orbit.runtime.monitor import Address
 from orbit.sdk import ConsumerCounts, Credentials, OrbitClient, Secret
+from receiver.dashboard.snapshots import MAX_EVENTS_SHOWN
+from receiver.dashboard.worker import serve_pages as serve
 from receiver.handler.mistakes import Mistakes
 from receiver.inbox.health import Health
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.store import Store
 from receiver.observe.monitor import Monitor
-from receiver.observe.page.data import MAX_EVENTS_SHOWN
-from receiver.observe.page.views import serve_pages as serve
 from receiver.observe.tally import PERIOD_S, Tally
 from receiver.observe.task_counts import count_waiting
 from receiver.outbox.relay import Relay
@@ -149,7 +149,7 @@ async def scene(
     node: Node, credentials: dict[str, Any], receiver: ReceiverDatabase, api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> Scene:
     """A receiver that has stored some events, and whose page counts all of them at the first visit."""
-    monkeypatch.setattr("receiver.observe.page.data.COUNTING_BUDGET_S", 30)
+    monkeypatch.setattr("receiver.dashboard.snapshots.COUNTING_BUDGET_S", 30)
     known = Credentials(queue_id=credentials["queue_id"], token=Secret(credentials["token"]))
     store = Store(receiver.lane(), consumer_name=NAME, queue_id=known.queue_id)
     scene = Scene(
@@ -182,19 +182,19 @@ async def test_in_good_times_it_says_so_and_results_are_only_shown_on_request(
     succeeded = likely_id(0)
     async with scene.served() as url, watched(chromium) as browser:
         seen = []
-        for path in ("", f"find?id={succeeded}", f"find?id={likely_id(-0)}"):
+        for path in ("", "results", f"find?id={succeeded}"):
             await browser.open(f"{url}/{path}")
             seen.append(await browser.page.content())
         assert "Everything works" in seen[0]
-        assert "Last 24 hours, all receivers" in seen[0]
-        assert "60 stored" in seen[0]
-        assert "Its text is the one that arrived" in seen[1]
+        assert "Last 24 hours, all receivers" in seen[1]
+        assert "60 stored" in seen[1]
+        assert "Its text is the one that arrived" in seen[2]
         for secret in ("Personal Data", credentials_of(scene), scene.settings.dsn.password or "?"):
             assert not any(secret in page for page in seen)
         await browser.follow(browser.page.get_by_role("link", name="Show the stored text"))
         assert '{"text":"Personal Data"}' in await browser.text()
 
-        await browser.open(url)
+        await browser.open(f"{url}/results")
         first = await browser.page.get_by_role("row").all_inner_texts()
         await browser.follow(browser.page.get_by_role("link", name="Older events"))
         older = await browser.page.get_by_role("row").all_inner_texts()
@@ -229,27 +229,23 @@ async def test_problems_come_first_and_foreign_text_stays_text(
         scene.settings.subscription_id,
     )
     async with scene.served() as url, watched(chromium) as browser:
-        await browser.open(url)
-        assert await browser.page.title() == f"3 problems – {NAME}"
-        headings = await browser.page.get_by_role("heading").all_inner_texts()
-        assert headings[:4] == [
-            "3 problems",
+        await browser.open(f"{url}/machinery")
+        assert (await browser.page.get_by_role("heading", level=2).all_inner_texts())[:3] == [
             "A refused event waits for a person",
             "Orbit has given up 2 results",
             f"1 result cannot be stored: {BAD}",
         ]
+        assert f"receiver quarantine redeliver --cause {shlex.quote(BAD)}" in await browser.text()
+        await browser.open(f"{url}/results")
         assert "Key <b>key</b>, handler pay" in await browser.text()
-        assert f"event conflict {BAD}" in await browser.text()
+        assert f"event conflict\n{BAD}" in await browser.text()
         assert f"receiver quarantine show {likely_id(98)}" in await browser.text()
         assert f"ValueError: {BAD}" in await browser.text()
-        assert f"receiver quarantine redeliver --cause {shlex.quote(BAD)}" in await browser.text()
 
-        # The page follows what happens without being loaded again, and keeps the focus.
-        await browser.page.get_by_role("link", name="Show the list").first.focus()
+        # The page follows what happens without being loaded again.
+        await browser.open(url)
         scene.consumer.connected = False
-        await browser.page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
-        await browser.page.get_by_role("heading", name="4 problems", exact=True).wait_for()
-        assert await browser.page.title() == f"4 problems – {NAME}"
+        await browser.page.get_by_role("heading", name="no connection").wait_for()
 
 
 @pytest.mark.long
@@ -266,10 +262,8 @@ async def test_screenshot(scene: Scene, chromium: Browser, platform_dsn: DSN, ap
         scene.settings.subscription_id,
     )
     async with scene.served() as url, watched(chromium, viewport={"width": 960, "height": 900}) as browser:
-        await browser.open(url)
-        text = await browser.text()
-        assert FAILURE in text
-        assert "receiver quarantine redeliver --cause" in text
+        await browser.open(f"{url}/results")
+        assert FAILURE in await browser.text()
         assert await browser.overflow() == 0
         await browser.keep("receiver-page")
 
@@ -280,12 +274,23 @@ async def test_an_outage_is_explained_and_the_rest_is_still_there(scene: Scene, 
     scene.busy(900, 3)
     async with scene.served() as url, watched(chromium) as browser:
         await browser.open(url)
-        text = await browser.text()
-        assert "The database does not answer" in text
-        assert re.search(r"2,\d\d\d stored", text)
+        assert "The database does not answer" in await browser.text()
+        assert "hunter22" not in await browser.page.content()
+        await browser.open(f"{url}/results")
+        assert re.search(r"2,\d\d\d stored", await browser.text())
         assert "hunter22" not in await browser.page.content()
         await browser.open(f"{url}/find?id={likely_id(1)}")
-        assert "The database does not answer" in await browser.text()
+        assert "cannot be read" in await browser.text()
+        browser.complaints.clear()  # the browser mentions the status 503
+
+
+async def test_a_search_finds_stored_rows_without_orbit(scene: Scene) -> None:
+    await scene.refuse(99, FAILURE)
+    scene.settings = replace(scene.settings, url="http://127.0.0.1:1")
+    async with scene.served() as url, httpx.AsyncClient(base_url=url, timeout=30) as client:
+        assert "Personal Data" in (await client.get(f"find?id={likely_id(0)}&text=1")).raise_for_status().text
+        assert FAILURE in (await client.get("find?id=order-4711")).raise_for_status().text
+        assert (await client.get("find?id=unknown")).status_code == 503
 
 
 @pytest.mark.long
@@ -293,9 +298,7 @@ async def test_it_says_when_the_receiver_has_stopped(scene: Scene, chromium: Bro
     async with watched(chromium) as browser:
         async with scene.served() as url:
             await browser.open(url)
-        await browser.page.evaluate("update()")
-        assert await browser.page.get_by_role("alert").is_visible()
-        assert await browser.page.title() == "No answer"
+        await browser.page.get_by_role("alert").wait_for()
         browser.complaints.clear()  # the browser mentions the failed request
 
 
@@ -306,7 +309,14 @@ async def test_it_works_on_a_phone_without_scripts_and_with_the_keyboard(scene: 
     await scene.refuse(99, "a" * 200, key="k" * 128)
     phone = {"viewport": {"width": 320, "height": 640}, "java_script_enabled": False, "color_scheme": "dark"}
     async with scene.served() as url, watched(chromium, **phone) as browser:
-        for path in ("", f"find?id={likely_id(1)}&text=1", f"find?id={likely_id(500)}", "find?id=x", "nowhere"):
+        for path in (
+            "",
+            "results",
+            f"find?id={likely_id(1)}&text=1",
+            f"find?id={likely_id(500)}",
+            "find?id=x",
+            "nowhere",
+        ):
             await browser.open(f"{url}/{path}")
             assert await browser.overflow() <= 0, path
             assert await browser.page.get_by_role("heading", level=1).count() == 1
@@ -314,7 +324,7 @@ async def test_it_works_on_a_phone_without_scripts_and_with_the_keyboard(scene: 
 
         await browser.open(url)
         keyboard = browser.page.keyboard
-        for name in ("Skip to the content", f"Receiver {NAME}"):
+        for name in ("Overview", "Tasks", "Results", "Flows", "Workers", "Schedules"):
             await keyboard.press("Tab")
             focused = browser.page.locator(":focus")
             assert await focused.inner_text() == name
@@ -331,9 +341,8 @@ async def test_the_browser_asks_for_the_token_once(scene: Scene, chromium: Brows
     async with scene.served(given["password"]) as url, watched(chromium, http_credentials=given) as browser:
         await browser.open(url)
         assert "Everything works" in await browser.text()
-        await browser.page.evaluate("update()")  # the script gets new pages, too
-        assert await browser.page.locator("#lost").is_hidden(), browser.complaints
-        assert await browser.page.evaluate("getComputedStyle(document.querySelector('header')).display") == "flex"
+        scene.consumer.connected = False
+        await browser.page.get_by_role("heading", name="no connection").wait_for()  # the script gets new pages, too
 
 
 async def test_a_running_receiver_shows_what_it_stores(variables: dict[str, str], api: Api) -> None:
@@ -342,21 +351,19 @@ async def test_a_running_receiver_shows_what_it_stores(variables: dict[str, str]
         (line,) = await process.logged(message("page"))
         await process.logged(outcome("applied"))
         async with httpx.AsyncClient(base_url=line["url"]) as client:
-            overview, found = await client.get(""), await client.get(f"find?id={task_id}")
+            overview, results, found = [await client.get(path) for path in ("", "results", f"find?id={task_id}")]
         process.send(signal.SIGTERM)
         assert await process.ended() == (0, "")
     assert "Everything works" in overview.text
-    assert f">…{task_id[-8:]}</a>" in overview.text
+    assert f">…{task_id[-8:]}</a>" in results.text
     assert "cancelled" in found.text
 
 
-async def test_a_failure_that_only_the_receiver_knows_of_ends_the_claim_that_everything_works(scene: Scene) -> None:
+async def test_a_recent_failure_is_on_the_overview(scene: Scene) -> None:
     async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
         assert "Everything works" in (await client.get("")).text
         scene.tally.count(Outcome.HANDLER_FAILED, 2)
         overview = (await client.get("")).text
-    assert "Everything works" not in overview
-    assert "<title>No known problem" in overview
     assert "2 attempts did not store an event" in overview
 
 
@@ -383,7 +390,8 @@ async def test_tasks_that_are_not_submitted_are_problems_and_can_be_found(scene:
     await application.sql("UPDATE receiver_outbox SET state = operation_key, reason = %s", BAD)
     async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
         overview, found = (await client.get("")).text, (await client.get("find?id=refused")).text
-    assert ("2 problems" in overview, "1 waiting, 1 refused" in overview) == (True, True)
+        assert "1 waiting, 1 refused" in (await client.get("results")).text
+    assert "verdict problem" in overview
     for page in (overview, found):
         assert ("&lt;script&gt;document" in page, BAD in page) == (True, False)
 
@@ -402,7 +410,7 @@ async def test_an_event_that_is_cut_off_is_named_wherever_it_appears(
 ) -> None:
     await receiver.sql("UPDATE receiver_inbox SET event = LEFT(event, %s) WHERE event_id = %s", length, likely_id(59))
     async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
-        for path in ("", f"events?at=2999-01-01T00:00:00Z&id={likely_id(0)}", f"find?id={likely_id(-59)}"):
+        for path in ("results", f"events?at=2999-01-01T00:00:00Z&id={likely_id(0)}", f"find?id={likely_id(-59)}"):
             assert "unreadable" in (await client.get(path)).raise_for_status().text, path
         assert "cut off" in (await client.get(f"find?id={likely_id(59)}&text=1")).text
         assert "unreadable" not in (await client.get(f"find?id={likely_id(-58)}")).text
@@ -417,7 +425,7 @@ async def test_controls_of_direction_reverse_nothing(
     await Store(receiver.lane(), consumer_name=NAME, queue_id=queue_id).apply(event)
     await scene.refuse(99, f"{BIDI} afterwards")
     async with scene.served() as url, watched(chromium) as browser:
-        for path in (f"find?id={likely_id(70)}&text=1", f"find?id={likely_id(71)}&text=1", ""):
+        for path in (f"find?id={likely_id(70)}&text=1", f"find?id={likely_id(71)}&text=1", "results"):
             await browser.open(f"{url}/{path}")
             assert "afterwards" in await browser.text()
             assert await browser.reversed_words() == []
@@ -431,7 +439,7 @@ async def test_control_characters_are_shown_as_text_and_a_key_is_quoted(
     await Store(receiver.lane(), consumer_name=NAME, queue_id=queue_id).apply(event)
     await scene.refuse(99, text)
     async with scene.served() as url, httpx.AsyncClient(base_url=url, trust_env=False) as client:
-        paths = (f"find?id={likely_id(70)}&text=1", f"find?id={likely_id(71)}", "find?id=k", "", "find?id=-a$b")
+        paths = (f"find?id={likely_id(70)}&text=1", f"find?id={likely_id(71)}", "find?id=k", "results", "find?id=-a$b")
         pages = [html.unescape((await client.get(path)).text) for path in paths]
     assert all(page.replace("\n", "").isprintable() for page in pages)
     assert json.dumps(text)[1:-1].replace("\x7f", "\\u007f") in pages[1]
@@ -450,11 +458,11 @@ async def test_a_period_that_was_counted_early_is_counted_again(
 
     monkeypatch.setattr(Queries, "tables", at_next_visit)
     for name in ("RECOUNT_S", "DATABASE_EVERY_S"):
-        monkeypatch.setattr(f"receiver.observe.page.data.{name}", 0)
+        monkeypatch.setattr(f"receiver.dashboard.snapshots.{name}", 0)
     async with scene.served() as url, httpx.AsyncClient(base_url=url) as client:
         for count in (7, 60):
             await receiver.sql("UPDATE receiver_inbox SET accepted_at = '2020-01-01 10:00:30' LIMIT %s", count)
-            assert f"<title>10:00: {count} stored" in (await client.get("")).text
+            assert f"<title>10:00: {count} stored" in (await client.get("results")).text
 
 
 async def test_other_machines_need_a_token() -> None:
