@@ -130,7 +130,7 @@ async def test_screenshot(failing, chromium):
     """The image in the README."""
     async with (
         failing("USD", MINIMAL) as url,
-        watched(chromium, http_credentials=LOGIN, viewport={"width": 960, "height": 730}) as browser,
+        watched(chromium, http_credentials=LOGIN, viewport={"width": 960, "height": 692}) as browser,
     ):
         await find(browser, url)
         await browser.follow(browser.page.get_by_role("link", name="Show its result"))
