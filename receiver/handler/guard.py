@@ -126,9 +126,9 @@ class StatementGuard:
     def without_terminator(self, sql: str) -> str:
         """Cut a checked statement at its closing semicolon. MySQL would take a comment after it for a second one."""
         if ";" in sql:
-            for token in re.finditer(f"{self.quoted_or_comment.pattern}|;", sql, re.DOTALL):
-                if token[0] == ";":
-                    return sql[: token.start()]
+            for match in re.finditer(f"{self.quoted_or_comment.pattern}|;", sql, re.DOTALL):
+                if match[0] == ";":
+                    return sql[: match.start()]
         return sql
 
     def _track_session_state(self, sql: str, code: str) -> None:
