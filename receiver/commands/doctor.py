@@ -6,7 +6,7 @@ In a project that shows no sign of using Orbit, the command only checks what `fi
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec import UNSET
 
@@ -42,6 +42,9 @@ if TYPE_CHECKING:
 
     from receiver.observe.survey import Survey
     from receiver.settings import ConsumeSettings
+
+_DELIVERY_SECTIONS: Final = frozenset({"OrbitDeliveriesExpired", "OrbitDeliveriesWait", "ReceiverRefusesEvents"})
+"""Scripts know the problems of deliveries as the check "subscription", whichever part is at fault."""
 
 
 def doctor(*, as_json: bool) -> None:
@@ -145,6 +148,8 @@ def _checks_from_survey(survey: Survey) -> Iterator[Check]:
         yield Check(CheckState.WARNING if has_lost_events else CheckState.OK, "events", detail)
     for problem in (*survey.problems, *survey.warnings):
         name = {"Orbit": "subscription", "outbox": "outbox", "beat": "beat"}.get(problem.source, "events")
+        if problem.source in {"handler", "receiver"} and problem.section in _DELIVERY_SECTIONS:
+            name = "subscription"
         yield Check(CheckState.WARNING, name, problem.title, problem.todo)
 
 

@@ -367,7 +367,7 @@ def _advise_on_cause(cause: str, has_plain_handler: bool) -> str:
     general_fix = _advise_on_handler(has_plain_handler) if _is_handler_failure(cause) else "Remove the cause."
     fix = f"`receiver quarantine list` has the details. {general_fix}"
     if (errno := read_cause(cause).errno) and (explanation := meaning(errno)):
-        fix = f"That error means that {explanation}. Repair the database, or your handler and restart the receiver."
+        fix = f"That error means that {explanation}. Fix the database, or fix your handler and restart the receiver."
     if cause.startswith(f"{Outcome.HANDLER_FAILED}: {KeyMissing.__name__}("):
         fix = f"`receiver quarantine list` names the key. {RESTORE_KEY_ADVICE}"
     if _may_be_slow_task(cause, has_plain_handler):
