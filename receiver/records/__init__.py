@@ -16,7 +16,7 @@ access          helpers that build statements, read and page through rows, and r
 event_sql       the SQL of the inbox, which has a row for each stored result event
 view_sql        the SQL of the task views, which have the latest state of each task
 body            the text of a stored event, whole or pruned
-queries         read-only queries for commands and the status page
+queries         read-only queries for commands and the dashboard
 state           the receiver's key-value store, `receiver_state`
 quarantine      the dead-letter table of refused events
 failures        the handler's exception for each of those

@@ -1,4 +1,4 @@
-"""Read-only queries for the commands and the status page: single events, the newest events, and table sizes.
+"""Read-only queries for the commands and the dashboard: single events, the newest events, and table sizes.
 
 Tables that older releases have created have no index by time. There, the newest and oldest events can only be found by
 a full scan. The web page repeats its queries, so it only runs them if `TableStats.searchable` is true.
