@@ -7,6 +7,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+import click
+from click.core import ParameterSource
+
 from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import get_logger
 from orbit.runtime.process import systemd
@@ -32,7 +35,9 @@ _log: Final = get_logger(__name__)
 
 def consume_command(http: Address | None, page: Address | None, *, page_buttons: bool, wait: bool) -> None:
     """Consume with the settings of the environment."""
-    serve_page = make_dashboard_server(page, has_buttons=page_buttons)
+    # Up to 0.10.0, this command ignored RECEIVER_PAGE_BUTTONS. One that is meant for the workers must not stop it.
+    is_typed = click.get_current_context().get_parameter_source("page_buttons") is ParameterSource.COMMANDLINE
+    serve_page = make_dashboard_server(page, has_buttons=page_buttons, may_omit_buttons=not is_typed)
     if wait:
         wait_for_services(http)
     settings = read_settings(load_consume_settings)

@@ -17,18 +17,22 @@ if TYPE_CHECKING:
 _TOKEN_VARIABLE: Final = "RECEIVER_PAGE_TOKEN"  # noqa: S105 - the name of a variable
 
 
-def make_dashboard_server(address: Address | None, *, has_buttons: bool) -> ServePage | None:
+def make_dashboard_server(
+    address: Address | None, *, has_buttons: bool, may_omit_buttons: bool = False
+) -> ServePage | None:
     """Return the function that serves the dashboard, or None without an address.
 
     Ends the process with 2 if it may not be served at this address, or the extra `web` is not installed.
 
     Buttons change tasks, so they need a password even on a loopback address, which any local program can reach.
     `has_buttons` without an address is no error, because all workers may share the variable RECEIVER_PAGE_BUTTONS,
-    while only one of them has a page.
+    while only one of them has a page. With `may_omit_buttons`, a missing password is none either.
     """
     if address is None:
         return None
     access = read_settings(lambda variables: read_access(address, variables, _TOKEN_VARIABLE))
+    if may_omit_buttons and access.token is None:
+        has_buttons = False  # the page says what they need
     if has_buttons and access.token is None:
         fail(
             f"--page-buttons lets visitors change tasks, so it needs a password in {_TOKEN_VARIABLE}"
