@@ -120,7 +120,7 @@ def _error_page(request: PageRequest, error: Exception) -> Content:
     if isinstance(error, OrbitError | DatabaseError):
         text = pages.describe_error(error)
     if isinstance(error, HTTPError) and error.status == HTTPStatus.FORBIDDEN and not request.is_post:
-        return _message_page("This needs a further permission", text, HTTPStatus.FORBIDDEN)
+        return _message_page("This needs a further permission", text, HTTPStatus.SERVICE_UNAVAILABLE)
     if not (request.is_post and "confirmed" in request.fields):
         return _message_page("The tasks cannot be read", text, HTTPStatus.SERVICE_UNAVAILABLE)
     # Every form adds the CSRF token by itself.
