@@ -201,7 +201,7 @@ class Transaction:
     async def run_as_application(self, sql: bytes) -> Result:
         """Run a user's statement with the settings of their application.
 
-        The caller ensures that it is one statement, and cannot commit. The server cannot be told to refuse a second
+        The caller ensures that it is one statement, and cannot commit. MySQL is not told to refuse a second
         one, because that command would reset the ROW_COUNT() of the user's previous statement.
 
         It has no time limit. Raises the driver's exceptions, which contain values, and StatementFailed. After
@@ -213,6 +213,9 @@ class Transaction:
             await self._run([], then_application=True)
         self._sending = True
         try:
+            # OceanBase also splits a text at some semicolons that MySQL's rules put inside a comment.
+            if b";" in sql and self.is_oceanbase:
+                await self._connection.forbid_several()
             result = await self._connection.send(sql)
         except BaseException as error:
             self._sending = False

@@ -59,6 +59,8 @@ _WITHOUT_EFFECT: Final = frozenset(
         *("wait_timeout", "interactive_timeout", "net_read_timeout", "net_write_timeout"),
         # Older names, which OceanBase still has.
         *("tx_isolation", "tx_read_only"),
+        # On OceanBase, even a new session differs from the server in this.
+        "ob_plan_cache_percentage",
     }
 )
 """They are not taken over, and need no warning."""

@@ -56,7 +56,8 @@ with _user_named():
 _QUIT: Final = b"\x01\x00\x00\x00\x01"
 """COM_QUIT: length 1, sequence 0, command 1. The server answers by closing."""
 _SEVERAL_ON: Final = b"\x00\x00"
-"""The argument of COM_SET_OPTION."""
+_SEVERAL_OFF: Final = b"\x01\x00"
+"""The arguments of COM_SET_OPTION."""
 _HEAD_BYTES: Final = 4
 """The head of each packet: three bytes of length, and its number."""
 _LONGEST_BYTES: Final = 0xFFFFFF
@@ -133,15 +134,17 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
     """Known once the connection has been prepared for a user's statements."""
     identity: tuple[int, str] | None = None
     """Known once `Transaction.identity` has asked for it."""
+    _several = False
+    """Whether a text can have several statements now."""
     _supports_several: bool | None = None
-    """Whether texts with several statements reach the server. None until one is first wanted."""
+    """Whether such texts reach the server. None until one is first wanted."""
 
     def __init__(self, *, password: str = "", **options: Any) -> None:
         # The driver encodes the password as latin-1 in every kind of login. This makes it send the bytes of UTF-8.
         options["password"] = password.encode(errors="surrogateescape").decode("latin-1")
         # Like SQLAlchemy, use FOUND_ROWS: an UPDATE counts the matched rows. Triggers could influence the changed rows.
         super().__init__(client_flag=CLIENT.FOUND_ROWS, **options)
-        # A text can only have a second statement, such as COMMIT, on a connection that asks for it.
+        # Allow only one statement in a text, so that a text cannot contain a second statement such as COMMIT.
         self.client_flag &= ~CLIENT.MULTI_STATEMENTS
         self._own_id = next(_OWN_IDS)
 
@@ -176,12 +179,13 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
         """Allow several statements in one text if possible, and return whether it is. A cancellation closes."""
         if self._supports_several is None:
             self._supports_several = await self._try_several()
-        return self._supports_several
+        elif self._supports_several and not self._several:
+            await self._set_option(_SEVERAL_ON)
+        return self._several
 
     async def _try_several(self) -> bool:
         try:
-            await self._execute_command(COMMAND.COM_SET_OPTION, _SEVERAL_ON)
-            await self.read_data()
+            await self._set_option(_SEVERAL_ON)
             # MySQL Router with connection sharing accepts the option, and refuses such texts.
             if (await self.send(b"DO 0;DO 0")).has_next:
                 await self.next_answer()
@@ -189,7 +193,18 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
         except Error:
             if self.lost:
                 raise
+        await self.forbid_several()
         return False
+
+    async def forbid_several(self) -> None:
+        """Make the server refuse a second statement in a text, until `allow_several`. A cancellation closes."""
+        if self._several:
+            await self._set_option(_SEVERAL_OFF)
+
+    async def _set_option(self, option: bytes) -> None:
+        await self._execute_command(COMMAND.COM_SET_OPTION, option)
+        await self.read_data()
+        self._several = option == _SEVERAL_ON
 
     @property
     def connection_id(self) -> int:
