@@ -23,6 +23,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from orbit.runtime.frames import current_frames
 from receiver.handler.guard import NotAllowed
 
 if TYPE_CHECKING:
@@ -208,7 +209,7 @@ def _close_django_connections() -> None:
 def _traceback_of(thread: threading.Thread | None) -> TracebackType | None:
     """Return a traceback that ends where the thread is now, so that a timeout names the user's line."""
     trace = None
-    if thread and (innermost := sys._current_frames().get(thread.ident or 0)):  # noqa: SLF001 - the documented way
+    if thread and (innermost := current_frames().get(thread.ident or 0)):
         for frame, line in traceback.walk_stack(innermost):
             trace = TracebackType(trace, frame, frame.f_lasti, line or 0)
     return trace

@@ -19,6 +19,7 @@ from contextlib import contextmanager, suppress
 from types import FrameType
 from typing import Any, Final, NoReturn, TypeAlias
 
+from orbit.runtime.frames import current_frames
 from orbit.runtime.output import OutputFailed, guard_stdout
 from orbit.runtime.process.journal import as_error
 from orbit.runtime.process.native import Empty, SimpleQueue, is_patched, original, start_thread
@@ -164,7 +165,7 @@ def keep_exit_code(code: int) -> None:
 
 def is_finishing() -> bool:
     """Whether the program has reached its end, and Python waits for other threads."""
-    frame = sys._current_frames().get(threading.main_thread().ident or 0)  # noqa: SLF001 - the documented way
+    frame = current_frames().get(threading.main_thread().ident or 0)
     while frame is not None and frame.f_back is not None:
         frame = frame.f_back
     if frame is None:

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import sys
 import threading
 import time
 from typing import Final
 
+from orbit.runtime.frames import current_frames
 from orbit.sdk.runner.health import HealthTracker
 
 LOOK_S: Final = 0.5
@@ -67,8 +67,7 @@ class LagWatch:
 
     def _warn(self) -> None:
         task = asyncio.current_task(self._loop)
-        # This is the documented way to get the frame of another thread. It is None if the thread has ended.
-        frame = sys._current_frames().get(self._ident)  # noqa: SLF001 - see above
+        frame = current_frames().get(self._ident)  # None if the thread has ended
         _log.warning(
             "the event loop has been blocked for more than %.1f s by %s, at %s; heartbeats and renewals are delayed; "
             "use a sync handler or asyncio.to_thread() for blocking code",
