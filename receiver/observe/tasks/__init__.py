@@ -13,7 +13,10 @@ deliveries  reads results from Orbit without their tasks
 state       decides a task's state from those facts
 causes      explains error codes
 queues      the queues by their names, with their workers
-lists       filters and paginates tasks across all places
+filters     the conditions of a list
+batches     reads some tasks from one place
+sources     chooses the places and searches that a filter needs
+lists       merges their batches into pages
 history     finds one task by any id, with its earlier runs and its last exception
 timeline    lists what has happened to a task
 summary     what needs an operator, the counts of the queues, and the overall verdict
