@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import threading
 from concurrent.futures import Future
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary
 
@@ -18,6 +18,9 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
 
 _UNREADABLE: Final = "cannot read the application's session settings"
+_NOT_RENEWED: Final = "%s; this connection gives handlers the earlier settings"
+
+_log: Final = logging.getLogger(__name__)
 
 
 class Sampler:
@@ -40,8 +43,7 @@ class Sampler:
             self._running = self._start(dsn, server_defaults)
         finished = asyncio.wrap_future(self._running)
         if self._sampled_defaults is not None:
-            with suppress(TimeoutError):
-                await asyncio.wait_for(finished, renewal_s)
+            await _wait_for_renewal(finished, renewal_s)
         elif (error := await finished) is not None:
             raise _explain(error)
         return self._sample
@@ -69,6 +71,15 @@ _samplers: Final[WeakKeyDictionary[Hosts, Sampler]] = WeakKeyDictionary()
 def sampler_for(hosts: Hosts) -> Sampler:
     """Return the sampler that all lanes with these hosts share."""
     return _samplers.setdefault(hosts, Sampler())
+
+
+async def _wait_for_renewal(finished: asyncio.Future[Exception | None], timeout_s: float) -> None:
+    """Warn if the renewal fails or is late. A connection asks only once, so it also warns only once."""
+    try:
+        if (error := await asyncio.wait_for(finished, timeout_s)) is not None:
+            _log.warning(_NOT_RENEWED, str(_explain(error)))
+    except TimeoutError:
+        _log.warning(_NOT_RENEWED, f"{_UNREADABLE} within {timeout_s:g} s")
 
 
 def _explain(error: Exception) -> StatementFailed:
