@@ -94,6 +94,9 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
     expired = await list_deliveries_in_state(client, subscription_id, DeliveryState.EXPIRED)
     # A node that is too old for this request gives None.
     failures = await none_if_unsupported(client.list_failures(subscription_id))
+    # An older node does not tell its time. Our own clock then serves for the ages, but raises no urgent alarm.
+    orbit_now = parse_time(failures.now, "now") if failures and failures.now else None
+    now = orbit_now or datetime.now(UTC)
     discarded: set[str] = set()
     with suppress(DatabaseError, TimeoutError):  # an unavailable database must not hide what Orbit says
         # `epoch` counts how often a delivery was leased. Only those that were sent at least once are looked up.
@@ -123,8 +126,10 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
         window=subscription.window,
         deliveries={state: len(page.deliveries) for state, page in first_pages.items()}
         | {DeliveryState.EXPIRED: len(expired)},
-        behind_s=max((_age_s(delivery.created_at) for delivery in waiting if delivery.cause != RETRYING), default=0.0),
-        overdue_s=max(map(_overdue_s, waiting), default=0.0),
+        behind_s=max(
+            (_age_s(delivery.created_at, now) for delivery in waiting if delivery.cause != RETRYING), default=0.0
+        ),
+        overdue_s=max((_overdue_s(delivery, now) for delivery in waiting), default=0.0),
         again=[
             delivery.event_id
             for delivery in waiting
@@ -134,8 +139,9 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
         given_up=given_up,
         uncounted=uncounted,
         capped=tuple(state for state, page in first_pages.items() if page.next is not UNSET),
-        is_unattended=is_unattended(
-            map(_trace_of, (*waiting, *expired)), parse_time(subscription.updated_at, "updated_at"), datetime.now(UTC)
+        is_unattended=orbit_now is not None
+        and is_unattended(
+            map(_trace_of, (*waiting, *expired)), parse_time(subscription.updated_at, "updated_at"), orbit_now
         )
         and not _may_hide_lease(first_pages[DeliveryState.LEASED]),
     )
@@ -162,15 +168,15 @@ def delivery_cause(delivery: DeliveryRecord, discarded: Collection[str]) -> str 
     return DISCARDED if delivery.event_id in discarded else delivery.cause or None
 
 
-def _overdue_s(delivery: DeliveryRecord) -> float:
+def _overdue_s(delivery: DeliveryRecord, now: datetime) -> float:
     """Return for how many seconds a delivery has waited for a receiver.
 
     The delay after a failure is intended, so a failed delivery only counts from when it is PENDING again.
     """
     if delivery.cause is UNSET:
-        return _age_s(delivery.created_at)
-    return _age_s(delivery.updated_at) if delivery.state is DeliveryState.PENDING else 0.0
+        return _age_s(delivery.created_at, now)
+    return _age_s(delivery.updated_at, now) if delivery.state is DeliveryState.PENDING else 0.0
 
 
-def _age_s(timestamp: str) -> float:
-    return max(0.0, (datetime.now(UTC) - parse_time(timestamp, "created_at")).total_seconds())
+def _age_s(timestamp: str, now: datetime) -> float:
+    return max(0.0, (now - parse_time(timestamp, "created_at")).total_seconds())

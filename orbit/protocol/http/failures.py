@@ -8,7 +8,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 
 from orbit.protocol.events.delays import CAUSE_MAX
 from orbit.protocol.http.acknowledged import Number
-from orbit.protocol.http.tasks import Id
+from orbit.protocol.http.tasks import Id, Time
 
 
 class FailureGroup(Struct, frozen=True, kw_only=True):
@@ -28,11 +28,13 @@ class FailureGroup(Struct, frozen=True, kw_only=True):
 class Failures(Struct, frozen=True, kw_only=True):
     """GET /v1/subscriptions/{subscription_id}/failures, the largest group first.
 
-    `capped` is true if there were too many deliveries or causes to count them all.
+    `capped` is true if there were too many deliveries or causes to count them all. `now` is by the clock of Orbit's
+    database, like the times of deliveries. Older nodes leave it out.
     """
 
     causes: list[FailureGroup]
     capped: bool
+    now: Time | UnsetType = UNSET
 
 
 class RetryFailures(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

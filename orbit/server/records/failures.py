@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.statement import Statement
 from orbit.protocol.http.failures import FailureGroup, Failures
+from orbit.protocol.json.values import format_time
 from orbit.server.decide.delivery import Phase
+from orbit.server.records.deliveries import CLOCK
 from orbit.server.records.tables import deliveries
 
 if TYPE_CHECKING:
@@ -59,4 +61,5 @@ async def read_failures(tx: Transaction, subscription_id: str) -> Failures:
         if cause is not None
     ]
     capped = len(groups) > CAUSES_MAX or sum(count for _, count, _, _ in rows) == COUNTED_MAX
-    return Failures(causes=groups[:CAUSES_MAX], capped=capped)
+    ((now,),) = await tx.fetch(CLOCK)
+    return Failures(causes=groups[:CAUSES_MAX], capped=capped, now=format_time(now))

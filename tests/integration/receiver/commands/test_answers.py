@@ -3,7 +3,9 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
+from unittest.mock import patch
 
 import pytest
 
@@ -12,10 +14,12 @@ from orbit.protocol.worker.attempt import Outcome
 from orbit.sdk import OrbitClient
 from orbit.server.records.depths import read_depths
 from orbit.server.web.pages.problems import problems
+from receiver.observe.backlog import read_backlog
 from receiver.observe.tasks.history import find_task, read_history
 from receiver.observe.tasks.lists import TaskFilter, read_page
 from receiver.observe.tasks.reader import TaskReader
 from receiver.observe.tasks.summary import read_summary
+from receiver.quarantine.rows import Quarantine
 from receiver.settings import load_consume_settings
 from tests.integration.receiver.commands.test_failures import Shop, shop  # noqa: F401
 from tests.integration.receiver.test_permissions import CONSUME, narrow
@@ -57,6 +61,18 @@ async def test_results_without_a_receiver_are_a_problem(shop: Shop, node: Node) 
     await shop.tables.sql(f"UPDATE receiver_inbox SET accepted_at = {A_WHILE_AGO}")
     assert await alarms() == (True, True)
     assert await alarms(enabled=False) == (False, False)
+
+
+async def test_a_clock_that_is_ahead_raises_no_alarm(shop: Shop) -> None:
+    await shop.results("first")
+    settings = load_consume_settings(shop.narrow)
+    quarantine = Quarantine(shop.tables.lane(), **settings.scope)
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        with patch("receiver.observe.backlog.datetime") as local_clock:
+            local_clock.now.return_value = datetime.now(UTC) + timedelta(days=1)
+            backlog = await read_backlog(client, settings.subscription_id, quarantine)
+    assert (backlog.waiting, backlog.is_unattended) == (1, False)
+    assert max(backlog.behind_s, backlog.overdue_s) < 3600
 
 
 async def test_each_stage_has_an_answer(shop: Shop, node: Node) -> None:
