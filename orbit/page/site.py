@@ -79,8 +79,8 @@ def html_of(template: Template, values: Mapping[str, Any]) -> str:
 class Site:
     """The pages of one program. `package` has a folder `templates`, and `views` has a function for each path.
 
-    With an `embedded` Orbit, the receiver's pages and the node's are at one address, and link to each other. Pages
-    `behind_dashboard` give no verdict, and link to the dashboard at the top of the address.
+    With an `embedded` Orbit, the receiver's pages and the node's are at one address, and link to each other. Only
+    the dashboard, at the top of that address, then gives a verdict.
     """
 
     def __init__(
@@ -90,13 +90,11 @@ class Site:
         share: TimeShare | None = None,
         *,
         embedded: bool = False,
-        behind_dashboard: bool = False,
     ) -> None:
         self._views = views
         self._share = share or TimeShare()
         self._templates = templates_of(package)
-        self._templates.globals |= {"embedded": embedded, "behind_dashboard": behind_dashboard}
-        self._templates.globals |= {"root": "", "side": "results"}
+        self._templates.globals |= {"embedded": embedded, "root": "", "side": "results"}
         files = resources.files("orbit.page") / "static"
         self._static = {
             f"/{name}": Page(HTTPStatus.OK, kind, (files / name).read_bytes(), HEADERS)

@@ -25,8 +25,6 @@ CONNECTIONS: Final = 7
 PAGE_PATH: Final = "/page/"
 METRICS_PATH: Final = "/metrics"
 """Where the node answers its parent with its web pages and its metrics. Both need the parent's token."""
-BEHIND_DASHBOARD: Final = "behind_dashboard"
-"""With this name in the query, a page leaves out what the parent's dashboard says, and links to that."""
 
 
 class _Request(Struct, frozen=True, kw_only=True, tag=True):

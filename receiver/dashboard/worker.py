@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final
 from orbit.page.access import CSRF_FIELD, user_of
 from orbit.page.share import TimeShare, following_tasks, uninterrupted
 from orbit.page.site import Content, Site
-from orbit.protocol.embedded import BEHIND_DASHBOARD
 from orbit.runtime.monitor import EXCHANGE_S, Page
 from orbit.sdk import OrbitClient
 from receiver.dashboard import results, site
@@ -51,7 +50,7 @@ async def serve_pages(
     """Serve the pages inside this context. Yields the address with its real port. Raises CannotListen."""
     data, share = PageData(settings, client, monitor), TimeShare()
     views = Dashboard(access, data, client, share).views()
-    pages = Site("receiver.dashboard", views, share, embedded=monitor.node is not None, behind_dashboard=True)
+    pages = Site("receiver.dashboard", views, share, embedded=monitor.node is not None)
     try:
         # Asyncio tasks that a page starts also count against the page's `TimeShare`.
         with following_tasks():
@@ -150,7 +149,7 @@ async def _redirect(location: str, _: Request) -> Page:
 
 
 async def _proxy_to_node(node: EmbeddedNodeClient, path: str, request: Request) -> Content | Page:
-    page = await node.page(path, {**request.query, BEHIND_DASHBOARD: "1"})
+    page = await node.page(path, request.query)
     return page or Content("restarting.html", {}, HTTPStatus.SERVICE_UNAVAILABLE)
 
 

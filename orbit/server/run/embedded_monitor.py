@@ -9,7 +9,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from orbit.mysql.pool import LanePool
-from orbit.protocol.embedded import BEHIND_DASHBOARD, METRICS_PATH, PAGE_PATH
+from orbit.protocol.embedded import METRICS_PATH, PAGE_PATH
 from orbit.runtime.monitor import Request as PageRequest
 from orbit.server.services.access import unauthenticated
 from orbit.server.web.auth import is_parent
@@ -56,7 +56,7 @@ class ParentRoutes:
         if not is_parent(request.headers, self._platform):
             return refuse(unauthenticated())
         asked = PageRequest(f"/{request.path_params['path']}", dict(request.query_params), {})
-        return _response(await self._open_site(behind_dashboard=BEHIND_DASHBOARD in asked.query).answer(asked))
+        return _response(await self._open_site().answer(asked))
 
     def _open_monitor(self) -> Monitor:
         if self._monitor is None:
@@ -66,17 +66,16 @@ class ParentRoutes:
             self._opened.push_async_callback(self._monitor.close)
         return self._monitor
 
-    def _open_site(self, *, behind_dashboard: bool) -> Site:
-        """A node has one parent, which always asks for the same kind of pages."""
+    def _open_site(self) -> Site:
         if self._site is None:
             from orbit.server.web.pages.views import Pages  # loads Jinja
 
             # One lane, so that people who look cannot take more than one connection from the tasks.
             lanes = LanePool(self._dsn, 1, name="page", hosts=self._platform.pool.hosts, allowance=self._allowance)
             self._opened.push_async_callback(lanes.close)
-            pages = Pages(self._platform, lanes, self._open_monitor().depths, behind_dashboard=behind_dashboard)
+            pages = Pages(self._platform, lanes, self._open_monitor().depths, embedded=True)
             self._opened.push_async_callback(pages.close)
-            self._site = pages.site(embedded=True)
+            self._site = pages.site()
         return self._site
 
 

@@ -94,7 +94,7 @@ async def page(
 
 
 class Pages:
-    """Fills the templates. With `behind_dashboard`, the overview omits the verdict, causes and schedules."""
+    """Fills the templates. An `embedded` node leaves the verdict, causes and schedules to its parent's dashboard."""
 
     def __init__(
         self,
@@ -102,9 +102,9 @@ class Pages:
         lanes: LanePool,
         depths: Callable[[], Awaitable[Depths | None]],
         *,
-        behind_dashboard: bool = False,
+        embedded: bool = False,
     ) -> None:
-        self._behind_dashboard = behind_dashboard
+        self._embedded = embedded
         self._platform = platform
         self._lanes = lanes
         self._depths = depths
@@ -114,10 +114,10 @@ class Pages:
         """End a question to the database that is under way."""
         await self._figures.close()
 
-    def site(self, *, embedded: bool = False) -> Site:
+    def site(self) -> Site:
         """Return the site with all pages."""
         views = {"/": self.overview, "/find": self.find}
-        return Site("orbit.server.web.pages", views, embedded=embedded, behind_dashboard=self._behind_dashboard)
+        return Site("orbit.server.web.pages", views, embedded=self._embedded)
 
     async def overview(self, _: Request) -> Content:
         """Show what is wrong, what has ended, and what waits in all queues."""
@@ -153,7 +153,7 @@ class Pages:
             except DatabaseError:
                 return None
 
-        if self._behind_dashboard:
+        if self._embedded:
             return {"handlers": await read(figures.read_handlers)}
         found = await asyncio.gather(
             read(figures.read_handlers),
