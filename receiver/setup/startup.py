@@ -45,6 +45,8 @@ _SERVER_ZONE: Final = Statement(
     "SELECT @@GLOBAL.time_zone, MAX(CONVERT_TZ(moment, '+00:00', @@GLOBAL.time_zone) <> moment)"
     " FROM (SELECT UTC_TIMESTAMP() AS moment UNION ALL SELECT UTC_TIMESTAMP() + INTERVAL 6 MONTH) AS moments"
 )
+_DEFAULT_UTF8MB3: Final = frozenset({"collation_connection=utf8mb3_general_ci", "collation_connection=utf8_general_ci"})
+"""Django before 5.2 connects like this by default, and utf8mb4 has all its characters. Older servers call it utf8."""
 _UNKNOWN_ZONE: Final = 1298
 
 _log: Final = get_logger(__name__)
@@ -117,7 +119,8 @@ async def find_time_zone_mismatch(transaction: Transaction) -> tuple[str, str] |
 
 async def find_settings_left_out(transaction: Transaction) -> tuple[str, str] | None:
     """If the application's sessions have settings that a handler does not get, return which, and what to do."""
-    if left_out := (await transaction.application()).left_out:
+    application = await transaction.application()
+    if left_out := [setting for setting in application.left_out if setting not in _DEFAULT_UTF8MB3]:
         return (
             f"your application's connections have {', '.join(left_out)}, but your handler does not",
             "check that its code does not depend on that; a handler always has READ COMMITTED and utf8mb4",

@@ -84,6 +84,12 @@ async def test_what_endangers_the_transaction_is_left_out(receiver, lane):
     assert all(part in reason for part in ("latin1", "unique_checks", "sql_log_bin", "SERIALIZABLE"))
 
 
+@pytest.mark.parametrize(("names", "warns"), [("utf8", False), ("utf8 COLLATE utf8_bin", True)])
+async def test_utf8mb3_only_warns_with_a_chosen_collation(receiver, names, warns):
+    lane = lane_with(receiver, init_command=f"SET NAMES {names}")
+    assert bool(await lane.read(find_settings_left_out, budget_s=30)) is warns
+
+
 async def test_a_failing_command_stores_nothing(receiver):
     lane = lane_with(receiver, init_command="SET hunter2 = 1")
     with pytest.raises(NotCommitted, match=r"1193.*init_command") as refused:
