@@ -15,9 +15,10 @@ from tests.support.database.in_memory import cache_in_memory
 from tests.support.database.seekdb import seekdb
 from tests.support.database.servers import ReceiverDSNs, receiver_accounts
 from tests.support.platform.databases import fresh_platform
+from tests.support.processes.reports import forget_closed_reports, report_sections
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Generator, Iterator
 
     from orbit.mysql.dsn import DSN
 
@@ -55,6 +56,16 @@ hypothesis.settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "suite"))
 
 def pytest_configure() -> None:
     os.environ[CACHE_VARIABLE] = str(cache_in_memory(cache_root(os.environ)))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    if report.failed:
+        report.sections += report_sections()
+    if report.when == "teardown":
+        forget_closed_reports()
+    return report
 
 
 @pytest.fixture(scope="session")

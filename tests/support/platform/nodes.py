@@ -29,6 +29,7 @@ from orbit.server.run.serve import listener, server
 from orbit.server.wake import Wake
 from tests.support.checkout import ROOT
 from tests.support.processes.forked import python
+from tests.support.processes.reports import ProcessReport, report_on
 from tests.support.processes.waiting import until
 
 if TYPE_CHECKING:
@@ -253,6 +254,7 @@ class NodeProcess:
         self._options = ("--lanes", str(lanes), *options)
         self._process: asyncio.subprocess.Process | None = None
         self._log: asyncio.Task[None] | None = None
+        self._report: ProcessReport
         self.base_url = ""
         self.log: list[str] = []
         """The lines that it wrote to stderr."""
@@ -262,7 +264,10 @@ class NodeProcess:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        if self._process is not None and self._process.returncode is None:
+        if self._process is None:
+            return
+        self._report.close()
+        if self._process.returncode is None:
             await self.kill()
 
     @property
@@ -273,6 +278,8 @@ class NodeProcess:
 
     async def start(self) -> None:
         """Start it and wait until it listens. After a restart, it has the same port as before."""
+        if self._process is not None:
+            self._report.close()
         listen = self.base_url.removeprefix("http://") or "127.0.0.1:0"
         arguments = ("serve", "--listen", listen, *self._options)
         environ = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
@@ -287,6 +294,7 @@ class NodeProcess:
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.PIPE,
             )
+        self._report = report_on("orbit serve", self._process)
         self._log = asyncio.create_task(self._collect(self._process), name="node-log")
         assert self._process.stdout is not None
         try:
@@ -321,9 +329,11 @@ class NodeProcess:
         async with asyncio.timeout(STOP_S):
             code = await self._process.wait()
             await self._log
+        self._report.close()
         return code
 
     async def _collect(self, process: asyncio.subprocess.Process) -> None:
         assert process.stderr is not None
         async for line in process.stderr:
             self.log.append(line.decode())
+            self._report.lines.append(line.decode().rstrip("\n"))
