@@ -86,15 +86,22 @@ class Receiver:
 
     @property
     def running(self) -> bool:
-        """Whether the receiver has started and not ended. This stays true in outages, so it suits a liveness probe."""
-        return self._monitor is not None and self._task is not None and not self._task.done()
+        """Whether the receiver has started, has not ended, and does not hang.
+
+        This stays true in outages, so it suits a liveness probe.
+        """
+        return self._monitor is not None and self._is_active and self._monitor.hangs.restart_reason() is None
+
+    @property
+    def _is_active(self) -> bool:
+        return self._task is not None and not self._task.done()
 
     async def problems(self) -> dict[str, str]:
         """Return why results cannot be stored now, keyed by the checks of `/readyz`. Empty if all is well.
 
         Safe to cancel.
         """
-        if self._monitor is not None and self.running:
+        if self._monitor is not None and self._is_active:
             return {name: text for name, text in (await self._monitor.checks()).items() if text is not None}
         task = self._task
         error = task.exception() if task is not None and task.done() and not task.cancelled() else None
@@ -112,7 +119,7 @@ class Receiver:
 
     async def __aenter__(self) -> Self:
         """Start. While Orbit answers that it is not available yet, wait. If this is cancelled, nothing stays open."""
-        if self._task is not None and not self._task.done():
+        if self._is_active:
             raise RuntimeError("this receiver is already running; create one for each subscription")
         separate_loops()
         enable_loggers()  # by default, the program's `dictConfig` disables all loggers that exist before it

@@ -25,6 +25,7 @@ EXPLAINED_IN = {
     "receiver.embedded": "[an embedded Orbit](receiver.md#an-embedded-orbit)",
     "receiver.handler": "[listeners](handlers.md#listeners-and-plugins)",
     "receiver.inbox": "[the lost COMMIT](../inbox.md#the-lost-commit), [outages](../operations.md#receivercannotstore)",
+    "receiver.observe": "[a process hangs](../operations.md#a-process-hangs)",
     "receiver.outbox": "[the outbox](outbox.md), [outages](celery.md#during-an-outage)",
     "receiver.records.outbox": "[replays](../replay.md#tasks-with-other-arguments)",
     "receiver.repair.prune": "[retention](stored-events.md#retention)",

@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from orbit.runtime.process.loop import run
+from orbit.runtime.progress import WATCHED_TASKS
 from orbit.runtime.shutdown import Shutdown
 from orbit.sdk import OrbitClient
 from orbit.sdk.runner.program import serve_until
@@ -37,8 +38,10 @@ async def running_worker(
     thread_ended: Future[None] = Future()
     for future in (drain_requested, stop_requested, thread_ended):
         future.set_running_or_notify_cancel()  # a side that stops waiting must not cancel it for the other one
+    watched_tasks = WATCHED_TASKS.get()
 
     async def work() -> None:
+        WATCHED_TASKS.set(watched_tasks)  # a thread inherits no context
         worker_shutdown = Shutdown()
         for future, event in ((drain_requested, worker_shutdown.drain), (stop_requested, worker_shutdown.hard)):
             asyncio.wrap_future(future).add_done_callback(lambda _, event=event: event.set())  # type: ignore[misc]

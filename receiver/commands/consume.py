@@ -61,7 +61,13 @@ def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page:
             try:
                 if settings.subscription_id or await shutdown.unless(find_subscription()):
                     await consume(
-                        settings, shutdown, http=http, page=page, while_ready=lambda _: systemd.watched(shutdown.drain)
+                        settings,
+                        shutdown,
+                        http=http,
+                        page=page,
+                        while_ready=lambda monitor: systemd.watched(
+                            shutdown.drain, stalled=monitor.hangs.restart_reason
+                        ),
                     )
             except Exception as error:
                 log_fatal_error(error, settings.subscription_id)

@@ -232,14 +232,13 @@ async def _run_worker_and_receiver(
         # The gate tells Orbit which results need not be delivered at once. While a row of the outbox is blocked, a
         # delay could hold that row up.
         gate_of(app).has_blocked = lambda: monitor.relay.has_blocked
-        # If the worker is stalled, both the liveness check and systemd's watchdog ask for a restart of the process.
-        monitor.restart_reason = stall_reason = lambda: app.health.stalled
+        monitor.hangs.worker_stall = lambda: app.health.stalled
         banner.show(settings)
         async with AsyncExitStack() as stack:
             for companion in companions:
                 await stack.enter_async_context(companion.serving(shutdown, settings, monitor.lanes))
             await stack.enter_async_context(running_worker(app, settings, shutdown, drain_s))
-            await stack.enter_async_context(systemd.watched(shutdown.drain, stalled=stall_reason))
+            await stack.enter_async_context(systemd.watched(shutdown.drain, stalled=monitor.hangs.restart_reason))
             yield
 
     with shutdown_signals(_stop_timeout_s(drain_s), _report_incomplete_drain) as shutdown:

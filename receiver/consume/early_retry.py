@@ -33,6 +33,7 @@ from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
+from orbit.runtime.progress import watched
 from orbit.sdk import DeliveryState, OrbitError
 from orbit.sdk.usercode.exceptions import class_name, line_of
 from receiver.consume.reporting import ExceptionFields, report_stored
@@ -124,6 +125,7 @@ class EarlyRetry:
             await self._keep_probing_causes()
         raise AssertionError("both loops only end with an exception")
 
+    @watched("requested retries")
     async def follow_requests(self, draining: asyncio.Event) -> Never:
         """Carry out requested retries one by one, until cancelled. Safe to cancel.
 
@@ -137,6 +139,7 @@ class EarlyRetry:
                 with suppress(DatabaseError, OrbitError):
                     await self._process_requests(draining)
 
+    @watched("take-over")
     async def _keep_taking_over(self, every_s: float) -> Never:
         """Poll the quarantine for events whose task type another receiver did not know, and try each one once."""
         seen: set[str] = set()  # the open entries that need no further try by this loop
@@ -181,6 +184,7 @@ class EarlyRetry:
                     undecided.add(delivery_by_event[event_id])
         return undecided
 
+    @watched("early retries")
     async def _keep_probing_causes(self) -> Never:
         """Periodically try one failed event of each cause, and copy Orbit's discards into the quarantine."""
         has_failures = True

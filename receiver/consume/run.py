@@ -24,6 +24,7 @@ from receiver.consume.subscription import SubscriptionRefused as SubscriptionRef
 from receiver.consume.subscription import find_subscription, retry_while_unavailable
 from receiver.handler.router import Router
 from receiver.inbox.outcome import Outcome
+from receiver.observe.hangs import HangWatch
 from receiver.observe.mistakes import record_configured_handler
 from receiver.observe.monitor import Monitor
 from receiver.outbox.relay import Relay
@@ -75,6 +76,7 @@ async def consume(
     outages of Orbit or the database, it waits.
     """
     async with (
+        HangWatch(shutdown.drain).watching() as hangs,
         OrbitClient(settings.url, settings.credentials) as client,
         open_database(settings) as database,
         open_event_path(
@@ -85,7 +87,7 @@ async def consume(
             observer=app_hooks.back_pressure(settings),
             retry_rules=partial(OwnRetries, client, exception_fields=ExceptionFields()),
         ) as path,
-        aclosing(Services(settings, client, database, path, shutdown.drain)) as services,
+        aclosing(Services(settings, client, database, path, shutdown.drain, hangs=hangs)) as services,
         AsyncExitStack() as stack,
     ):
         if http is not None:

@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from orbit.mysql.errors import DatabaseError
+from orbit.runtime.progress import watched
 from orbit.sdk import EventConsumer, OrbitClient
 from receiver.consume import app_hooks
 from receiver.consume.database import Database
@@ -16,6 +17,7 @@ from receiver.consume.leases import log_leased_results
 from receiver.consume.path import EventPath
 from receiver.inbox.store import Store
 from receiver.observe.embedded_node import EmbeddedNodeClient
+from receiver.observe.hangs import HangWatch
 from receiver.observe.mistakes import keep_recording_mistakes
 from receiver.observe.monitor import Monitor
 from receiver.observe.task_counts import count_waiting
@@ -48,6 +50,8 @@ class Services:
         database: Database,
         path: EventPath,
         draining: asyncio.Event,
+        *,
+        hangs: HangWatch,
     ) -> None:
         self._settings, self._client, self._database, self._path = settings, client, database, path
         self._draining = draining
@@ -64,7 +68,8 @@ class Services:
             is_awaited=app_hooks.awaited_tasks(settings),
         )
         self._loss_watch = self._create_loss_watch(loss_check)
-        self.monitor = self._create_monitor()
+        hangs.is_outage = lambda: path.queue.health.outage
+        self.monitor = self._create_monitor(hangs)
         self._retention: RetentionJob | None = None
 
     async def start(self, shutdown: Shutdown, *, applies_retention: bool) -> bool:
@@ -84,7 +89,7 @@ class Services:
         )
 
     def loops(self) -> list[Coroutine[Any, Any, Never]]:
-        """Return the loops to run beside the consumer."""
+        """Return the loops to run beside the consumer. Each must be `watched`, or it could hang unnoticed."""
         settings, database, path = self._settings, self._database, self._path
         lanes, fence = database.lanes, database.fence
         loops = [
@@ -97,7 +102,7 @@ class Services:
             self.relay.run(),
             *([self.relay.leadership.run(settings.allowance, self._draining)] if self.relay.may_send else []),
             fence.follow_storing(lanes),
-            settings.allowance.close_spare(),
+            watched("spare connections")(settings.allowance.close_spare)(),
         ]
         if self._retention is not None:
             loops.append(self._retention.run(settings.retention))
@@ -126,11 +131,12 @@ class Services:
             on_loss=recovery.check_loss if settings.replays_automatically else None,
         )
 
-    def _create_monitor(self) -> Monitor:
+    def _create_monitor(self, hangs: HangWatch) -> Monitor:
         settings, path = self._settings, self._path
         return Monitor(
             loss=self._loss_watch,
             relay=self.relay,
+            hangs=hangs,
             consumer=path.consumer,
             store=path.store,
             quarantine=path.quarantine,
@@ -154,6 +160,7 @@ async def _nothing_removed() -> None:
     """
 
 
+@watched("outage check")
 async def _pause_in_outages(
     health: Health, consumer: EventConsumer, store: Store, probe: Probe, advance_fence: Callable[[], Awaitable[None]]
 ) -> Never:

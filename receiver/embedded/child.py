@@ -128,6 +128,13 @@ class ServerProcess:
         """Wait for the end of the process, and return its exit code, which is negative after a signal."""
         return self._process.wait()
 
+    def has_ended(self) -> bool:
+        return self._process.poll() is not None
+
+    def kill(self) -> None:
+        """End the process even if it is frozen, and do not wait."""
+        self._process.kill()
+
     def stop(self) -> None:
         """End the process, and wait for that. Safe to repeat."""
         self._link.close()

@@ -1,4 +1,4 @@
-"""Run the node of an embedded Orbit as a child process, and restart it whenever it exits.
+"""Run the node of an embedded Orbit as a child process, and restart it whenever it exits or hangs.
 
 This process holds the listening socket. So the address stays the same when the node is restarted, connections wait
 meanwhile instead of being refused, and no other program can take the port and get the token.
@@ -14,9 +14,11 @@ from orbit.protocol.embedded import RESTORED, Serve
 from orbit.protocol.json.values import Secret
 from orbit.runtime import advice
 from orbit.runtime.logs import get_logger
+from orbit.runtime.progress import TICK_S
 from receiver.config.names import DSN_VARIABLE
 from receiver.embedded.child import EmbeddedFailed, GivenUp, ServerProcess, close_in_forks
 from receiver.embedded.halt import halt_after_restore
+from receiver.embedded.liveness import is_silent
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -43,7 +45,8 @@ class EmbeddedNode:
         # Accepted sockets inherit this. Without it, the body of each answer would wait for a delayed TCP ACK.
         self._listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         close_in_forks(self._listener)
-        self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
+        self._address = self._listener.getsockname()
+        self.url = f"http://127.0.0.1:{self._address[1]}"
         self.token = Secret.new()
         self._request = Serve(
             dsn_variable=DSN_VARIABLE,
@@ -59,6 +62,7 @@ class EmbeddedNode:
         self._child: ServerProcess | None = None
         """The process that has last become ready. One that is still starting is only a local variable of `_start`."""
         self._supervisor = threading.Thread(target=self._supervise, name="receiver-node", daemon=True)
+        self._watcher = threading.Thread(target=self._kill_when_hung, name="receiver-node-watch", daemon=True)
 
     def start(self, give_up: Callable[[], object]) -> str:
         """Start the node, and return the queue's id as soon as it accepts connections.
@@ -67,6 +71,7 @@ class EmbeddedNode:
         """
         queue_id = self._start(give_up)
         self._supervisor.start()
+        self._watcher.start()
         return queue_id
 
     def stop(self) -> None:
@@ -77,7 +82,9 @@ class EmbeddedNode:
             self._child.stop()
         if self._supervisor.is_alive():
             self._supervisor.join()
-        self._listener.close()
+        self._listener.close()  # this also ends a request for which the watcher waits
+        if self._watcher.is_alive():
+            self._watcher.join()
 
     def _start(self, give_up: Callable[[], object]) -> str:
         child = ServerProcess(self._request, self._variables)
@@ -102,6 +109,14 @@ class EmbeddedNode:
             self._child.stop()
             _log.error("the embedded node has ended", exit_code=exit_code, effect="it is started again")
             self._restart()
+
+    def _kill_when_hung(self) -> None:
+        """The supervisor then starts another node. A start is not watched, because it may wait for a restore."""
+        while not self._stopping.wait(TICK_S):
+            child = self._child
+            if child is not None and not child.has_ended() and is_silent(self._address, child.has_ended):
+                _log.error("the embedded node hangs", effect="it is killed, and started again")
+                child.kill()
 
     def _restart(self) -> None:
         logged_reason = None

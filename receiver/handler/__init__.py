@@ -13,6 +13,7 @@ running            runs the function on the event loop or in a thread
 current            the context variable with the running call, and the hooks for Django
 origin             identifies a call, so that a replay derives the same keys for the tasks that it submits
 threads            the thread of a call
+unreturned         notices when no call returns any more
 ending             tells SQLAlchemy and Django whether the transaction has committed
 awaits             detects forgotten awaits
 watch              detects writes through other connections

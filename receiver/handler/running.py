@@ -26,6 +26,8 @@ from sqlalchemy.util import greenlet_spawn
 from orbit.sdk.usercode import functions
 from receiver.handler.scope import Misplaced
 from receiver.handler.transaction import OnlyAsync
+from receiver.handler.unreturned import UNRETURNED_CALLS
+from receiver.inbox.attempts import attempt_of
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
@@ -45,7 +47,7 @@ async def run(function: UserFunction, call: CallScope, events: list[Event]) -> N
     has_returned = awaitable_may_block = False
     try:
         if in_thread:
-            result = await _call_in_thread(function, call, argument)
+            result = await _call_in_thread(function, call, argument, events[0])
         else:
             result = _call_on_loop(function, call, argument)
         # If the function has used the blocking session or connection in its thread, it may have passed that to the
@@ -68,6 +70,7 @@ async def run(function: UserFunction, call: CallScope, events: list[Event]) -> N
             call.misplaced = Misplaced(function, awaitable_error=error if has_returned else None)
             traceback.clear_frames(error.__traceback__)  # frees unawaited coroutines before the next call
         raise
+    UNRETURNED_CALLS.get().note_return()  # an async function also shows that results get through
     # The code of a generator or a lazy iterator has not run, so its rows are not written.
     if type(result) in {GeneratorType, AsyncGeneratorType, map, filter}:
         call.dbapi.refuse("the handler returned an iterator, which nobody runs")
@@ -94,16 +97,19 @@ def _call_on_loop(function: UserFunction, call: CallScope, argument: object) -> 
     raise earlier_error
 
 
-async def _call_in_thread(function: UserFunction, call: CallScope, argument: object) -> object:
+async def _call_in_thread(function: UserFunction, call: CallScope, argument: object, first_event: Event) -> object:
+    unreturned = UNRETURNED_CALLS.get()
+    unreturned.note_call(first_event.task_id, attempt_of(first_event.event_id))
     # The result is passed in a list that is emptied below. If the thread kept a reference to it, a coroutine in it
     # would only be freed after the call has ended.
     results = []
 
     def call_and_flush() -> Context:
         try:
-            results.append(function.target(call.sync_transaction, argument))
-            if not functions.is_awaitable(results[0]):
-                call.flush()
+            with unreturned.in_thread(first_event.task_id):
+                results.append(function.target(call.sync_transaction, argument))
+                if not functions.is_awaitable(results[0]):
+                    call.flush()
         finally:
             call.keep_thread_for_listeners()
         return copy_context()

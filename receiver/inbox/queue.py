@@ -38,6 +38,7 @@ from orbit.mysql.errors import DEADLOCK, CommitUnconfirmed, Kind, NotCommitted, 
 from orbit.mysql.group_commit import GroupLimits, GroupTally
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger, log_each
+from orbit.runtime.progress import idle, watched
 from receiver.inbox.attempts import ATTEMPTS
 from receiver.inbox.calls import HandlerCalls, function_of, unknown_type_failure
 from receiver.inbox.decision import (
@@ -208,7 +209,8 @@ class InboxQueue:
         asyncio.get_running_loop().call_soon(self._start_transactions)
         try:
             while undecided:
-                decision, decided = await caller.decided.get()
+                with idle():  # each transaction is watched itself
+                    decision, decided = await caller.decided.get()
                 undecided -= len(decided)
                 self._notify_left(decided)
                 yield decision, decided
@@ -328,6 +330,7 @@ class InboxQueue:
         short_s = self._sizers[False].short_try_s if all(entry.short_try for entry in group) else None
         return HandlerCalls(self._store.on_result, deadline, grouped=len(group) > 1, short_s=short_s)
 
+    @watched("inbox")
     async def _store_group(self, group: list[Entry], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
         # The context variable needs no reset, because this coroutine has an asyncio task of its own.
         ATTEMPTS.set({entry.event.event_id: entry.attempt for entry in group})

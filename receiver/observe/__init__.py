@@ -1,6 +1,7 @@
 """What operators and monitoring systems see of a receiver: its metrics, its problems and its tasks.
 
 monitor, tally        /metrics, /livez and /readyz of a running receiver, and the counters behind them
+hangs                 whether a service hangs, so that the process needs a restart
 survey                runs the checks of `receiver status`, `receiver doctor` and the dashboard
 unanswered            stands in for the result of a query that has failed
 permissions           says what was left out for lack of a permission

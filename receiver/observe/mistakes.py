@@ -21,6 +21,7 @@ import msgspec
 
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from orbit.runtime.logs import get_logger
+from orbit.runtime.progress import idle, watched
 from orbit.sdk.usercode.named import is_named
 from receiver.handler.mistakes import ACCEPTABLE_KINDS, Mistake, MistakeKind
 from receiver.records import state
@@ -57,6 +58,7 @@ class RecordedMistake(NamedTuple):
     at: datetime
 
 
+@watched("mistakes")
 async def keep_recording_mistakes(mistakes: Mistakes, lanes: LanePool, scope: Mapping[str, str]) -> Never:
     """Write mistakes to `receiver_state` as they are made. Safe to cancel.
 
@@ -65,7 +67,8 @@ async def keep_recording_mistakes(mistakes: Mistakes, lanes: LanePool, scope: Ma
     unwritten: dict[Mistake, str] = {}
     while True:
         if not unwritten:
-            await mistakes.wait()
+            with idle():
+                await mistakes.wait()
         unwritten |= mistakes.take()
         values = {
             mistake: msgspec.json.encode([*mistake, event_id]).decode() for mistake, event_id in unwritten.items()

@@ -23,6 +23,7 @@ from orbit.runtime.recent import CachedValue
 from receiver.flows.reading import FlowOverview, FlowReader
 from receiver.inbox.outcome import Outcome
 from receiver.observe.beat import BeatStore, is_scheduler_working
+from receiver.observe.hangs import HangWatch
 from receiver.records.outbox.rows import Outbox, OutboxSummary
 
 if TYPE_CHECKING:
@@ -84,6 +85,7 @@ class Monitor:
         relay: Relay,
         count_waiting: Callable[[], Awaitable[dict[str, int] | None]],
         node: EmbeddedNodeClient | None = None,
+        hangs: HangWatch | None = None,
     ) -> None:
         self.node = node
         """The client for an embedded Orbit's server, or None if Orbit is separate."""
@@ -105,8 +107,7 @@ class Monitor:
         """The due tasks by queue name, or None if they are not known."""
         self.relay = relay
         self._extra_checks: dict[str, Callable[[], str | None]] = {}
-        self.restart_reason: Callable[[], str | None] = lambda: None
-        """Returns why the process needs a restart, or None. `receiver work` sets this, to report a stalled worker."""
+        self.hangs = hangs or HangWatch(draining)
         self._outbox_state = CachedValue(self._read_outbox_state, every_s=COUNT_INTERVAL_S)
         self._beat_lease = CachedValue(self._read_lease, every_s=COUNT_INTERVAL_S)
 
@@ -146,11 +147,12 @@ class Monitor:
             "handler": None if failure is None else f"your handler fails: {failure}",
             "draining": "the receiver is about to stop" if self._draining.is_set() else None,
             **{name: problem() for name, problem in self._extra_checks.items()},
+            **({"progress": hang} if (hang := self.hangs.problem) else {}),
         }
 
     async def alive(self) -> Page:
         """Answer 200, or 503 if the process needs a restart."""
-        return await alive(self.restart_reason())
+        return await alive(self.hangs.restart_reason())
 
     async def ready(self) -> Page:
         """Answer 200 if there are no problems, otherwise 503 with them."""

@@ -234,6 +234,14 @@ def _unknown_backlog_problem(reason: str) -> Problem:
 def _readiness_problems(checks: Mapping[str, str | None], database: str | None) -> Iterator[Problem]:
     """Yield the problems that the failing checks of /readyz show."""
     failed = {name: text for name, text in checks.items() if text} | ({"database": database} if database else {})
+    if "progress" in failed:
+        yield Problem(
+            source="receiver: progress",
+            title="A part of the receiver hangs",
+            advice=f"{_as_sentence(failed['progress'])} Restart this process. Its log says where it waits.",
+            section="A process hangs",
+            urgent=True,
+        )
     if "database" in failed:
         yield Problem(
             source="database",

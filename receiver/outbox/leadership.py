@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import NotCommitted
+from orbit.runtime.progress import idle, watched
 from receiver.outbox import commits
 from receiver.outbox.commits import CALL_TIMEOUT_S, WAIT_TIMEOUT_S, CommitWatch
 from receiver.records.access import sql
@@ -88,6 +89,7 @@ class Leadership:
             self._has_lost_lock = True
             self.resign()
 
+    @watched("relay election")
     async def run(self, allowance: Allowance, draining: asyncio.Event) -> Never:
         """Take part in the election until `draining` is set, which begins the shutdown. Then wait to be cancelled.
 
@@ -100,7 +102,8 @@ class Leadership:
                 reason = "the wait for a COMMIT has failed" + (f" with error {error.errno}" if error.errno else "")
             self.session_id = None
             if draining.is_set() or reason is None:
-                await asyncio.Event().wait()
+                with idle():
+                    await asyncio.Event().wait()
             else:
                 self.watch.give_up(reason)  # logs the reason; the relay polls on a timer meanwhile
                 await asyncio.sleep(commits.RETRY_AFTER_S)

@@ -26,6 +26,7 @@ from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, CommitUnconfirmed, NotCommitte
 from orbit.protocol.backoff import reconnect_delay
 from orbit.protocol.http.batch import SUBMIT_MAX
 from orbit.runtime.logs import get_logger
+from orbit.runtime.progress import idle, watched
 from orbit.runtime.throttle import GROUP_S
 from orbit.sdk import OrbitError
 from receiver.outbox.dispatch import Action, DispatchPolicy, RelayStatus, Role, determine_role, queues_with_one_sender
@@ -107,6 +108,7 @@ class Relay:
         """How many batches in a row Orbit has not accepted."""
         self._resend_at: dict[str, float] = {}
         self._logged_reason: str | None = None
+        self._failing_steps: set[str] = set()
         self.submitted = 0
         self.may_send = True
         """If false, this relay only checks the blocked rows, and `leadership` must not run."""
@@ -115,8 +117,10 @@ class Relay:
         self._worker = worker
         self.poll_timer.has_backlog = lambda: worker.has_backlog
 
+    @watched("relay")
     async def run(self) -> Never:
         """Relay until this is cancelled. Rows that are claimed at that moment wait until their claim expires."""
+        _log.info("relay started")
         # At each start, warn again of tasks whose payloads differed in a replay, until an operator dismisses them.
         with suppress(NotCommitted):  # the receiver reports an outage of its database itself
             changed_payloads.warn(await self._outbox.changed_keys())
@@ -147,13 +151,15 @@ class Relay:
     async def _step(self) -> None:
         # While Orbit fails, only one batch at a time is sent, to find out when it has recovered.
         if len(self._send_tasks) >= (1 if self._failed_batches else MAX_CONCURRENT_BATCHES):
-            await asyncio.wait(self._send_tasks, return_when=asyncio.FIRST_COMPLETED)
+            with idle():  # each batch is watched itself
+                await asyncio.wait(self._send_tasks, return_when=asyncio.FIRST_COMPLETED)
         for task in [task for task in self._send_tasks if task.done()]:
             self._send_tasks.remove(task)
             task.result()  # raises an unexpected error of the batch, which ends the relay
         await self._back_off()
         try:
             row_count = 0 if self._draining.is_set() else await self._poll()
+            self._log_recovery("poll")
             self._was_batch_full = row_count >= self._batch_size
             if not row_count:
                 self._failed_batches = 0  # another instance or an operator has dealt with the rows
@@ -163,6 +169,8 @@ class Relay:
             if isinstance(error, NotCommitted) and not error.kind.is_transient:
                 self._log_wait_reason(f"the table receiver_outbox cannot be used: {error}")
                 await asyncio.sleep(MAX_ERROR_PAUSE_S)
+            else:
+                self._log_failure("poll", error)
             await asyncio.sleep(random.random())  # noqa: S311
 
     async def _back_off(self) -> None:
@@ -286,15 +294,19 @@ class Relay:
         if self._check_task is None and self._check_blocked is not None:
             self._check_task = asyncio.create_task(self._run_blocked_checks(self._check_blocked), name="receiver-joins")
 
+    @watched("joins")
     async def _run_blocked_checks(self, check_blocked: Callable[[], Awaitable[int]]) -> None:
         await self._unclaimed.flush()  # a check finds an awaited task's result by the task id in its row
         try:
             while not self._draining.is_set() and await check_blocked():
                 self.poll_timer.note_activity()
+            self._log_recovery("joins")
         except (NotCommitted, CommitUnconfirmed, OrbitError) as error:
             if isinstance(error, NotCommitted) and not error.kind.is_transient:
                 self._log_wait_reason(f"tasks with `after` cannot be checked; run: receiver migrate ({error})")
                 await asyncio.sleep(MAX_ERROR_PAUSE_S)
+            else:
+                self._log_failure("joins", error)
             await asyncio.sleep(random.random())  # noqa: S311
 
     async def _send_in_place(
@@ -318,9 +330,11 @@ class Relay:
         if in_place.repeat:
             self._resend_at[queue_id] = time.monotonic() + LEASE_S
 
+    @watched("relay")
     async def _send_claimed(self, queue_id: str, rows: list[DueTask], is_ambiguous: bool) -> None:
         await self._record_outcomes(queue_id, await self._submit(rows, is_ambiguous=is_ambiguous), is_claimed=True)
 
+    @watched("relay")
     async def _send_unclaimed(self, queue_id: str, rows: list[DueTask]) -> None:
         """A failure is recorded at once, because its row may have to be sent again."""
         outcomes = await self._submit(rows, is_ambiguous=False)
@@ -335,6 +349,7 @@ class Relay:
         self._log_outcomes(outcomes)
         return outcomes
 
+    @watched("relay")
     async def _record_outcomes(
         self, queue_id: str, outcomes: Mapping[DueTask, SendResult], *, is_claimed: bool
     ) -> list[DueTask] | None:
@@ -381,6 +396,17 @@ class Relay:
         self._log_wait_reason(
             next((outcome.reason for outcome in outcomes.values() if outcome.state is RowState.WAITING), None)
         )
+
+    def _log_failure(self, step: str, error: Exception) -> None:
+        """Only the first failure in a row is logged, because the step is repeated about twice a second."""
+        if step not in self._failing_steps:
+            self._failing_steps.add(step)
+            _log.warning("relay interrupted", step=step, reason=str(error), effect="it keeps trying")
+
+    def _log_recovery(self, step: str) -> None:
+        if step in self._failing_steps and not self._draining.is_set():  # a drain skips the step
+            self._failing_steps.remove(step)
+            _log.info("relay works again", step=step)
 
     def _log_wait_reason(self, reason: str | None) -> None:
         if reason not in {None, self._logged_reason}:

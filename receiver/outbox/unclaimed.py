@@ -12,6 +12,7 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Final
 
+from orbit.runtime.progress import idle
 from orbit.runtime.throttle import Throttle
 from receiver.records.outbox.states import LEASE_S
 
@@ -60,7 +61,8 @@ class UnclaimedRows:
         for queue_id in list(self._pending):
             self._start_write(queue_id)
         if self._write_tasks:
-            await asyncio.wait(self._write_tasks)
+            with idle():  # each write is watched itself
+                await asyncio.wait(self._write_tasks)
 
     async def close(self) -> None:
         """Record nothing more. The next relay sends the rows again."""

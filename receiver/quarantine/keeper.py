@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from orbit.mysql.errors import DatabaseError
 from orbit.runtime.logs import get_logger
+from orbit.runtime.progress import idle, watched
 from receiver.quarantine.refusal import QUARANTINED_OUTCOMES, RefusedEvent, UnparsedEvent
 from receiver.quarantine.rows import Quarantine, QuarantineFull
 
@@ -82,9 +83,11 @@ class QuarantineWriter:
             while not self._queue.empty():
                 self._count_failure(self._queue.get_nowait(), "the receiver stopped")
 
+    @watched("quarantine")
     async def _write_queued(self) -> None:
         while True:
-            refused = await self._queue.get()
+            with idle():
+                refused = await self._queue.get()
             self._queued_characters -= refused.characters
             try:
                 if time.monotonic() < self._full_until:

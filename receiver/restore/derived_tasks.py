@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from orbit.protocol.errors import ErrorCode, InvalidJSON
+from orbit.runtime.progress import idle, watched
 from orbit.sdk import HTTPError
 from orbit.sdk.http.waiting import patiently
 from receiver.encryption.cipher import Damaged, KeyMissing
@@ -127,14 +128,16 @@ async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, ke
 async def _fetch_tasks(client: OrbitClient, keys: Sequence[str]) -> dict[str, Task]:
     tasks: dict[str, Task] = {}
 
+    @watched("replayed tasks")
     async def find(key: str) -> None:
         for first in (await patiently(partial(client.find_tasks, key, limit=1), RETRY_FOR_S)).tasks:
             tasks[key] = await patiently(partial(client.get_task, first.task_id), RETRY_FOR_S)
 
     try:
-        async with asyncio.TaskGroup() as group:
-            for key in keys:
-                group.create_task(find(key))
+        with idle():  # each lookup is watched itself
+            async with asyncio.TaskGroup() as group:
+                for key in keys:
+                    group.create_task(find(key))
     except ExceptionGroup as errors:
         raise errors.exceptions[0] from None
     return {key: tasks[key] for key in keys if key in tasks}

@@ -30,6 +30,7 @@ import msgspec
 from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, DatabaseError
 from orbit.mysql.transaction import Precondition
 from orbit.runtime.logs import get_logger
+from orbit.runtime.progress import idle, watched
 from receiver.records import fence, state
 from receiver.records.access import if_migrated
 from receiver.records.fence import FenceReading
@@ -202,13 +203,15 @@ class Fence:
             fence_state.note_loss(await lanes.read(self._read_last_resume, budget_s=CALL_TIMEOUT_S))
             await self.advance(lanes)
 
+    @watched("fence")
     async def follow_storing(self, lanes: LanePool) -> Never:
         """Advance the fence soon after events were stored.
 
         This has its own transaction, so that the storing transactions do not all wait for the fence's row.
         """
         while True:
-            await self._events_stored.wait()
+            with idle():
+                await self._events_stored.wait()
             await asyncio.sleep(AFTER_STORING_S)
             self._events_stored.clear()
             if self._state is not None:

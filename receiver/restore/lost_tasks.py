@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.json.values import parse_time
+from orbit.runtime.progress import idle
 from orbit.sdk import HTTPError, InvalidRequest
 from receiver.records.outbox.rows import TaskList
 
@@ -114,7 +115,8 @@ async def find_removed_tasks(
     if not entries or not (until := await removed_until()):
         return []
     old = [entry for entry in entries if _may_be_removed(entry, parse_time(until, "removed_until"))]
-    known = await asyncio.gather(*(_is_in_orbit(client, entry) for entry in old))
+    with idle():  # each request has a deadline, but they can wait for each other
+        known = await asyncio.gather(*(_is_in_orbit(client, entry) for entry in old))
     return [entry for entry, is_known in zip(old, known, strict=True) if not is_known]
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from orbit.backoff import backoff
 from orbit.mysql.errors import DatabaseError
 from orbit.runtime.logs import get_logger
+from orbit.runtime.progress import idle, watched
 from orbit.sdk import OrbitError
 from receiver.records import state
 from receiver.restore.loss import NodeTooOld
@@ -92,6 +93,7 @@ class LossWatch:
             self._task.cancel()
             await asyncio.wait({self._task})
 
+    @watched("loss check")
     async def _run(self) -> None:
         logged_error_type = None
         while True:
@@ -107,7 +109,8 @@ class LossWatch:
                 logged_error_type = type(error)
             self._first_check_done.set()
             self._may_start.set()
-            await asyncio.sleep(EMBEDDED_EVERY_S if self._embedded else EVERY_S)
+            with idle():
+                await asyncio.sleep(EMBEDDED_EVERY_S if self._embedded else EVERY_S)
 
     async def _run_round(self) -> None:
         if self._before is not None:
@@ -120,7 +123,8 @@ class LossWatch:
         self._first_check_done.set()
         clock = asyncio.get_running_loop().time
         if self.missing and self._repair is not None and clock() >= self._retry_at:
-            await self._repair(self._may_start.set)
+            with idle():  # a replay waits for its own tasks until it is complete
+                await self._repair(self._may_start.set)
             # The repairs back off, because each reads everything again. That is in vain if an event stays missing
             # because the handler always refuses it.
             self._retry_at = clock() + backoff(self._repair_attempts, EVERY_S, MAX_RETRY_DELAY_S)

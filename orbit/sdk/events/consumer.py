@@ -20,6 +20,7 @@ from orbit.protocol.events.verdicts import BATCH_MAX, SET_MAX, Disposition, Verd
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
 from orbit.runtime import lease_clock
+from orbit.runtime.progress import watched
 from orbit.runtime.throttle import GROUP_S
 from orbit.sdk.client import OrbitClient
 from orbit.sdk.errors import InvalidConfiguration, OrbitError, SessionRefused, WrongQueue
@@ -242,6 +243,7 @@ class EventConsumer:
             "subscription %s: %s: %s; reconnecting in %.1f s", self._subscription_id, type(error).__name__, error, delay
         )
 
+    @watched("consumer")
     async def _session(self, welcomed: Callable[[], None]) -> None:
         if not self._bound:
             subscription = await self._client.get_subscription(self._subscription_id)
@@ -286,6 +288,7 @@ class EventConsumer:
             held = None
         return Hello(subscription_id=self._subscription_id, consumer_id=self._consumer_id, held=held)
 
+    @watched("consumer")
     async def _keep_capacity(self, connection: EventConnection) -> None:
         """Announce the capacity at the start, after each change, and regularly as a heartbeat."""
         while True:
@@ -336,6 +339,7 @@ class EventConsumer:
         # Until the platform has confirmed capacity 0, it would deliver returned events again at once.
         return self._lease_table.taking or self._confirmed == 0
 
+    @watched("consumer")
     async def _report(self, connection: EventConnection, batch: tuple[Report, ...]) -> None:
         """Send reports until there are verdicts. After a temporary refusal, wait and repeat on the same connection."""
         failures, defects = 0, 0

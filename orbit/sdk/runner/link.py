@@ -19,6 +19,7 @@ from orbit.protocol.worker.assignment import Assignment, Cancellation
 from orbit.protocol.worker.attempt import Attempt
 from orbit.protocol.worker.frames import Description
 from orbit.runtime import lease_clock
+from orbit.runtime.progress import watched
 from orbit.sdk.errors import OrbitError, WorkerDisconnected, WorkerError, WorkerProtocolError
 from orbit.sdk.runner.health import HealthTracker
 from orbit.sdk.runner.rules import AGAIN_MAX_S, DEFECTS_MAX, NextStep, RequestType, after, is_defect
@@ -206,6 +207,7 @@ class Link:
     def _report_wait(self, error: OrbitError, delay: float) -> None:
         _log.warning("worker: %s: %s; reconnecting in %.1f s", type(error).__name__, error, delay)
 
+    @watched("worker")
     async def _session(self, welcomed: Callable[[], None]) -> None:
         try:
             connection = await self._dial()
@@ -309,6 +311,7 @@ class Link:
             await self._wait(failures)
             failures += 1
 
+    @watched("worker")
     async def _keep_capacity(self, connection: WorkerConnection) -> NoReturn:
         """Announce the capacity at the start, after each change, and regularly as a heartbeat."""
         sequence = 0

@@ -16,6 +16,7 @@ from typing import Any, Final
 from orbit.protocol.backoff import LEASED_CEILING_S, reconnect_delay
 from orbit.protocol.errors import ErrorCode
 from orbit.runtime import lease_clock
+from orbit.runtime.progress import idle
 from orbit.sdk.errors import OrbitError, Refused
 
 SETTLED_S: Final = 5.0
@@ -87,7 +88,8 @@ async def together(*parts: Coroutine[Any, Any, None]) -> None:
     """
     tasks = [asyncio.create_task(part, name="orbit-session") for part in parts]
     try:
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
+        with idle():
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
     finally:
         await end(tasks)
     for task in tasks:

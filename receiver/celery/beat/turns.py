@@ -11,6 +11,7 @@ from uuid import uuid4
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.runtime.logs import get_logger, importing_application
+from orbit.runtime.progress import watched
 from orbit.sdk.errors import InvalidConfiguration
 from receiver.app.tables import check_tables
 from receiver.celery.beat import schedulers
@@ -99,6 +100,7 @@ class _LeaderElection:
             _log.error("worker cannot run the scheduler any more", reason=failure, todo="restart this worker")
         await self._release(failure)
 
+    @watched("beat")
     async def _run(self) -> None:
         while True:
             if not await self._try_acquire():

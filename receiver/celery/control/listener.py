@@ -16,6 +16,7 @@ from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.logs import get_logger
+from orbit.runtime.progress import idle, watched
 from receiver.records import control as table
 from receiver.records.access import if_migrated, retry_transient
 
@@ -81,6 +82,7 @@ class Listener:
                 self._thread.shutdown(wait=False)
                 await asyncio.wait([polling])
 
+    @watched("remote control")
     async def _run(self) -> Never:
         while True:
             try:
@@ -121,7 +123,8 @@ class Listener:
 
     async def _execute(self, text: str) -> Reply | None:
         try:
-            return await asyncio.get_running_loop().run_in_executor(self._thread, self._node.execute, text)
+            with idle():  # the application's own commands have no time limit
+                return await asyncio.get_running_loop().run_in_executor(self._thread, self._node.execute, text)
         except Exception as error:  # noqa: BLE001 - a serializer can raise anything
             _log.warning("remote command cannot be read", reason=_describe_error(error))
             return None

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from msgspec import UNSET
 
+from orbit.runtime.progress import idle
 from orbit.sdk import TaskState
 from receiver.records.access import RowReader
 from receiver.records.outbox import pruning as outbox
@@ -37,7 +38,8 @@ async def run_paced(operation: Awaitable[T]) -> T:
     """Await an operation, and then pause for half as long as it took, so that a busy database gets less work."""
     started_at = time.monotonic()
     result = await operation
-    await asyncio.sleep((time.monotonic() - started_at) / 2)
+    with idle():  # this is long if the process was frozen during the operation
+        await asyncio.sleep((time.monotonic() - started_at) / 2)
     return result
 
 

@@ -23,6 +23,7 @@ from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, DatabaseError, NotCo
 from orbit.protocol.http.removal import KEEP_MAX, RemoveTasks
 from orbit.protocol.json.values import format_time, parse_time
 from orbit.runtime.logs import get_logger
+from orbit.runtime.progress import idle, watched
 from orbit.sdk import OrbitError
 from receiver.records import state
 from receiver.records.access import RowReader, if_migrated
@@ -99,6 +100,7 @@ class RetentionJob:
         self._next_thorough_pass_at = 0.0
         self._kept_all_failures = True
 
+    @watched("retention")
     async def run(self, retention: Retention | None) -> Never:
         if reason := describe_ambiguous_period(self._settings):
             _log.warning("retention may not be as meant", reason=reason)
@@ -125,7 +127,8 @@ class RetentionJob:
                 if reason is not None and not failed_by_alias.get(alias):
                     _log.warning("old messages not removed", reason=reason)
                 failed_by_alias[alias] = reason is not None
-            await asyncio.sleep(every_s * random.uniform(0.75, 1))  # noqa: S311
+            with idle():
+                await asyncio.sleep(every_s * random.uniform(0.75, 1))  # noqa: S311
 
     async def expire(self) -> None:
         """Remove Celery's expired results. Raises RepairRefused and DatabaseError. Safe to cancel."""

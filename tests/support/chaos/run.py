@@ -371,6 +371,10 @@ async def end_receivers(run: Run, world: World, also_allowed: Collection[int] = 
             run.killed += code == -signal.SIGKILL
             if code not in {0, -signal.SIGKILL, *also_allowed} and any(map(member.started, ended.log)):
                 run.violations.setdefault("ends_in_order", []).append(f"a receiver ended by itself: {ended.noise}")
+        # The faults are outages, kills and short freezes. None of them is a hang.
+        for line in member.log():
+            if line["message"] in {"restart needed", "the embedded node hangs"}:
+                run.violations.setdefault("no_restart_without_a_hang", []).append(str(line))
     left: list[str] = []
 
     def nothing_open() -> bool:

@@ -63,7 +63,7 @@ OF_LIBRARIES = {
 OF_PYTHON = {
     "_queue": "Empty SimpleQueue",
     "asyncio": "_enter_task _get_running_loop _leave_task _set_running_loop",
-    "asyncio:Task": "_callbacks",
+    "asyncio:Task": "_callbacks _fut_waiter",
     "functools": "_lru_cache_wrapper",
     "multiprocessing.util": "_run_after_forkers",
     "sys": "_current_frames _getframe",

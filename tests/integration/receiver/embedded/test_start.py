@@ -34,7 +34,12 @@ async def test_it_says_what_it_serves_and_nothing_of_its_node(embedded):
         ("encrypted", 0),
     ]
     assert embedded.dsn.password not in str(worker.log)
-    of_the_start = {"receiver.consume.run", "receiver.commands.work", "orbit.sdk.runner.service"}
+    of_the_start = {
+        "receiver.consume.run",
+        "receiver.commands.work",
+        "orbit.sdk.runner.service",
+        "receiver.outbox.relay",
+    }
     assert {line["logger"] for line in worker.log if line["level"] == "info"} == of_the_start
 
 
