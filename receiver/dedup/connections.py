@@ -40,6 +40,7 @@ class Connection(Protocol):
     """What `first_time` needs of a connection. The methods raise the errors of Django or SQLAlchemy."""
 
     is_sqlite: bool
+    is_async: bool
 
     def insert(self, sql: str, values: Mapping[str, Any], *, has_ascii_key: bool = True) -> bool:
         """Execute a plain INSERT, and return False if its key exists."""
@@ -107,6 +108,8 @@ def _is_instance(candidate: object, module: str, class_name: str) -> bool:
 
 
 class _DjangoConnection:
+    is_async = False
+
     def __init__(self, connection: Any) -> None:
         self._connection, self.is_sqlite = connection, _is_sqlite(connection.vendor)
         if not has_transaction(connection):
@@ -162,6 +165,7 @@ def _advice_to_begin(alias: str) -> str:
 class _SQLAlchemyConnection:
     def __init__(self, connection: Any) -> None:
         self._connection, self.is_sqlite = connection, _is_sqlite(connection.dialect.name)
+        self.is_async: bool = connection.dialect.is_async
         if not self.is_sqlite and has_autocommit(connection):
             from sqlalchemy.exc import InvalidRequestError
 

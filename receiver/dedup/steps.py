@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
+from collections.abc import Mapping
+from functools import partial
 from types import FrameType
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
+from orbit.runtime.settings import SettingsError
 from receiver.dedup.direct_calls import is_direct_call
 from receiver.handler.origin import ORIGIN
 from receiver.receipts import values
-from receiver.receipts.functions import identity_of_frame
+from receiver.receipts.functions import identity_of_frame, line_of_frame
 from receiver.receipts.keyless import Choice, KeylessCalls
 from receiver.receipts.notes import Note, describe_key
 from receiver.receipts.runs import Run, current_run, logged_error
@@ -33,7 +37,8 @@ class Step:
 
     def __init__(self, key: tuple[object, ...], content: str | None, caller: FrameType) -> None:
         self._key = values.key_text(key[0], "first_time") if key else ""
-        self._note = Note(function=None if key else identity_of_frame(caller), content=content)
+        self._caller = Note(identity_of_frame(caller), line=line_of_frame(caller))
+        self._note = Note(function=None if key else self._caller.function, content=content)
         self._call_site = caller.f_code, caller.f_lineno
         self._follows_failure = sys.exception() is not None
         self._run = current_run(used_by="first_time")
@@ -61,9 +66,22 @@ class Step:
         if not self._key and run.places_without_key.setdefault(run.scope, self._call_site) != self._call_site:
             raise logged_error(f"first_time got no key in two places of this task; {_GIVE_KEYS}")
         if self._note.function is not None:
-            self._note = KeylessCalls.of(run).begin(self._note.function, self._note.content)
+            self._note = KeylessCalls.of(run).begin(self._note.function, self._note.content, self._caller.line)
         run.check_before_call(is_step=bool(self._key))
-        return self._insert(run, connection, Choice(self._key), self._note)
+        if self._key:
+            return self._insert_with_key(run, connection)
+        return self._insert(run, connection, Choice(""), self._note)
+
+    def _insert_with_key(self, run: Run, connection: Connection) -> bool:
+        added_keys = KeylessCalls.of(run).added_keys
+        added_keys.called_with_key.add(self._caller.function)
+        if added_keys.must_read and not connection.is_sqlite:
+            added_keys.read(partial(_fetch_on_own_connection, run, is_async=connection.is_async))
+        if is_new := self._insert(run, connection, Choice(self._key), self._note):
+            added_keys.check_new_step(self._caller, self._key)
+        else:
+            added_keys.accounted_for.add(self._caller.function)
+        return is_new
 
     def _insert(self, run: Run, connection: Connection, choice: Choice, note: Note) -> bool:
         """Insert the receipt, with its note unless that is empty. Return False if the caller must skip the step."""
@@ -95,3 +113,16 @@ class Step:
             )
         run.require_same_content(stored.content, note.content, f"first_time got {describe_key(key)}")
         return False
+
+
+def _fetch_on_own_connection(run: Run, sql: str, parameters: Mapping[str, Any], *, is_async: bool) -> list[Any]:
+    """Read outside of the caller's transaction. Raises ConnectionError."""
+    try:
+        fetch = partial(run.own_connections().fetch, sql, parameters, ConnectionError)
+    except SettingsError:  # a worker of a separate Orbit need not know the receiver's database
+        return []
+    if not is_async:
+        return fetch()
+    from sqlalchemy.util import await_only
+
+    return await_only(asyncio.to_thread(fetch))

@@ -10,7 +10,10 @@ stale_sessions   kills the MySQL session of an earlier attempt that still locks 
 content          no I/O: the digest of the argument `content`, which detects a key that is reused for other data
 notes            the note, a second row beside a receipt, with that digest and the name of the function
 keyless          which receipt a function without a key gets, if the task has several
-functions        names a function in a note, and tells whether the application still has it
+handling         which exception a task is handling, also in its threads and asyncio tasks
+reasons          no I/O: which exceptions a task has declared as its reasons to end an attempt
+added_keys       notices that a deploy has given a key to a function that has committed without one
+functions        names a function in a note, and tells whether the application has it, or had it
 statements       no I/O: table names and MySQL's error numbers, shared with `first_time`
 transaction      the interface of a call's transaction
 atomic           that transaction on Django's connection

@@ -27,6 +27,7 @@ from orbit.sdk.usercode.functions import called, close, is_awaitable
 from receiver.handler.encryption_scope import has_decrypted
 from receiver.outbox import outages
 from receiver.receipts import values
+from receiver.receipts.functions import identity_of
 from receiver.receipts.keyless import Choice, KeylessCalls
 from receiver.receipts.lost_value import lost_value
 from receiver.receipts.notes import NO_NOTE, SEPARATE_KEY_PREFIX, Note, describe_key
@@ -80,6 +81,8 @@ class OnceCall:
     ) -> None:
         self._run, self._transaction, self._function = run, transaction, function
         self._keyless_function = note.function
+        self._keyed_function = identity_of(function) if key else None
+        self._added_keys = KeylessCalls.of(run).added_keys
         self._select_receipt(Choice(key), note)
         self._has_sent_commit = False
         """Whether this call has sent a COMMIT that has succeeded, or may have."""
@@ -100,6 +103,8 @@ class OnceCall:
             raise self._usage_error(
                 f"was called inside a transaction, so it cannot commit; {self._transaction.advice_if_open}"
             )
+        if self._keyed_function is not None:
+            self._added_keys.called_with_key.add(self._keyed_function)
         cache = self._run.receipt_cache
         if self._key and (cached_value := cache.value_of(self._step)) is not None:
             # Notes are in the receipts' table, and their `step` begins with a hyphen. The cache is filled in the order
@@ -195,6 +200,8 @@ class OnceCall:
             # deleted its receipt. That is impossible while this attempt still has its lease on the task, so check that
             # after the INSERT.
             self._run.check_before_commit()
+            if self._keyed_function is not None:
+                self._added_keys.check_new_step(Note(self._keyed_function), self._key)
             # Give up only here, because only the successful INSERT proves that the last call has not committed.
             if len(failures) == MAX_CALLS:
                 raise failures[-1]
@@ -299,6 +306,10 @@ class OnceCall:
         if not self._has_sent_commit:
             self._run.check_before_call(is_step=bool(self._key))
         try:
+            if self._keyed_function is not None and self._added_keys.must_read:
+                self._transaction.begin()
+                self._added_keys.read(self._transaction.fetch)
+                self._transaction.roll_back()
             self._transaction.begin()
             return self._insert_receipt()
         except Exception as error:
@@ -359,11 +370,19 @@ class OnceCall:
         self._run.check_before_commit()
         if not self._run.receipt_cache.mark_used(self._step):  # this attempt has already skipped a call with this key
             raise self._reused_key_error()
+        if self._keyed_function is not None:
+            self._added_keys.accounted_for.add(self._keyed_function)
         description = f"once: {name_of(self._function)} got {describe_key(self._key)}"
         self._run.require_same_content(self._stored_note.content, self._note.content, description)
         try:
             return values.load(stored_value, self._function)
         except values.Unreadable as error:
+            _standard_log.warning(
+                "once: %s is skipped, and returns a stand-in that raises RuntimeError when it is used, because its"
+                " value cannot be restored: %s",
+                name_of(self._function),
+                str(error),
+            )
             problem = (
                 f"has committed in an earlier attempt, but its return value cannot be restored: {error}; its rows are"
                 " written, so do not send the task anew. Let the task read what it needs from those rows instead of"

@@ -13,13 +13,15 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, overload
 
 from msgspec import UNSET
 
+from orbit.sdk.runner.ending import before_tasks
 from orbit.sdk.usercode.functions import called, yields
 from receiver.app.once import MARKER_ATTRIBUTE
 from receiver.django.installed import is_django_app_configured
 from receiver.receipts import eager
 from receiver.receipts.call import CURRENT_TRANSACTION, OnceCall, name_of
 from receiver.receipts.content import digest_of
-from receiver.receipts.functions import identity_of
+from receiver.receipts.functions import identity_of, note_wrapped
+from receiver.receipts.handling import follow_passed_work
 from receiver.receipts.keyless import KeylessCalls
 from receiver.receipts.notes import Note
 from receiver.receipts.runs import current_run, logged_error
@@ -34,6 +36,8 @@ if TYPE_CHECKING:
 # imported SQLAlchemy, because it should not have to load that only to send tasks.
 if "sqlalchemy.orm" in sys.modules or "django" not in sys.modules:
     import_module("receiver.receipts.pending_work")
+
+before_tasks(follow_passed_work)
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -118,6 +122,7 @@ def once(
             vars(wrapper)["__signature__"] = inspect.signature(function)
     if not step_key:
         vars(wrapper)[MARKER_ATTRIBUTE] = wrapper
+    note_wrapped(function, step_key)
     return wrapper
 
 

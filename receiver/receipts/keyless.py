@@ -4,28 +4,32 @@ Two such functions can be alternatives, like `add_to_wallet` and `open_wallet`, 
 `record_failure`. An `except` block does not tell which. Only these facts do:
 
 - The task calls the second after the first has committed or was skipped in the same attempt, so it wants both.
-- The first has committed in answer to an exception that then ended its attempt, so the work was still to be done.
-- The application no longer has the first, and neither follows a failure, so a deploy has renamed it.
+- The first has committed in answer to an exception that then ended its attempt, or for which the task asked for a
+  retry. So the work was still to be done.
+- The application no longer has the first, did not have the second then, and neither follows a failure. So a deploy has
+  renamed it.
 
 Separate work gets a receipt under its function's name. Without such a fact, the task stops for a review.
 """
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Mapping
 from functools import lru_cache
 from logging import getLogger
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.sdk.runner.ending import on_failure
-from orbit.sdk.runner.review import NeedsReview
-from receiver.receipts.functions import is_gone, short_name
+from receiver.receipts.added_keys import AddedKeys
+from receiver.receipts.functions import digests_of_others, short_name
+from receiver.receipts.handling import handled_exception
 from receiver.receipts.notes import SEPARATE_KEY_PREFIX, Note
+from receiver.receipts.reasons import declared_reasons
 from receiver.records import receipts
 
 if TYPE_CHECKING:
     from receiver.receipts.runs import Run
+    from receiver.receipts.statements import Fetch
 
 _standard_log: Final = getLogger("receiver.once")
 
@@ -47,21 +51,32 @@ class KeylessCalls:
         self._skipped: set[str | None] = set()
         self._last_rollback: tuple[str, BaseException] | None = None
         self._answered_failures: dict[str, BaseException] = {}
+        self._retried_for: list[BaseException | None] = []
+        self.added_keys = AddedKeys(run)
 
     @classmethod
     def of(cls, run: Run) -> KeylessCalls:
         """Return those of the run's current scope. Scopes follow each other, so only the latest is kept."""
-        calls: KeylessCalls | None = run.attempt.state.get(cls)
-        if calls is None or calls.scope != run.scope:
+        calls: KeylessCalls = run.attempt.state.get(cls) or run.attempt.state.setdefault(cls, cls(run))
+        if calls.scope != run.scope:
             calls = run.attempt.state[cls] = cls(run)
         return calls
 
-    def begin(self, function: str, content: str | None) -> Note:
+    def begin(self, function: str, content: str | None, line: str | None = None) -> Note:
         """Return the note for a call, and warn if it is this attempt's second function."""
         self._first_function = self._first_function or function
         if function != self._first_function:
             _log_two_functions(self._first_function, function)
-        return Note(function, self._failure_before(function) is not None, content)
+        self.added_keys.accounted_for.add(function)
+        follows_failure = self._failure_before(function) is not None
+        return Note(
+            function,
+            follows_failure,
+            content,
+            also_with_key=function in self.added_keys.called_with_key,
+            line=line,
+            others=None if follows_failure else digests_of_others(function),
+        )
 
     def note_rollback(self, function: str, error: BaseException) -> None:
         """Remember the exception, which the task may answer after its `except` block."""
@@ -73,9 +88,15 @@ class KeylessCalls:
             self._answered_failures[function] = failure
             on_failure(self._run.attempt, self._record_failed_attempt)
 
-    def choose(
-        self, call: Note, stored: Note, fetch: Callable[[str, Mapping[str, Any]], list[Any]], *, locks: bool = False
-    ) -> Choice:
+    def note_retry_request(self) -> None:
+        """Remember which exception the task is handling while it sends its own retry."""
+        self._retried_for.append(handled_exception())
+
+    def note_return(self) -> None:
+        """The task's function has returned. It may still have asked for a retry, as by `retry(throw=False)`."""
+        self._record_failed_attempt(None)
+
+    def choose(self, call: Note, stored: Note, fetch: Fetch, *, locks: bool = False) -> Choice:
         """Choose a receipt after the shared one, with the note `stored`, was found committed. Raises NeedsReview.
 
         `locks` is for a transaction whose snapshot can be older than the receipts.
@@ -102,33 +123,35 @@ class KeylessCalls:
         match [note for note in committed if note.function not in separate]:
             case []:
                 return Choice(own_key, self._row(receipts.entry_step_of(self._shared_step, len(committed)), call))
-            case [other] if _is_renamed(other, call):
+            case [other] if call.is_new_name_of(other):
                 _standard_log.warning(
                     "once: %s is skipped as the new name of %s, which has committed without a key and no longer exists",
                     call.function,
                     other.function,
                 )
                 self._skipped.add(other.function)
+                self.added_keys.accounted_for.add(other.function)
                 return Choice("" if other == stored else f"{SEPARATE_KEY_PREFIX}{other.function}")
             case others:
                 raise self._stop_for_review(str(call.function), str(others[0].function))
 
     def _failure_before(self, function: str) -> BaseException | None:
-        if (handled := sys.exception()) is not None:
+        if (handled := handled_exception()) is not None:
             return handled
         if self._last_rollback is not None and self._last_rollback[0] != function:
             return self._last_rollback[1]
         return None
 
-    def _record_failed_attempt(self, error: BaseException) -> None:
-        """Store which functions have answered the exception that ends the attempt.
+    def _record_failed_attempt(self, error: BaseException | None) -> None:
+        """Store which functions have answered an exception for which the attempt ends.
 
         This needs a connection of our own: the task's session, app context or event loop may be gone.
         """
-        causes = {id(cause) for cause in _declared_causes(error)}
-        for function, failure in self._answered_failures.items():
-            if id(failure) not in causes:
+        reasons = {id(reason) for reason in declared_reasons([error, *self._retried_for])}
+        for function, failure in self._answered_failures.copy().items():
+            if id(failure) not in reasons:
                 continue
+            del self._answered_failures[function]  # a hook can still fail the attempt after `note_return`
             row = self._row(receipts.failure_step_of(self._shared_step, function), Note(function, attempt_failed=True))
             try:
                 self._run.own_connections().send(None, RuntimeError, [(receipts.INSERT, row)])
@@ -149,43 +172,17 @@ class KeylessCalls:
             " other open tasks that have run %(function)s finish, give only that function a key=, deploy, and retry",
             {"function": function, "committed": committed},
         )
-        place = f"{short_name(function)} after {short_name(committed)}, both without key=,"
-        return self._run.attempt.record_stop(type("AmbiguousCall", (NeedsReview,), {"place": place}))
+        return self._run.stop_for_review(f"{short_name(function)} after {short_name(committed)}, both without key=,")
 
 
 def describe_two_functions(first: str, second: str) -> str:
     return (
         f"once: this task calls {first} and {second} without keys, so a crash or a retry can stop it for a review;"
         " give alternatives the same key=, and separate work different ones. Let open tasks finish before that"
-        " deploy, because a new key runs its function again"
+        " deploy, because a new key can stop them, or repeat their work"
     )
 
 
 @lru_cache(256)
 def _log_two_functions(first: str, second: str) -> None:
     _standard_log.warning("%s", describe_two_functions(first, second))
-
-
-def _is_renamed(committed: Note, call: Note) -> bool:
-    return not (committed.follows_failure or call.follows_failure) and is_gone(str(committed.function))
-
-
-def _declared_causes(error: BaseException) -> Iterator[BaseException]:
-    """Yield an exception and those that it stands for: by `raise from`, as a group, or as Celery's `retry(exc=...)`.
-
-    `__context__` does not count, because anything can fail in an `except` block after an alternative has succeeded.
-    """
-    retry_class = getattr(sys.modules.get("celery.exceptions"), "Retry", ())
-    waiting: list[Any] = [error]
-    seen: set[int] = set()
-    while waiting:
-        cause = waiting.pop()
-        if not isinstance(cause, BaseException) or id(cause) in seen:
-            continue
-        seen.add(id(cause))
-        yield cause
-        waiting.append(cause.__cause__)
-        if isinstance(cause, BaseExceptionGroup):
-            waiting.extend(cause.exceptions)
-        if isinstance(cause, retry_class):
-            waiting.append(vars(cause).get("exc"))

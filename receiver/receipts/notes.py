@@ -6,6 +6,7 @@ import json
 from typing import Final, NamedTuple
 
 from receiver.handler.encryption_scope import has_decrypted
+from receiver.receipts.functions import is_among, is_gone
 from receiver.records.receipts import note_step_of
 
 SEPARATE_KEY_PREFIX: Final = "function "
@@ -23,6 +24,12 @@ class Note(NamedTuple):
     """The digest of the argument `content`."""
     attempt_failed: bool | None = None
     """Whether the failure that the function followed has ended its attempt. It is stored later, in its own row."""
+    also_with_key: bool | None = None
+    """Whether the attempt had already called the same function with a key."""
+    line: str | None = None
+    """Where the function has called `first_time`; see `functions.line_of_frame`."""
+    others: str | None = None
+    """Which other functions the application had; see `functions.digests_of_others`."""
 
     @classmethod
     def parse(cls, text: str | None) -> Note:
@@ -39,6 +46,12 @@ class Note(NamedTuple):
 
     def is_of_other_function(self, stored: Note) -> bool:
         return None not in {self.function, stored.function} and self.function != stored.function
+
+    def is_new_name_of(self, stored: Note) -> bool:
+        """Whether a deploy has renamed the function: the old name is gone, and this one did not exist beside it."""
+        if stored.follows_failure or self.follows_failure or is_among(str(self.function), stored.others or ""):
+            return False
+        return is_gone(str(stored.function))
 
 
 NO_NOTE: Final = Note()

@@ -12,6 +12,7 @@ outcome even if the task catches it.
 - WorkerInterrupted: the worker has interrupted the child process that runs the task.
 - Stopped: the attempt may not go on for any other reason, as after losing its lease, and its effect is unknown.
 - Conflict: a call has other content than the one that an earlier attempt has committed.
+- AmbiguousCall: no recorded fact says whether an earlier attempt has done a call's work.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from orbit.protocol.json import strict
 from orbit.runtime.settings import Environment
 from orbit.sdk.runner.current import ATTEMPT, RUNNING, CancelledOnRequest, GaveWay, Stopped
 from orbit.sdk.runner.handlers import StopReason, WorkerInterrupted
+from orbit.sdk.runner.review import NeedsReview
 from receiver.config.names import DSN_VARIABLE
 from receiver.django.own_pool import get_pool
 from receiver.handler.hand_backs import CELERY
@@ -103,8 +105,18 @@ class Run:
         except ValueError:
             return None
 
+    @property
+    def is_repeated(self) -> bool:
+        """Whether this attempt follows another one, an operator's retry or a retry of Celery."""
+        context = self.context
+        return context.attempt_number > 1 or context.retry_of is not None or context.key != self.task_key
+
+    def stop_for_review(self, place: str) -> BaseException:
+        """Record AmbiguousCall on the attempt, and return it. `observe.tasks.causes` parses the `place`."""
+        return self.attempt.record_stop(type("AmbiguousCall", (NeedsReview,), {"place": place}))
+
     def own_connections(self) -> OwnConnections:
-        """Return a pool for a write outside of the application's transactions. Raises SettingsError."""
+        """Return a pool for a statement outside of the application's transactions. Raises SettingsError."""
         return get_pool(self._variables)
 
     def check_can_have_receipt(self, used_by: str = "once") -> None:

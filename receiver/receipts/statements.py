@@ -5,9 +5,13 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable, Mapping
+from typing import Any, Final, TypeAlias
 
 from receiver.outbox.tenants import qualify_tables
+
+Fetch: TypeAlias = Callable[[str, Mapping[str, Any]], list[Any]]
+"""Returns the rows of a query with its values."""
 
 DUPLICATE_KEY: Final = 1062
 TABLE_DENIED: Final = 1142

@@ -9,13 +9,22 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, Final
 
-from orbit.sdk.runner.current import CancelledOnRequest, GaveWay, RunningAttempt
+from orbit.sdk.runner.current import RUNNING, CancelledOnRequest, GaveWay, RunningAttempt
 from orbit.sdk.runner.handlers import WorkerInterrupted
 from orbit.sdk.runner.leftovers import Leftovers
 from orbit.sdk.usercode.exceptions import is_a, members
 from orbit.sdk.usercode.functions import is_awaitable
+
+_preparations: Final[list[Callable[[], None]]] = []
+
+
+def before_tasks(prepare: Callable[[], None]) -> None:
+    """Call this before each handler, and now if one is running. So a process that only sends tasks never calls it."""
+    _preparations.append(prepare)
+    if RUNNING:
+        prepare()
 
 
 def on_failure(attempt: RunningAttempt, listener: Callable[[BaseException], None]) -> None:
@@ -30,6 +39,8 @@ def call_to_end(attempt: RunningAttempt | None, function: Callable[[], Any]) -> 
     """
     if attempt is None:
         return function()
+    for prepare in _preparations:
+        prepare()
     try:
         value = function()
         if is_awaitable(value):

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from celery.app.trace import TraceInfo
 from celery.exceptions import TaskPredicate
+from celery.signals import before_task_publish
 
 from orbit.sdk.runner.current import ATTEMPT
 from orbit.sdk.runner.ending import call_to_end
@@ -21,6 +22,7 @@ from receiver.celery.sending import collecting
 from receiver.celery.tracer import enums
 from receiver.celery.tracer.closure import wrap_task_function
 from receiver.receipts import runs
+from receiver.receipts.keyless import KeylessCalls
 
 if TYPE_CHECKING:
     from orbit.sdk.runner.current import RunningAttempt
@@ -42,7 +44,7 @@ class CeleryRun(runs.Run):
         super().__init__(attempt)
         self.is_idempotent = is_idempotent(task)
         self.is_wholly_in_once = is_wrapped_in_once(task)
-        self.task = task
+        self.task, self.headers = task, message["headers"]
         # A task that has no idempotency key in Orbit has no lineage either.
         self.task_key = self.context.key and lineage.key
         self.celery_id = id_label_of(message)
@@ -124,6 +126,13 @@ def enforce_attempt_stops(tracer: Callable[..., object]) -> None:
     wrap_task_function(tracer, _call_in_attempt)
 
 
+@before_task_publish.connect  # type: ignore[untyped-decorator]  # - Celery ships no types
+def _note_retry_request(headers: Mapping[str, Any], **_: object) -> None:
+    """Notice that the running task sends itself again, as `retry()` does whether or not it raises."""
+    if (run := _current_run()) is not None and all(headers.get(name) == run.headers[name] for name in ("id", "task")):
+        KeylessCalls.of(run).note_retry_request()
+
+
 def _call_in_attempt(call: Callable[[], object]) -> object:
     attempt = ATTEMPT.get()
     try:
@@ -137,6 +146,7 @@ def _call_in_attempt(call: Callable[[], object]) -> object:
         # because the hooks after a success may use `once`.
         attempt.transactions.reopen()
     if (run := _current_run()) is not None and run.has_used_once:
+        KeylessCalls.of(run).note_return()
         return enums.encodable(value, run.task)
     return value
 

@@ -40,6 +40,11 @@ _AMBIGUOUS_CALL_ADVICE: Final = (
     " resolve it as succeeded. Otherwise, let the other open tasks that have run {function} finish, give only that"
     " function a key=, deploy, and retry."
 )
+_NEW_KEY: Final = re.compile(r"AmbiguousCall at (?P<function>.+?) with a new key=")
+_NEW_KEY_ADVICE: Final = (
+    "{function} has a key=, but an earlier attempt may have committed its work without one. If the task's work is done,"
+    " resolve it as succeeded. Otherwise, deploy it without that key again, and retry."
+)
 _CRASH_CODE: Final = re.compile(r"EXIT_\d+|SIG[A-Z0-9]+|HANDLER_CRASHED")
 
 
@@ -49,5 +54,7 @@ def explain_cause(cause: str) -> str:
         return _NO_KEY
     if call := _AMBIGUOUS_CALL.match(cause):
         return _AMBIGUOUS_CALL_ADVICE.format_map(call.groupdict())
+    if call := _NEW_KEY.match(cause):
+        return _NEW_KEY_ADVICE.format_map(call.groupdict())
     code = cause.partition(" at ")[0]
     return _MEANINGS.get(code) or ("Its process has ended while it ran." if _CRASH_CODE.fullmatch(code) else "")

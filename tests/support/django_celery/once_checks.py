@@ -234,7 +234,8 @@ def test_a_value_that_would_change_is_returned_once_and_then_refused_until_it_is
     with pytest.raises(RuntimeError, match="cannot be restored"):
         in_task(lambda: work(create))
     assert (got, words()) == (["hunter2"], ["a"])
-    assert [record.levelname for record in caplog.records if record.name == "receiver.once"] == ["WARNING", "ERROR"]
+    levels = [record.levelname for record in caplog.records if record.name == "receiver.once"]
+    assert levels == ["WARNING", "WARNING", "ERROR"]
     assert "hunter2" not in caplog.text + "".join(sql("SELECT value FROM receiver_receipts"))
     in_task(lambda: work(corrected))
     assert (got[-1], words()) == (None, ["a", "a"])

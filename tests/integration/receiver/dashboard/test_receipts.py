@@ -11,7 +11,7 @@ from receiver.observe.tasks.state import DisplayState
 from receiver.observe.tasks.summary import read_summary
 from tests.support.database.admin import sql
 from tests.support.processes.waiting import eventually
-from tests.support.receiver.apps.receipt_jobs import endless, endless_in_app, load, reject, working
+from tests.support.receiver.apps.receipt_jobs import endless, endless_in_app, gains_key, load, reject, working
 from tests.support.receiver.fixtures.dashboard import desk  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - the fixture
@@ -66,7 +66,9 @@ async def test_the_steps_of_all_runs_are_counted_and_a_deploy_is_no_failure(desk
 
 @pytest.mark.long
 async def test_a_review_says_what_becomes_of_the_steps(desk):
-    await desk.send(crashed=load.s("crashed", then="crash"))
+    await desk.send(crashed=load.s("crashed", then="crash"), stopped=gains_key.s("stopped"))
     async with working(desk):
-        await desk.until(crashed="needs_review")
+        await desk.until(crashed="needs_review", stopped="needs_review")
+    stopped = (await desk.open("task?id=stopped")).text
+    assert [text in stopped for text in ("without that key", "stops here again", "retry skips")] == [True, True, False]
     assert "A retry skips the steps" in (await desk.open("task?id=crashed")).text

@@ -27,7 +27,7 @@ def report(session) -> Report:
     return Report({"day": date(2026, 12, 31)})
 
 
-def test_a_lost_value_is_only_an_error_when_it_is_used(shop):
+def test_a_lost_value_is_only_an_error_when_it_is_used(shop, caplog):
     sessions, values = Sessions("maker", shop.dsn), []
 
     def work():
@@ -36,6 +36,7 @@ def test_a_lost_value_is_only_an_error_when_it_is_used(shop):
 
     shop.in_task(sessions, work)
     _, lost = values
+    assert [record.levelname for record in caplog.records if "stand-in" in record.getMessage()] == ["WARNING"]
     assert (shop.words(), isinstance(lost, Report), isinstance(lost, Exception)) == ("a", True, False)
     for use in (bool, str, list, vars, copy.copy, pickle.dumps, lambda value: value.details, lambda value: value == 1):
         with pytest.raises(RuntimeError, match=r"report .* cannot be restored"):

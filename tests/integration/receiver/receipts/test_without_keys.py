@@ -2,9 +2,7 @@
 # ruff: noqa: F811 - the fixture `shop` is imported
 
 import asyncio
-import importlib
 import re
-import sys
 from contextlib import suppress
 from functools import wraps
 
@@ -101,7 +99,7 @@ def test_the_failure_of_an_apps_task_is_recorded(shop, is_async):
     assert (event.state, shop.words()) == ("SUCCEEDED", "bf")
 
 
-@pytest.mark.parametrize("end", ["crash", "retry", "retry in except", "another error in except"])
+@pytest.mark.parametrize("end", ["crash", "retry", "retry for another error", "another error in except"])
 def test_alternatives_stop_for_a_review(shop, end):
     sessions, attempts = Sessions("maker", shop.dsn), []
 
@@ -112,8 +110,11 @@ def test_alternatives_stop_for_a_review(shop, end):
             call(sessions, book, fails=not shop.words())
         except KeyError:
             call(sessions, open_wallet)
-            if end == "retry in except":
-                self.retry()
+            if end == "retry for another error":
+                try:
+                    int("x")
+                except ValueError:
+                    self.retry()
             if end == "another error in except":
                 int("x")
         return crash_first() if end == "crash" else self.retry()
@@ -206,26 +207,6 @@ def test_two_lambdas_are_two_functions(shop):
             raise
 
     assert outcome(shop, sessions, charge) == ("SUCCEEDED", "bf")
-
-
-def test_a_function_that_a_deploy_has_renamed_before_a_retry_keeps_its_receipt(shop, tmp_path, monkeypatch):
-    sessions = Sessions("maker", shop.dsn)
-    monkeypatch.syspath_prepend(tmp_path)
-
-    @shop.task(bind=True, default_retry_delay=0)
-    def work(self):
-        name = "save_order" if self.request.retries else "save"
-        source = f"from {Word.__module__} import Word\ndef {name}(session): session.add(Word(word='a'))"
-        (tmp_path / "deployed.py").write_text(source)
-        monkeypatch.delitem(sys.modules, "deployed", raising=False)
-        importlib.invalidate_caches()
-        sessions.once(getattr(importlib.import_module("deployed"), name))
-        if not self.request.retries:
-            raise self.retry()
-        return name
-
-    with sessions.opened():
-        assert (shop.finish(work.delay()), shop.words()) == ("save_order", "a")
 
 
 def test_the_notes_of_functions_are_read_without_the_tasks_other_steps(shop):

@@ -39,7 +39,7 @@ def _step(word, number=0):
     if not settings.configured:
         settings.configure(DATABASES=DATABASES)
 
-    @once(key=number)
+    @once(**{} if number is None else {"key": number})
     def write():
         with connection.cursor() as cursor:
             cursor.execute("INSERT INTO notes (task_key, said) VALUES (%s, %s)", (word, number))
@@ -68,6 +68,12 @@ def load(self, word, then=None, padding=""):
         raise LookupError(word)
     if then == "crash":
         os._exit(1)
+
+
+@celery.task(name="receipts.gains_key", bind=True, shared=False)
+def gains_key(self, word):
+    _step(word, self.request.retries or None)
+    raise self.retry(countdown=0)
 
 
 @celery.task(name="receipts.endless", acks_late=True, shared=False)
