@@ -1,0 +1,134 @@
+"""What the manuals of 0.9.0 and 0.10.0 promise about functions without keys. All tasks share a database and a worker.
+
+An outcome is a task's last state, followed by its rows.
+"""
+
+import os
+
+import pytest
+
+from orbit.protocol.celery_names import OTHER_QUEUE_HANDLER
+from tests.compat.embedded import EmbeddedShop
+from tests.compat.releases import FIRST_WITH_MESSAGES, FIRST_WITH_WEBHOOKS, PROGRAMS, TODAY
+
+IN_BOTH = {
+    # A whole task is retried without a review, and that of an app also after an exception.
+    "whole_task": "SUCCEEDED booked",
+    "whole_task_in_app": "SUCCEEDED booked",
+    # A function that has committed is skipped, even under a new name. A rollback does not count.
+    "crash_after_commit": "SUCCEEDED booked",
+    "renamed": "SUCCEEDED saved",
+    "rolled_back": "SUCCEEDED booked",
+    # Inside another `once`, the outer receipt covers it.
+    "nested": "SUCCEEDED booked reserved",
+    # A helper that records a failure does not make a retry skip the work.
+    "raised": "SUCCEEDED booked failure",
+    "retry_with_exc": "SUCCEEDED booked failure",
+    "helper_after_rollback": "SUCCEEDED booked failure",
+    # A second function runs once the attempt has got past the first.
+    "helper_after_work": "SUCCEEDED booked failure",
+    "past_the_first": "SUCCEEDED booked reserved",
+    # One place can omit the key of `first_time`, but not in an `except` block.
+    "first_time_retried": "SUCCEEDED booked",
+    "first_time_in_two_places": "FAILED booked",
+    "first_time_in_except": "FAILED",
+}
+IN_0_9 = IN_BOTH | {
+    # Two functions share one receipt, so the second is skipped.
+    "other_after_crash": "SUCCEEDED reserved",
+    # It gets its own if either call is in an `except` block.
+    "bare_retry": "SUCCEEDED booked failure",
+    "retryable_in_app": "SUCCEEDED booked failure",
+    "retry_after_block": "SUCCEEDED booked failure",
+    "crash_after_helper": "SUCCEEDED booked failure",
+    # It also does in a retry that the task or an operator has asked for.
+    "helper_in_thread": "SUCCEEDED booked failure",
+    "other_after_retry": "SUCCEEDED booked reserved",
+    "other_after_operator": "SUCCEEDED booked reserved",
+}
+IN_0_10 = IN_BOTH | {
+    # In any other case, the second function waits for a review.
+    "bare_retry": "NEEDS_REVIEW failure",
+    "retry_after_block": "NEEDS_REVIEW failure",
+    "crash_after_helper": "NEEDS_REVIEW failure",
+    "other_after_crash": "NEEDS_REVIEW reserved",
+    "other_after_retry": "NEEDS_REVIEW reserved",
+    "other_after_operator": "NEEDS_REVIEW reserved",
+    # An operator resolves the task, or gives a key to the function that has not run.
+    "resolved": "SUCCEEDED reserved",
+    "key_for_other": "SUCCEEDED booked reserved",
+    # A new key runs a function again, and after a rename, another function can be skipped.
+    "key_for_committed": "SUCCEEDED booked booked",
+    "other_after_rename": "SUCCEEDED saved",
+    # Two functions log a warning, and two in a row raise an error.
+    "warned": "SUCCEEDED booked logged",
+    "two_in_a_row": "FAILED reserved",
+}
+# docs/upgrades.md explains these, and where 0.10.0 differs from 0.9.0.
+CORRECTED = {
+    "bare_retry": IN_0_9["bare_retry"],
+    "key_for_committed": "NEEDS_REVIEW booked",
+    "other_after_rename": "NEEDS_REVIEW saved",
+}
+
+WAITING_FOR_DEPLOY = {"renamed", "other_after_rename", "key_for_committed"}
+RETRIED_BY_OPERATOR = {"raised", "other_after_operator", "key_for_other"}
+DEPLOYED = "def {name}(session, note): note(session, 'saved')\nsaving = {name}\nKEY = {key}\n"
+TASKS = (
+    "SELECT COALESCE(labels ->> '$.id', handler), task_id, state FROM orbit_tasks WHERE handler IN {} ORDER BY task_id"
+)
+UNFINISHED = (
+    "SELECT (SELECT COUNT(*) FROM receiver_outbox WHERE task_id IS NULL), COUNT(*) FROM orbit_tasks AS task"
+    " LEFT JOIN receiver_task_views AS view USING (task_id) WHERE view.state IS NULL OR view.state <> task.state"
+)
+
+
+def run_tasks(tree, mysql, folder, names):
+    """Return the outcomes of these tasks, and whether an eager task with two functions gets a warning."""
+    shop = EmbeddedShop(tree, mysql, folder, django=False)
+    shop.environ |= {"RECEIVER_HANDLER": "without_keys:app", "PYTHONPATH": f"{PROGRAMS}{os.pathsep}{folder}"}
+    work = ("work", "-c", "2", "-l", "warning", "-Q")
+
+    def last_runs():
+        rows = shop.sql(TASKS.format((*names, OTHER_QUEUE_HANDLER)))
+        return {name: (task_id, state) for name, task_id, state in rows}
+
+    (folder / "deployed.py").write_text(DEPLOYED.format(name="save", key={}))
+    warns = tree.run(shop.environ, PROGRAMS / "without_keys.py", *names).strip() == "True"
+    with shop.running(tree, *work, "default,first"):
+        shop.wait_for(UNFINISHED, ((0, len(WAITING_FOR_DEPLOY & set(names))),))
+
+    (folder / "deployed.py").write_text(DEPLOYED.format(name="save_order", key={"key": "book"}))
+    with shop.running(tree, *work, "default,first,second"):
+        for name, (task_id, _) in last_runs().items():
+            if name in RETRIED_BY_OPERATOR:
+                shop.run(tree, "orbit", "task", "retry", task_id)
+            elif name == "resolved":
+                shop.run(
+                    tree, "orbit", "task", "resolve", task_id, "--outcome", "succeeded", "--evidence", "it is done"
+                )
+        shop.wait_for(UNFINISHED, ((0, 0),))
+
+    outcomes = {name: state for name, (_, state) in last_runs().items()}
+    for name, word in sorted(shop.sql("SELECT * FROM runs")):
+        outcomes[name] += f" {word}"
+    return outcomes, warns
+
+
+def test_the_promises_hold_today(mysql, tmp_path):
+    expected = IN_0_9 | IN_0_10 | CORRECTED
+    outcomes, has_warned = run_tasks(TODAY, mysql, tmp_path, expected)
+    assert outcomes == expected
+    assert has_warned
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("release", "expected", "warns"),
+    [(FIRST_WITH_MESSAGES, IN_0_9, False), (FIRST_WITH_WEBHOOKS, IN_0_10, True)],
+    indirect=["release"],
+)
+def test_a_release_kept_its_promises(release, expected, warns, mysql, tmp_path):
+    outcomes, has_warned = run_tasks(release, mysql, tmp_path, expected)
+    assert outcomes == expected
+    assert has_warned == warns
