@@ -29,6 +29,7 @@ from urllib.parse import parse_qsl, unquote
 import h11
 import msgspec
 
+from orbit.network.handover import handing_over
 from orbit.runtime.address import Address as Address  # noqa: PLC0414 - those who listen import it from here
 from orbit.runtime.address import cannot_listen
 from orbit.runtime.logs import get_logger
@@ -227,7 +228,8 @@ async def _accept(listener: socket.socket, slots: _Slots, begin: Callable[[socke
 async def _serve(connection: socket.socket, answer: Answer, slots: _Slots, *, takes_forms: bool) -> None:
     """Answer one request, within the time limits."""
     try:
-        reader, writer = await asyncio.open_connection(sock=connection, limit=HEAD_BYTES)
+        with handing_over(connection):
+            reader, writer = await asyncio.open_connection(sock=connection, limit=HEAD_BYTES)
     except OSError:
         connection.close()
         return

@@ -21,6 +21,7 @@ from websockets.typing import Subprotocol
 from orbit.network.connect import connect as connect_tcp
 from orbit.network.failure import explain
 from orbit.network.gathered import gathered
+from orbit.network.handover import handing_over
 from orbit.protocol.json.values import Secret
 from orbit.protocol.limits import Limits
 from orbit.runtime import lease_clock
@@ -81,24 +82,25 @@ class Channel:
         failure: OrbitError
         try:
             async with asyncio.timeout(limits.handshake_s):
-                connection = await _Connect(
-                    url,
-                    # With a socket of ours, the library uses no proxy of the environment.
-                    sock=await connect_tcp(*_address(url)),
-                    subprotocols=[Subprotocol(subprotocol)],
-                    compression=None,
-                    additional_headers={"Authorization": f"Bearer {token.reveal()}"},
-                    user_agent_header=USER_AGENT,
-                    open_timeout=None,
-                    # The protocol's own heartbeat detects a dead connection sooner. The library still answers pings.
-                    ping_interval=None,
-                    close_timeout=CLOSE_S,
-                    max_size=limits.frame_bytes,
-                    max_queue=FRAMES_BUFFERED,
-                    write_limit=WRITE_BUFFER_BYTES,
-                    logger=_SILENT,
-                    ssl=tls,
-                )
+                with handing_over(await connect_tcp(*_address(url))) as link:
+                    connection = await _Connect(
+                        url,
+                        # With a socket of ours, the library uses no proxy of the environment.
+                        sock=link,
+                        subprotocols=[Subprotocol(subprotocol)],
+                        compression=None,
+                        additional_headers={"Authorization": f"Bearer {token.reveal()}"},
+                        user_agent_header=USER_AGENT,
+                        open_timeout=None,
+                        # The protocol's heartbeat detects a dead connection sooner. The library still answers pings.
+                        ping_interval=None,
+                        close_timeout=CLOSE_S,
+                        max_size=limits.frame_bytes,
+                        max_queue=FRAMES_BUFFERED,
+                        write_limit=WRITE_BUFFER_BYTES,
+                        logger=_SILENT,
+                        ssl=tls,
+                    )
         except InvalidStatus as error:
             answer = error.response
             failure = refusal(answer.status_code, _header(answer.headers), bytes(answer.body), outcome_unknown=False)
