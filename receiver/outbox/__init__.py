@@ -8,6 +8,7 @@ The application inserts the task as a row of `receiver_outbox`. These modules bu
   request, keys      build the row, and its idempotency key if the caller gives none
   after              the option that makes a task wait for other tasks
   statement          the INSERT for SQLAlchemy, with its safety checks
+  routing            keeps that INSERT away from a session's replica
   autocommit         detects a SQLAlchemy connection that commits each statement
   connections        a pool of blocking connections, for writes outside the application's transaction
   dsn_connections    the same pool, and single connections, opened with ORBIT_RECEIVER_DSN

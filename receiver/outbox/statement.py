@@ -4,6 +4,7 @@ The rest of this module guards against the mistakes that would lose a task or su
 never executed, a connection with autocommit, and an `after` with an unknown key. For that, importing this module adds
 event listeners to all SQLAlchemy engines. They leave the application's own statements alone. The import also wraps
 `Session.get_bind`, so that a session with `binds` (an engine for each model or table) finds an engine for the outbox.
+For a session with a replica, see `routing`.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from receiver.outbox import after
 from receiver.outbox.autocommit import has_autocommit
 from receiver.outbox.poll_timer import note_write
 from receiver.outbox.request import build_row
+from receiver.outbox.routing import route_like_flushes
 from receiver.records.outbox.inserts import outbox_advice, query_for_keys
 from receiver.records.outbox.progress import progress_query
 from receiver.records.outbox.sqlalchemy_insert import TaskInsert, build_core_insert, to_named_style
@@ -211,3 +213,4 @@ def _fall_back_to_only_engine(get_bind: Callable[..., Any]) -> Callable[..., Any
 
 
 Session.get_bind = _fall_back_to_only_engine(Session.get_bind)  # type: ignore[method-assign]
+route_like_flushes(TaskInsert, _CompanionStatement)
