@@ -25,22 +25,38 @@ _CREDENTIALS: Final = ("ORBIT_CREDENTIALS_FILE", "ORBIT_TOKEN", "ORBIT_TOKEN_FIL
 
 def orbit() -> NoReturn:
     """Run `orbit`."""
-    _start("orbit", "orbit.cli.main:main", drains=("serve", "worker"), obj=_variables_of_client)
+    _start("orbit", "orbit.cli.main:main", drains=("serve", "worker"), obj=_ReceiverAccess())
 
 
-def _variables_of_client(*, starts_node: bool = True) -> Mapping[str, str]:
-    """Return the environment. If it lacks the URL or a credential, the receiver's settings may lead to an Orbit.
+class _ReceiverAccess:
+    """What the commands of `orbit` need from the receiver, which they must not import."""
 
-    A complete one is left alone, because a token in the settings would replace that of an operator's credentials file.
-    With `starts_node`, an embedded Orbit is started for the command.
-    """
-    from orbit.terminal.app import named_app
+    def variables(self, *, starts_node: bool = True) -> Mapping[str, str]:
+        """Return the environment. If it lacks the URL or a credential, the receiver's settings may lead to an Orbit.
 
-    is_complete = os.environ.get("ORBIT_URL") and any(map(os.environ.get, _CREDENTIALS))
-    if is_complete or not (named_app() or any(map(os.environ.get, _OF_A_RECEIVER))):
-        return os.environ
-    variables: Mapping[str, str] = load("receiver.commands.run:orbit_command_variables")(starts_node=starts_node)
-    return variables
+        A complete one is left alone, because a token in the settings would replace that of an operator's credentials
+        file. With `starts_node`, an embedded Orbit is started for the command.
+        """
+        is_complete = os.environ.get("ORBIT_URL") and any(map(os.environ.get, _CREDENTIALS))
+        if is_complete or not self._is_configured():
+            return os.environ
+        variables: Mapping[str, str] = load("receiver.commands.run:orbit_command_variables")(starts_node=starts_node)
+        return variables
+
+    async def find_resent(self, client: object, task_ids: Sequence[str]) -> object:
+        """Return the answer of `receiver.commands.resends`, or None without a receiver. Safe to cancel."""
+        if not self._is_configured():
+            return None
+        try:
+            find = load("receiver.commands.resends:find_resent", "receiver")
+        except MissingExtra as error:
+            return set(), {f"the search for messages {error}"}
+        return await find(client, task_ids)
+
+    def _is_configured(self) -> bool:
+        from orbit.terminal.app import named_app
+
+        return bool(named_app()) or any(map(os.environ.get, _OF_A_RECEIVER))
 
 
 def receiver() -> NoReturn:

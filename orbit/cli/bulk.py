@@ -18,6 +18,7 @@ from orbit.cli.pages import PAGE, every
 from orbit.cli.run import Failed, say
 from orbit.cli.selection import Kind, Selection
 from orbit.cli.task_ids import task_to_change
+from orbit.protocol.celery import ANNOUNCEMENTS, ID_LABEL, PAYLOAD_VERSION
 from orbit.protocol.errors import ErrorCode
 from orbit.runtime.process.lifetime import undone_by_signal
 from orbit.sdk import HTTPError, OrbitClient, OrbitError, Task, TaskState, TaskSummary
@@ -37,16 +38,20 @@ class Plan:
     """The ids of the tasks to change, each with its `effect_uncertain`, and the number of other tasks by reason.
 
     `searched` has the kinds of all tasks that --all has looked at, also of those that it has not selected.
+    `celery_ids` has Celery's id for each task that was taken, if it is a run of a Celery task.
     """
 
     tasks: dict[str, bool] = field(default_factory=dict)
     skipped: Counter[str] = field(default_factory=Counter)
     searched: set[Kind] = field(default_factory=set)
+    celery_ids: dict[str, str] = field(default_factory=dict)
 
     def add(self, task: Task | TaskSummary, reason_to_skip: str | None) -> None:
         """Take a task, unless there is a reason to skip it."""
         if reason_to_skip is None:
             self.tasks[task.task_id] = task.effect_uncertain
+            if task.payload_version == PAYLOAD_VERSION and task.handler not in ANNOUNCEMENTS:
+                self.celery_ids[task.task_id] = task.labels.get(ID_LABEL, "")
         else:
             self.skipped[reason_to_skip] += 1
 
@@ -57,6 +62,7 @@ class Change:
 
     `call` must be safe to repeat, and returns one of `outcomes`, or CHANGED. `states` are those in which it is allowed.
     `skip_listed` and `skip_named` return the reason to leave a task alone, for --all and for a given id.
+    `check_plan` gets the complete plan, and can take tasks out of it.
     """
 
     verb: str
@@ -65,6 +71,7 @@ class Change:
     call: Callable[[OrbitClient, str], Awaitable[str]]
     skip_listed: Callable[[TaskSummary], str | None]
     skip_named: Callable[[OrbitClient, str], Awaitable[str | None]] | None = None
+    check_plan: Callable[[OrbitClient, Plan], Awaitable[None]] | None = None
     repeats_effects: bool = False
 
 

@@ -15,6 +15,7 @@ from orbit.cli.bulk import CHANGED, Change, carry_out, plan_all, plan_named
 from orbit.cli.documents import given as given_document
 from orbit.cli.misses import misses
 from orbit.cli.pages import every
+from orbit.cli.resends import skip_resent, warn_if_resent, warn_of_resent
 from orbit.cli.run import key_option, operation_key, run, say
 from orbit.cli.selection import RETRIABLE, Selection, selection_options, was_retried
 from orbit.cli.task_ids import task_to_change
@@ -107,6 +108,8 @@ class _Targets:
                     plan = await plan_all(client, change, states, selection)
                 else:
                     plan = await plan_named(client, change, self.task_ids)
+                if change.check_plan:
+                    await change.check_plan(client, plan)
             missed = misses(selection, plan.searched)
             for miss in missed:
                 say(str(miss))
@@ -282,6 +285,7 @@ def retry(*, again: bool, key: str | None, as_json: bool, **options: Any) -> Non
         name = operation_key(key)
 
         async def ask(client: OrbitClient, found: str) -> Task:
+            await warn_if_resent(client, found)
             return (await client.retry_task(name, found)).task
 
         _change_one(task_id, ask, as_json=as_json, key=name)
@@ -300,6 +304,7 @@ def retry(*, again: bool, key: str | None, as_json: bool, **options: Any) -> Non
         skip_listed=skip,
         # A single id is retried however often it was before, and its dry run must say the same.
         skip_named=_retried_before if len(targets.task_ids) > 1 else None,
+        check_plan=warn_of_resent if len(targets.task_ids) == 1 else skip_resent,
         repeats_effects=True,
     )
     targets.apply(change, _REVIEW, as_json=as_json, key=key)

@@ -94,10 +94,9 @@ def run(work: Callable[[OrbitClient], Awaitable[None]], *, key: str | None = Non
 
 
 def _variables() -> Mapping[str, str]:
-    """Return the environment. The launcher can give a function instead, which finds an embedded Orbit."""
+    """Return the environment. The launcher's object can add the variables that lead to an embedded Orbit."""
     context = click.get_current_context(silent=True)
-    find: Callable[[], Mapping[str, str]] | None = None if context is None else context.obj
-    return os.environ if find is None else find()
+    return os.environ if context is None or context.obj is None else context.obj.variables()
 
 
 def print_answer(

@@ -50,8 +50,8 @@ def worker(
         raise click.UsageError(f"{runner}: {error}") from None
     if not isinstance(found, WorkerRunner):
         raise click.UsageError(f"{runner}: is not a WorkerRunner or an App")
-    if (find_variables := click.get_current_context().obj) is not None:
-        find_variables(starts_node=False)  # the launcher's function, which adds Django's settings to the environment
+    if (receiver := click.get_current_context().obj) is not None:
+        receiver.variables(starts_node=False)  # the launcher's object adds Django's settings to the environment
     if queues and not hasattr(found, "queues"):
         raise click.UsageError(f"{runner}: --queues is for an App, whose tasks have a queue_name")
     try:

@@ -16,6 +16,7 @@ application     imports the app that --app names
 orbit_access    starts an embedded Orbit for the duration of a command
 inspection      reads and formats stored events for `show`, `tail` and `quarantine`
 messages        shows or removes one message of `first_time`
+resends         finds the tasks whose message came again, for `orbit task retry`
 ignored         warns of settings that have no effect
 page_servers    the option --page
 reload          the option --reload

@@ -1,5 +1,8 @@
 """What a resend does after `receiver prune --messages --key`."""
 
+import subprocess
+import sys
+from asyncio import to_thread
 from functools import partial
 
 import pytest
@@ -10,10 +13,12 @@ from tests.support.database.admin import sql
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.apps.receipt_jobs import book, load, working
 from tests.support.receiver.fixtures.dashboard import desk  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.process import ROOT
 
 # ruff: noqa: F811 - the fixture
 
 RETRY_ALL = "change?do=retry&all=on&state=failed"
+ALL_FAILED = ("--all", "--state", "failed")
 
 
 async def prune(desk, ran, key):
@@ -121,3 +126,41 @@ async def test_an_unchecked_retry_needs_a_warning(desk):
     assert "The retry has stopped" in (await desk.open(question.action, question.form)).text
     assert "could not be searched" in (await desk.open(RETRY_ALL)).text
     assert "1 task was retried" in (await desk.press(RETRY_ALL)).text
+
+
+async def retry(variables, *arguments):
+    command = [sys.executable, ROOT / "cmd/orbit", "task", "retry", *arguments]
+    done = await to_thread(subprocess.run, command, env=variables, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    return done
+
+
+async def test_the_command_skips_a_resent_task(desk, ran):
+    resent, _ = await fail_events(desk, "resent", "reused")
+    await prune(desk, ran, "resent")
+    await deliver(desk, "bank", "resent", load.s("resent"))
+    await desk.send(**{"bank:reused": load.s("again")})
+    done = await retry(desk.variables, *ALL_FAILED)
+    assert done.stdout == "retried=1 changed_meanwhile=0 skipped=1\n"
+    assert resent.facts.run.task.task_id in done.stderr
+    assert await desk.listed(state="failed") == ["bank:resent"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("database", ["readable", "unknown", "broken"])
+async def test_the_command_only_retries_a_resent_task_by_itself(desk, ran, database):
+    resent, other = (task.facts.run.task.task_id for task in await fail_events(desk, "resent", "other"))
+    await prune(desk, ran, "resent")
+    await deliver(desk, "bank", "resent", load.s("resent"))
+    async with working(desk):
+        await desk.until(**{"bank:resent": "succeeded"})
+    if database == "unknown":
+        del desk.variables["ORBIT_RECEIVER_DSN"]
+    if database == "broken":
+        await sql(desk.dsn, "ALTER TABLE receiver_messages RENAME COLUMN message_key TO other")
+    for targets in (ALL_FAILED, (resent, other)):
+        done = await retry(desk.variables, *targets, "--dry-run")
+        assert done.stdout == "would_retry=1 skipped=1\n"
+        assert ("may be included" in done.stderr) is (database != "readable")
+    assert "was sent again" in (await retry(desk.variables, resent)).stderr
+    assert await desk.listed(state="failed") == ["bank:other"]
