@@ -23,8 +23,9 @@ from kombu.exceptions import EncodeError
 from orbit.sdk.runner.handlers import Withdrawn
 from receiver.celery import failures
 from receiver.celery.messages import steps, values
-from receiver.celery.sending import collecting
+from receiver.celery.sending import collecting, late_retries
 from receiver.celery.tracer.run import COMMITTED, TracedRun
+from receiver.celery.tracer.task_proxy import FailedTaskProxy
 from receiver.records.results.rows import stored_id
 from receiver.records.revocations.rows import REVOKED
 
@@ -88,7 +89,7 @@ class AnnouncementRun(TracedRun):
             if isinstance(error, Reject):  # the tracer leaves this to a worker, and stores nothing
                 self._fail(error)
             else:
-                self._trace(partial(_raise, error), propagate=False)
+                self._announce_exception(error)
         elif "signal" in outcome:
             request.time_start = time.time()  # or Celery would wait until the task begins
             request.terminate(_NO_POOL, outcome["signal"])
@@ -107,7 +108,11 @@ class AnnouncementRun(TracedRun):
         try:
             self._trace(lambda *_, **__: value)
         except EncodeError as error:  # a next step cannot take the value, so Celery fails the task
-            self._trace(partial(_raise, error), propagate=False)
+            self._announce_exception(error)
+
+    def _announce_exception(self, error: Exception) -> None:
+        with late_retries.dropping(self._request_dict):
+            self._trace(partial(_raise, error), propagate=False, proxy=FailedTaskProxy)
 
 
 def _worker_lost_error(outcome: Mapping[str, Any]) -> Exception:

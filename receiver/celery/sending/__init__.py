@@ -11,6 +11,7 @@ pools           keeps senders from waiting for kombu's pools
 sessions        writes with the session or connection of `joining`
 own_connection  reads and writes outside of the caller's transaction
 collecting      collects the states and messages of a finished task, so that they commit with its result
+late_retries    drops a retry that a hook asks for after the task's failure is final
 revoking        writes revocations
 transactional   the option `transactional=False`, with which a task commits at once
 outages         lets a running task and beat wait until MySQL is available again

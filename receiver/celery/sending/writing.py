@@ -26,7 +26,7 @@ from kombu.exceptions import OperationalError
 from receiver.celery.messages import concurrency, encrypted, large
 from receiver.celery.messages.conversion import build_submission
 from receiver.celery.messages.steps import is_successor
-from receiver.celery.sending import blocks, collecting, misspelt, outages, own_connection, unsupported
+from receiver.celery.sending import blocks, collecting, late_retries, misspelt, outages, own_connection, unsupported
 from receiver.celery.sending.transactional import is_transactional
 from receiver.django.installed import django_settings, is_django_app_configured
 from receiver.handler.current import CURRENT_CALL
@@ -86,6 +86,9 @@ def publish(celery: Any, message: Message) -> None:
     """Write the task of a message as its option `transactional` says. Raises as `write` does."""
     message = concurrency.with_inherited_option(celery, encrypted.mark_if_entry_is_encrypted(celery, message))
     headers = message["headers"]
+    if late_retries.is_late(headers):
+        late_retries.log_dropped()
+        return
     misspelt.warn_of_call_options(headers["task"], message["properties"])
     transactional = is_transactional(celery, headers["task"], message["properties"].get("transactional"))
     with unsupported.add_test_advice_to_errors(celery):

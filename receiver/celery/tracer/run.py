@@ -149,13 +149,20 @@ class TracedRun:
     def needs_value(self) -> bool:
         return self._stores_result or any(self._request_dict.get(field) for field in ("callbacks", "chain", "chord"))
 
-    def _trace(self, function: Callable[..., object], *, eager: bool = False, propagate: bool = True) -> None:
+    def _trace(
+        self,
+        function: Callable[..., object],
+        *,
+        eager: bool = False,
+        propagate: bool = True,
+        proxy: type[TaskProxy] = TaskProxy,
+    ) -> None:
         """Run the tracer with the task's signals and hooks, but with `function` in the place of the task's own.
 
         An `eager` tracer normally stores no state. With `propagate`, an exception of `function` reaches the caller,
         instead of being handled as the task's failure.
         """
-        task = TaskProxy(self._task, function)
+        task = proxy(self._task, function)
         tracer = trace.build_tracer(
             task.name, task, hostname=TracedRun.hostname, app=task.app, eager=eager, propagate=propagate
         )

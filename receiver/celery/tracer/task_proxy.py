@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
+from celery.exceptions import Retry
 from celery.local import Proxy
 
 
@@ -25,3 +28,18 @@ class TaskProxy(Proxy):  # type: ignore[misc]  # - Celery ships no types
 
         If `function` does run it, then `function` calls the task's real `before_start` first.
         """
+
+
+class FailedTaskProxy(TaskProxy):
+    """For a task whose failure is final. The tracer would take a hook's `Retry` for a second failure, or crash."""
+
+    __slots__ = ()
+
+    def __getattr__(self, name: str) -> Any:
+        attribute = super().__getattr__(name)
+        return partial(_call_hook, attribute) if name in {"on_failure", "after_return"} else attribute
+
+
+def _call_hook(hook: Callable[..., object], /, *args: object) -> None:
+    with suppress(Retry):
+        hook(*args)

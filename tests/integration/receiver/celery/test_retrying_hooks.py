@@ -1,4 +1,4 @@
-"""A run that has sent its retry has not failed, whoever has called `retry()`."""
+"""A run that has sent its retry has not failed, whoever has called `retry()`. A failed run sends none."""
 
 import json
 from asyncio import to_thread
@@ -56,3 +56,15 @@ async def test_only_the_last_run_fails(project):
 @pytest.mark.parametrize("project", [OUR_BACKEND], indirect=True)
 async def test_a_retry_outweighs_a_later_hard_limit(project):
     assert await run(project, "hanging", time_limit=3) == (["RETRIED", "SUCCEEDED"], 0)
+
+
+@pytest.mark.parametrize(
+    "hook", ["on_failure", *(pytest.param(hook, marks=long) for hook in ("after_return", "task_failure"))]
+)
+async def test_a_final_exactly_once_failure_is_not_retried(project, hook):
+    task_id = str(uuid4())
+    await project.run(f"credit.apply_async(({hook!r}, 1), task_id={task_id!r})")
+    await eventually(lambda: sql(project.dsn, UNFINISHED), lambda rows: rows[0][0] == 0, within_s=90)
+    tasks = await sql(project.dsn, "SELECT handler, state FROM orbit_tasks WHERE labels LIKE %s", f"%{task_id}%")
+    assert sorted(tasks) == [("celery.announce", "SUCCEEDED"), ("retrying.credit", "SUCCEEDED")]
+    assert task_id in await project.command("tasks", "--state", "failed", "--json")

@@ -42,3 +42,9 @@ def book(self, hook, failures):
     if hook == "hanging":
         signal.pause()
     raise Reject if hook == "rejecting" else ValueError
+
+
+@app.task(name="retrying.credit", base=Retrying, bind=True, shared=False, exactly_once=True, throws=(ValueError,))
+def credit(self, hook, failures):
+    if self.request.retries < failures:
+        raise ValueError
