@@ -176,6 +176,8 @@ class Lane:
         """
         deadline = self._claim(budget_s)
         try:
+            if self._connection is not None and self._connection.as_application:
+                await self.hang_up()
             connection = await self._ready(deadline)
             sql = statement_of(statement).sql()
             await self._hand_over(connection, lambda: connection.send(sql), deadline, refusals=_REFUSALS_OF_DDL)

@@ -29,8 +29,10 @@ if TYPE_CHECKING:
     from orbit.mysql.sampling.sampler import Sampler
     from orbit.mysql.times import LaneTimes
 
-_JOINED_BYTES: Final = 1024 * 1024
+JOINED_BYTES: Final = 1024 * 1024
 """Longer statements are not joined, because max_allowed_packet limits the whole text."""
+SEPARATOR: Final = b"\n;"
+"""It joins a user's statements. The line break ends a comment."""
 
 CANCELLED: Final = "a statement was cancelled"
 
@@ -94,7 +96,6 @@ class Transaction:
         self._autocommit = autocommit
         self.dsn = dsn
         self._sampler = sampler
-        self._as_application = False
         self.ran_application = False
         """Whether it had the application's settings. No ROLLBACK removes these, nor a user's named lock."""
         self._began = False
@@ -151,7 +152,7 @@ class Transaction:
         """Check that no rows of a query from `compile_whole` are missing, and return them. Raises StatementFailed."""
         counts = [row[-1] for row in rows if row[-1] is not None]
         if counts != [len(rows) - 1]:
-            raise self._doom(StatementFailed(None, Kind.CONFIGURATION, "the server did not return all rows"))
+            raise self.doom(StatementFailed(None, Kind.CONFIGURATION, "the server did not return all rows"))
         return [row[:-1] for row in rows if row[-1] is None]
 
     async def fetch_last(
@@ -208,22 +209,41 @@ class Transaction:
         an error that has only undone the statement, `failure` stays None and the transaction goes on. A cancellation
         closes the connection.
         """
-        self._refuse_if_over()
-        if not self._as_application:
+        results: list[Result] = []
+        await self.run_several_as_application([sql], results)
+        return results[0]
+
+    async def run_several_as_application(self, texts: Sequence[bytes], results: list[Result]) -> None:
+        """Like `run_as_application`, in one round trip. For more than one, `can_join` must just have agreed.
+
+        Each result is appended to `results` when it arrives. No statement runs after one that has failed.
+        """
+        self.refuse_if_over()
+        connection = self._connection
+        if not (self.ran_application and connection.as_application):
             await self._run([], then_application=True)
         self._sending = True
         try:
             # OceanBase also splits a text at some semicolons that MySQL's rules put inside a comment.
-            if b";" in sql and self.is_oceanbase:
-                await self._connection.forbid_several()
-            result = await self._connection.send(sql)
+            if self.is_oceanbase and any(b";" in text for text in texts):
+                await connection.forbid_several()
+            for number in range(1, len(texts) + 1):
+                result = await (connection.send(SEPARATOR.join(texts)) if number == 1 else connection.next_answer())
+                self._check(result, more=number < len(texts))
+                results.append(result)
         except BaseException as error:
             self._sending = False
             await self._judge(error)
             raise
         self._sending = False
-        self._check(result)
-        return result
+
+    async def can_join(self) -> bool:
+        """Allow several statements in a text, unless a proxy refuses that. Raises the exceptions of `execute`."""
+        self.refuse_if_over()
+        try:
+            return await self._connection.allow_several()
+        except BaseException as error:  # noqa: BLE001 - a cancellation is raised unchanged
+            raise self._doomed_by(error, report_duplicate=False) from None
 
     async def _judge(self, error: BaseException) -> None:
         """Find out whether the transaction has survived the error of a user's statement."""
@@ -231,18 +251,13 @@ class Transaction:
         if not from_driver(error):
             self._connection.drop()
             unreadable = StatementFailed(None, Kind.DATA, "a row could not be read")
-            self._doom(unreadable if isinstance(error, Exception) else StatementFailed(None, Kind.RETRY, CANCELLED))
+            self.doom(unreadable if isinstance(error, Exception) else StatementFailed(None, Kind.RETRY, CANCELLED))
         elif classify_application(errno, oceanbase=self.is_oceanbase).is_transient:
             self._doomed_by(error, report_duplicate=False)
         else:
             # An error packet does not say whether the transaction is still open, but the next answer does. In MySQL,
             # a diagnostic statement leaves ROW_COUNT() and the warnings as the error has left them.
             await self._send(b"DO 0" if self.is_oceanbase else b"SHOW ERRORS LIMIT 0")
-
-    async def _set_back(self) -> None:
-        if self._as_application:
-            await self._send((await self.application()).set_back)
-            self._as_application = False
 
     async def fetch_one(
         self, statement: Source, parameters: Mapping[str, Parameter] = _NO_PARAMETERS
@@ -274,7 +289,6 @@ class Transaction:
         """Run the actions from `before_commit` in order. Only for the lane."""
         for action in self._before_commit:
             await action()
-        await self._set_back()
 
     def when_over(self, action: Callable[[Stage], None]) -> None:
         """Call `action` once when the transaction is over, however it ends, also if its caller was cancelled.
@@ -298,13 +312,13 @@ class Transaction:
         self._ended = True
         if self._sending:
             self._connection.drop()
-            self._doom(StatementFailed(None, Kind.DEFECT, "the work ended before its statement did"))
+            self.doom(StatementFailed(None, Kind.DEFECT, "the work ended before its statement did"))
 
     async def _run(
         self, statements: Sequence[BoundStatement], *, report_duplicate: bool = False, then_application: bool = False
     ) -> list[Result]:
         """Run statements with our settings. Changes of the settings, and the precondition, share their round trip."""
-        self._refuse_if_over()
+        self.refuse_if_over()
         switch = [(await self.application()).set_statement] if then_application else []
         precondition, self._precondition = self._precondition, None
         query = [] if precondition is None else [self._sql(*precondition.query)]
@@ -314,8 +328,9 @@ class Transaction:
         results, failure = await self._exchange(
             [*set_back, *query, *texts, *switch], report_duplicate_at=first if report_duplicate else None
         )
-        self._as_application = then_application and failure is None
-        self.ran_application |= self._as_application
+        if results:  # otherwise, even `set_back` has not run
+            self._connection.as_application = then_application and failure is None
+            self.ran_application |= self._connection.as_application
         if precondition is not None and isinstance(failure, Exception | None):
             self._hear(precondition, results[len(set_back) :])
         if failure is not None:
@@ -324,14 +339,19 @@ class Transaction:
 
     async def _prepare_session(self, texts: list[bytes]) -> list[bytes]:
         """Ensure that the literals in our texts will be read as they are meant. Return what must be sent ahead."""
-        # Without a backslash, a literal ends at the same place in every SQL mode. So it does not matter if a proxy or
-        # a server splits the whole text before `set_back` has taken effect.
-        if self._as_application and not any(b"\\" in text for text in texts):
-            return [(await self.application()).set_back]
-        await self._set_back()
+        if self._connection.as_application:
+            set_back = (await self.application()).set_back
+            # A proxy may split the whole text before `set_back` has taken effect. But unless a quote follows a
+            # backslash, a literal ends at the same place in every SQL mode. Only of MySQL do we know that it reads
+            # each statement's values in the mode that the one before has left.
+            ambiguous = b"\\" if self.is_oceanbase else b"\\'"
+            if not any(ambiguous in text for text in texts):
+                return [set_back]
+            await self._send(set_back)
+            self._connection.as_application = False
         if not self._connection.lost and not self._connection.doubles_quotes:
             # In another mode, the literals would allow SQL injection.
-            raise self._doom(StatementFailed(None, Kind.DEFECT, "the session lost NO_BACKSLASH_ESCAPES"))
+            raise self.doom(StatementFailed(None, Kind.DEFECT, "the session lost NO_BACKSLASH_ESCAPES"))
         return []
 
     async def _send(self, text: bytes) -> None:
@@ -344,7 +364,7 @@ class Transaction:
         self, texts: list[bytes], *, report_duplicate_at: int | None = None
     ) -> tuple[list[Result], BaseException | None]:
         """Return the results up to the first failure, and that failure, which the caller must raise."""
-        self._refuse_if_over()
+        self.refuse_if_over()
         self.statements += len(texts)
         connection = self._connection
         results: list[Result] = []
@@ -352,7 +372,7 @@ class Transaction:
         self._sending = True
         try:
             async with asyncio.timeout(self._times.statement_s):
-                joined = len(texts) > 1 and sum(map(len, texts)) <= _JOINED_BYTES and await connection.allow_several()
+                joined = len(texts) > 1 and sum(map(len, texts)) <= JOINED_BYTES and await connection.allow_several()
                 for number, sql in enumerate(texts, 1):
                     if joined and results:
                         result = await connection.next_answer()
@@ -389,7 +409,8 @@ class Transaction:
         """Whether the server is OceanBase."""
         return is_oceanbase(self._connection.server_version)
 
-    def _refuse_if_over(self) -> None:
+    def refuse_if_over(self) -> None:
+        """Raise unless the transaction can take another statement now."""
         if self._ended:
             raise RuntimeError("the transaction has ended")
         if self._sending:
@@ -404,7 +425,7 @@ class Transaction:
         except Unsendable as unsendable:
             reason = str(unsendable)
         if reason is not None:
-            raise self._doom(StatementFailed(None, Kind.DATA, reason))
+            raise self.doom(StatementFailed(None, Kind.DATA, reason))
         return sql
 
     def _doomed_by(self, error: BaseException, *, report_duplicate: bool) -> BaseException:
@@ -412,26 +433,25 @@ class Transaction:
         if not keeps_connection(errno, oceanbase=self.is_oceanbase):
             self._connection.drop()
         if report_duplicate and errno == 1062:
-            return self._doom(DuplicateKey())
+            return self.doom(DuplicateKey())
         reason = "no answer in time" if isinstance(error, TimeoutError) else _unnumbered(error, errno)
-        failure = self._doom(
-            StatementFailed(errno, classify(Stage.WORKING, errno, oceanbase=self.is_oceanbase), reason)
-        )
+        failure = self.doom(StatementFailed(errno, classify(Stage.WORKING, errno, oceanbase=self.is_oceanbase), reason))
         # Raise a cancellation, KeyboardInterrupt and similar exceptions unchanged.
         return failure if isinstance(error, Exception) else error
 
     def _check(self, result: Result, *, more: bool = False) -> None:
         if bool(result.has_next) != more:
             self._connection.drop()
-            raise self._doom(StatementFailed(None, Kind.DEFECT, "the statement had several results"))
+            raise self.doom(StatementFailed(None, Kind.DEFECT, "the statement had several results"))
         self.changed = self.changed or (result.rows is None and result.affected_rows > 0)
         if self._connection.in_transaction:
             self._began = True
         elif self._began:
             # DDL and some other statements commit automatically. Earlier changes cannot be rolled back any more.
-            raise self._doom(StatementFailed(None, Kind.DEFECT, "the statement ended the transaction by itself"))
+            raise self.doom(StatementFailed(None, Kind.DEFECT, "the statement ended the transaction by itself"))
 
-    def _doom(self, failure: DatabaseError) -> DatabaseError:
+    def doom(self, failure: DatabaseError) -> DatabaseError:
+        """Keep the transaction from going on and from committing. Return `failure`, for the caller to raise."""
         if self.failure is None:
             self.failure = failure
         return failure

@@ -15,7 +15,9 @@ from receiver.handler.cursor import Cursor
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from orbit.mysql.connection.driver import Result
     from receiver.handler.dbapi import GuardedConnection
+    from receiver.handler.pipeline import Outgoing
 
 _MIDNIGHT: Final = datetime.min  # noqa: DTZ901 - only the time of day is used
 
@@ -28,15 +30,16 @@ class DjangoCursor(Cursor):
         self._driver = driver
         self.escape = self.literal = partial(_escape, dbapi)
 
-    def query(self, sql: str | bytearray) -> None:
+    def _send(self, statements: Sequence[Outgoing]) -> list[Result]:
         try:
-            super().query(sql)
+            results = super()._send(statements)
         except pymysql.Error as error:
             raise getattr(self._driver, type(error).__name__)(*error.args) from None
-        result: Any = self._result
+        result: Any = results[-1]  # a cursor only keeps the last one
         time_columns = {index for index, column in enumerate(result.description or ()) if column[1] == FIELD_TYPE.TIME}
         if time_columns:
             result.rows = tuple(_convert_times(row, time_columns) for row in result.rows)
+        return results
 
 
 def _escape(dbapi: GuardedConnection, value: object) -> str:

@@ -88,9 +88,8 @@ class _ConnectionStore:
         if call is None or call.django_state is None or name != call.django_state.alias:
             return getattr(self._original_store, name)
         if call.django_state.call is not call:
-            # The shared block has passed to the next call, so this code has outlived its handler. Any statement on the
-            # ended call's connection reports that mistake and raises NotAllowed, so send an empty one.
-            call.dbapi.send("")
+            # The shared block has passed to the next call, so this code has outlived its handler.
+            call.dbapi.refuse_late_use()
         return call.django_state.wrapper
 
     def __setattr__(self, name: str, value: object) -> None:

@@ -20,12 +20,14 @@ watch              detects writes through other connections
 after_import       lets `watch` hook into Django as soon as that is imported
 unwritten          detects changes that are left in the application's own sessions
 background_work    tracks the work that a handler passes to threads and pools
-transaction        what the function gets: SQLAlchemy's connection and session, `execute` and `fetch`
+transaction        what the function gets: SQLAlchemy's connection and session, and shortcuts for SQL
 scope              the state of one call, from its beginning to the transaction's outcome
 engine             creates SQLAlchemy's engine, connection and session, which refuse to end the transaction
-statements         runs what `execute` and `fetch` are given
+statements         runs what `execute`, `execute_later` and `fetch` are given
 dbapi              the DB-API connection under them: the one place where a handler's SQL leaves for MySQL
 cursor             that connection's cursor, which fills in parameters
+pipeline           sends the statements of all calls in a transaction, joined where they can share a round trip
+queued             traces the error of a queued statement back to its call of `execute_later`
 encryption_scope   whether a call or a task has got decrypted data, and so must encrypt what it sends
 mistakes           problems of a handler that are reported although its event is stored
 errors             the exception that a failed statement raises
@@ -34,6 +36,7 @@ values             how values are written into a statement
 multirow           joins a list of parameters into multi-row INSERTs
 defaults           completes dicts with different keys, so that they can be joined too
 timestamps         converts the datetimes that go into TIMESTAMP columns
+column_types       looks those columns up
 """
 
 from typing import TYPE_CHECKING

@@ -48,6 +48,8 @@ from receiver.handler.function import UserFunction, why_not_a_handler
 from receiver.handler.guard import Advice, NotAllowed
 from receiver.handler.mistakes import Mistakes
 from receiver.handler.origin import ORIGIN, NotDerivable, Origin
+from receiver.handler.pipeline import Pipeline, pipeline_of
+from receiver.handler.queued import Owner
 from receiver.handler.router import NoRoute, Router, follow_up_writer_of, line_of_router, prepare_events, route
 from receiver.handler.scope import begin_call
 from receiver.handler.transaction import OnResult, Transaction
@@ -126,6 +128,9 @@ class Handler:
                 calls.setdefault(function if function.batch else event.event_id, []).append(event)
         return list(calls.values())
 
+    async def statements_of(self, transaction: mysql.Transaction) -> Pipeline:
+        return await pipeline_of(transaction)
+
     async def invoke(
         self,
         transaction: mysql.Transaction,
@@ -138,7 +143,8 @@ class Handler:
 
         Raises StatementFailed after an outage or a conflict with another transaction, even if the function has caught
         that error. Raises NeedsSavepoint if the call must be repeated (see `running`), has already sent SQL, and is not
-        `undoable`. Raises HandlerFailed for everything else. Safe to cancel.
+        `undoable`. Raises HandlerFailed for everything else, which names an earlier call's event if that has queued the
+        failed statement. Safe to cancel.
 
         A call that has callbacks for the transaction's outcome is appended to `waiting`, also after an exception.
         """
@@ -153,9 +159,16 @@ class Handler:
                 raise _to_handler_failed(function, events[0], error) from None
         install_hooks()
         install_session_hooks()
+
+        def to_failure(error: BaseException) -> HandlerFailed:
+            failed = _to_handler_failed(function, events[0], error)
+            failed.has_decrypted = encryption.is_encrypted
+            return failed
+
+        pipeline, owner = await pipeline_of(transaction), Owner(events, to_failure)
         moved: dict[UserFunction, Exception | None] = {}
         while True:
-            call = await begin_call(transaction, events[0], self._mistakes)
+            call = await begin_call(pipeline, owner, self._mistakes)
             call.origin = Origin(self._reader, None if function.batch else events[0].event_id)
             call.context.run(ENCRYPTION_SCOPE.set, encryption)
             # A write to our database through another connection would not commit with the event. In a strict call, it
@@ -169,16 +182,7 @@ class Handler:
                 break
             await call.dbapi.undo()
             moved[call.misplaced.function] = call.misplaced.awaitable_error
-        database_failure = transaction.failure
-        # A temporary failure of the database is not the function's fault. CANCELLED is marked as temporary too, but it
-        # means that the function has interrupted its own statement, as with `asyncio.wait_for`, so it fails the event.
-        if database_failure is not None and database_failure.kind.is_transient and database_failure.reason != CANCELLED:
-            raise database_failure
-        for failure in (raised, recorded_failure, database_failure):
-            if failure is not None:
-                failed = _to_handler_failed(function, events[0], failure)
-                failed.has_decrypted = encryption.is_encrypted
-                raise failed
+        _raise_if_failed(pipeline, owner, raised, recorded_failure)
         await call.dbapi.clean_up()
 
     async def conclude(self, transaction: mysql.Transaction, events: Sequence[Event]) -> None:
@@ -217,6 +221,21 @@ class Handler:
             line = line_of_router(self._target)
             name = f"{class_name(error)}({event.handler or ''})"  # so that failures are grouped by type of task
             raise HandlerFailed(event.event_id, name, line, None, str(error), error) from None
+
+
+def _raise_if_failed(pipeline: Pipeline, owner: Owner, *errors_of_call: BaseException | None) -> None:
+    pipeline.raise_failure()  # first, because the call's own errors may only follow from it
+    database_failure = pipeline.transaction.failure
+    if database_failure is not None and database_failure.kind.is_transient:
+        # A temporary failure of the database is not the function's fault. CANCELLED is marked as temporary too, but it
+        # means that the function has interrupted a statement, as with `asyncio.wait_for`. If that statement was its
+        # own, the event fails.
+        is_own_statement = not pipeline.suspects or pipeline.suspects is owner.events
+        if database_failure.reason != CANCELLED or not is_own_statement:
+            raise database_failure
+    for error in (*errors_of_call, database_failure):
+        if error is not None:
+            raise owner.to_failure(error)
 
 
 async def _run_in_own_task(

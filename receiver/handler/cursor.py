@@ -7,16 +7,18 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from pymysql import cursors
 
+from orbit.mysql.transaction import JOINED_BYTES
 from receiver.handler import multirow
+from receiver.handler.pipeline import Outgoing
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator, Sequence
 
     from orbit.mysql.connection.application import Application
     from orbit.mysql.connection.driver import Result
     from receiver.handler.guard import StatementGuard
+    from receiver.handler.queued import Queued
 
-_AUTO_INCREMENT_CONFLICT: Final = 1869
 _DICT_MIXINS: Final = frozenset({"DictCursorMixin", "CursorDictRowsMixIn"})
 """The base classes of the dict cursors of PyMySQL and of mysqlclient, which may not be installed."""
 
@@ -30,7 +32,9 @@ class _Connection(Protocol):
 
     def escape(self, value: object) -> str: ...
 
-    def send(self, sql: str) -> Result: ...
+    def send(self, statements: Sequence[Outgoing]) -> list[Result]: ...
+
+    def send_later(self, statements: Sequence[Outgoing], queued: Queued) -> None: ...
 
 
 class Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
@@ -54,34 +58,66 @@ class Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
         if not args:
             return None
         self._get_db()  # raises if the cursor is closed
-        insert = multirow.parse_insert(query, self.connection.guard.quoted_or_comment)
-        if insert is None:
-            count: int = sum(self.execute(query, parameters) for parameters in args)
-        else:
-            # Half a packet leaves room for the conversion of timestamps, which makes a statement longer.
-            max_bytes = min(self.max_stmt_length, self.connection.application.max_allowed_packet // 2)
-            count = sum(map(self._insert, insert.statements(args, self.mogrify, max_bytes)))
+        count = 0
+        # An iterator can run queries, which must see the rows of its earlier items.
+        limit = JOINED_BYTES if isinstance(args, list | tuple) else 0
+        for statements in _in_portions(self._statements(query, args), limit):
+            self._clear_result()
+            results = self._send(statements)
+            self._result, self._executed = results[-1], statements[-1].sql
+            self._do_get_result()
+            count += sum(result.affected_rows for result in results)
         self.rowcount = count
         return count
 
-    def _insert(self, statement: multirow.InsertStatement) -> int:
-        """Run an INSERT, in parts if its rows cannot share a statement after all.
+    def execute_later(self, query: str, args: Any, queued: Queued) -> None:
+        """Queue a statement. `rowcount` is -1, which means unknown."""
+        self._queue([Outgoing(self.mogrify(query, args))], queued)
 
-        MySQL undoes an upsert that assigns an id which it has generated itself, as `id = LAST_INSERT_ID(id)` does if a
-        new key comes twice. Only the server knows which keys are equal.
-        """
-        try:
-            return int(self.execute(statement.sql))
-        except Exception as error:  # Django's cursor raises the classes of its own driver
-            if error.args[:1] != (_AUTO_INCREMENT_CONFLICT,) or len(statement.rows) == 1:
-                raise
-        return sum(map(self._insert, statement.split()))
+    def executemany_later(self, query: str, args: Iterable[Any], queued: Queued) -> None:
+        self._queue(list(self._statements(query, args)), queued)
+
+    def _queue(self, statements: Sequence[Outgoing], queued: Queued) -> None:
+        self._clear_result()
+        self.connection.send_later(statements, queued)
+        self.rowcount = -1
+
+    def _statements(self, query: str, args: Iterable[Any]) -> Iterator[Outgoing]:
+        template = multirow.parse_insert(query, self.connection.guard.quoted_or_comment)
+        if template is None:
+            return (Outgoing(self.mogrify(query, parameters)) for parameters in args)
+        # Half a packet leaves room for the conversion of timestamps, which makes a statement longer.
+        max_bytes = min(self.max_stmt_length, self.connection.application.max_allowed_packet // 2)
+        return (Outgoing(insert.sql, insert) for insert in template.statements(args, self.mogrify, max_bytes))
 
     def query(self, sql: str | bytearray) -> None:
-        self._result = self.connection.send(sql if isinstance(sql, str) else sql.decode())
+        (self._result,) = self._send([Outgoing(sql if isinstance(sql, str) else sql.decode())])
+
+    def _send(self, statements: Sequence[Outgoing]) -> list[Result]:
+        results: list[Result] = self.connection.send(statements)
+        return results
 
     async def _async_soft_close(self) -> None:
         """SQLAlchemy calls this on cursors of asyncio drivers. All rows have been read, so nothing is left to do."""
+
+
+def _in_portions(statements: Iterator[Outgoing], limit: int) -> Iterator[list[Outgoing]]:
+    """Yield lists of about `limit` characters. If a statement cannot be made, yield those before it, and then raise."""
+    portion: list[Outgoing] = []
+    length = 0
+    try:
+        for statement in statements:
+            portion.append(statement)
+            length += len(statement.sql)
+            if length >= limit:
+                yield portion
+                portion, length = [], 0
+    except Exception:
+        if portion:
+            yield portion
+        raise
+    if portion:
+        yield portion
 
 
 @cache

@@ -1,7 +1,7 @@
 """The DB-API connection that SQLAlchemy and Django use for one call of the user's handler.
 
-It has no socket of its own, but runs statements in the transaction that stores the event. They all go through `send`,
-so there is no way around `StatementGuard`, whichever object made the statement.
+It has no socket of its own, but runs statements in the transaction that stores the event. They all go through `send`
+or `send_later`, so there is no way around `StatementGuard`, whichever object made the statement.
 
 The DB-API is blocking, but the receiver's connection is async. On the event loop, SQLAlchemy runs the blocking code in
 a greenlet, which `await_only` suspends. A thread asks the event loop to send its statement, and blocks meanwhile.
@@ -11,11 +11,11 @@ from __future__ import annotations
 
 import asyncio
 import queue
+import threading
 from concurrent import futures
 from contextvars import ContextVar
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias
-from weakref import WeakKeyDictionary
 
 from pymysql import converters
 from sqlalchemy.exc import MissingGreenlet
@@ -26,16 +26,17 @@ from orbit.mysql.connection.application import UTC_ZONE
 from receiver.handler import timestamps, values
 from receiver.handler.cursor import Cursor, class_like
 from receiver.handler.guard import WHY_NO_COMMIT, NotAllowed, Savepoint, StatementGuard
+from receiver.handler.pipeline import Outgoing
+from receiver.handler.queued import Queued
 from receiver.inbox.calls import NeedsSavepoint
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
-    from orbit.mysql.connection.application import Application
     from orbit.mysql.connection.driver import Result
-    from orbit.mysql.transaction import Transaction
+    from receiver.handler.pipeline import Pipeline
 
-    _ResultAndSavepoint: TypeAlias = tuple[Result, Savepoint | None]
+    _Sent: TypeAlias = tuple[list[Result], list[Savepoint]]
 
 _ROLLED_BACK: Final = "the handler went on after a rollback or a failed flush: put what may fail into begin_nested()"
 
@@ -44,9 +45,6 @@ OPEN_SAVEPOINTS: Final[ContextVar[tuple[Savepoint, ...]]] = ContextVar("receiver
 
 Several tasks or threads can share the connection, so the guard gets the sender's own savepoints with each statement.
 """
-
-_column_type_cache: Final[WeakKeyDictionary[Transaction, dict[frozenset[str], timestamps.Tables]]] = WeakKeyDictionary()
-"""This cache lasts one transaction, so that a migration of the user's tables needs no restart."""
 
 
 class GuardedConnection(PoolProxiedConnection):
@@ -60,13 +58,16 @@ class GuardedConnection(PoolProxiedConnection):
       `commit` is then accepted.
     """
 
-    def __init__(self, transaction: Transaction, application: Application) -> None:
-        self.application = application
+    def __init__(self, pipeline: Pipeline) -> None:
+        self._pipeline = pipeline
+        self.application = application = pipeline.application
         self.guard = StatementGuard(application.sql_mode)
         self.loop = asyncio.get_running_loop()
-        self.transaction = transaction
+        self.transaction = pipeline.transaction
         self._encoders = values.encoders(backslashes=not application.doubles_quotes)
         self._statement_lock = asyncio.Lock()
+        # Threads queue statements without the event loop. The guard must see all in the order in which they run.
+        self._order_lock = threading.RLock()
         self._pending_statements = 0
         self._thread_tasks: set[asyncio.Task[Any]] = set()
         self._info: dict[Any, Any] = {}
@@ -112,15 +113,15 @@ class GuardedConnection(PoolProxiedConnection):
 
     literal = escape
 
-    def send(self, sql: str) -> Result:
-        """Run SQL whose parameters are already filled in, from a thread or from a greenlet on the event loop.
+    def send(self, statements: Sequence[Outgoing]) -> list[Result]:
+        """Run statements up to the first error, from a thread or from a greenlet on the event loop.
 
         Raises NotAllowed, the driver's errors, and StatementFailed after an error that has ended the transaction.
         """
         if not self.ended:
             if self.on_loop:
                 try:
-                    sent = await_only(self._send(sql))
+                    sent = await_only(self._send(statements))
                 except MissingGreenlet as error:
                     # Blocking code has run on the event loop outside of a greenlet, so it cannot wait, and the
                     # statement is not sent. If a plain function has passed its session from its thread to that code,
@@ -129,78 +130,80 @@ class GuardedConnection(PoolProxiedConnection):
                         self.fail(error)
                     raise
             else:
-                sent = self._send_from_thread(sql)
+                sent = self._send_from_thread(statements)
             if sent is not None:
-                result, savepoint = sent
-                if savepoint is not None:
-                    still_open = [outer for outer in OPEN_SAVEPOINTS.get() if not outer.released]
-                    OPEN_SAVEPOINTS.set((*still_open, savepoint))
-                return result
+                results, savepoints = sent
+                _enter(savepoints)
+                return results
         # The call had ended, either before this statement or while it was waiting for its turn.
+        return self.refuse_late_use()
+
+    def send_later(self, statements: Sequence[Outgoing], queued: Queued) -> None:
+        """Queue statements, from any thread and without waiting. Raises NotAllowed."""
+        with self._order_lock:
+            if not self.ended:
+                _enter(self._check(statements))
+                if opening := self._opening():
+                    self._pipeline.enqueue(opening, Queued(queued.owner, must_match=False))
+                self._pipeline.enqueue(statements, queued)
+                return
+        self.refuse_late_use()
+
+    def refuse_late_use(self) -> NoReturn:
         self.on_late()
         raise NotAllowed("the transaction was used after its handler had returned or run out of time")
 
-    def _send_from_thread(self, sql: str) -> _ResultAndSavepoint | None:
+    def _send_from_thread(self, statements: Sequence[Outgoing]) -> _Sent | None:
         """Block until the event loop has run `_send`. `asyncio.run_coroutine_threadsafe` does the same, but is slow."""
-        done: queue.SimpleQueue[asyncio.Task[_ResultAndSavepoint | None]] = queue.SimpleQueue()
+        done: queue.SimpleQueue[asyncio.Task[_Sent | None]] = queue.SimpleQueue()
         self.loop.call_soon_threadsafe(
-            lambda: self.loop.create_task(self._send_for_thread(sql)).add_done_callback(done.put)
+            lambda: self.loop.create_task(self._send_for_thread(statements)).add_done_callback(done.put)
         )
         try:
             return done.get().result()
         except asyncio.CancelledError:
             raise futures.CancelledError from None  # an Exception, so that the thread's code cleans up as after others
 
-    async def _send_for_thread(self, sql: str) -> _ResultAndSavepoint | None:
+    async def _send_for_thread(self, statements: Sequence[Outgoing]) -> _Sent | None:
         task = asyncio.current_task()
         assert task is not None
         self._thread_tasks.add(task)
         try:
-            return await self._send(sql)
+            return await self._send(statements)
         finally:
             self._thread_tasks.discard(task)
 
-    async def _send(self, sql: str) -> _ResultAndSavepoint | None:
+    async def _send(self, statements: Sequence[Outgoing]) -> _Sent | None:
         """Return None if the call has ended while the statement was waiting for the earlier ones."""
         self._pending_statements += 1
         try:
             async with self._statement_lock:
-                if self.ended:
-                    return None
-                try:
-                    savepoint = self.guard.check(sql, OPEN_SAVEPOINTS.get())
-                except NotAllowed as refusal:
-                    self.fail(refusal)
-                    raise
-                sql = self.guard.without_terminator(sql)
-                if timestamps.MARK in sql:
-                    sql = await self._convert_timestamps(sql)
-                data = sql.encode()
-                if len(data) + 1 >= self.application.max_allowed_packet:
-                    # The server would close the connection, which looks like an outage.
-                    self.refuse("a statement is larger than the server's max_allowed_packet")
-                if self.undoable and not self._has_sent_sql:
-                    await self.transaction.run_as_application(b"SAVEPOINT `before call`")
-                self._has_sent_sql = True
-                return await self.transaction.run_as_application(data), savepoint
+                with self._order_lock:
+                    if self.ended:
+                        return None
+                    savepoints, opening = self._check(statements), self._opening()
+                    outgoing = [*self._pipeline.take_queued(), *opening, *statements]
+                results = await self._pipeline.send(outgoing)
+                return results[len(opening) :], savepoints
+        except NotAllowed as refusal:
+            self.fail(refusal)
+            raise
         finally:
             self._pending_statements -= 1
 
-    async def _convert_timestamps(self, sql: str) -> str:
-        statement, cache = (
-            timestamps.MarkedStatement(sql, self.guard.quoted_or_comment),
-            _column_type_cache.setdefault(self.transaction, {}),
-        )
-        if (names := statement.names) not in cache:
-            if statement.reads_counts:
-                # The lookup changes what MySQL remembers of the handler's previous statement.
-                (counts,) = (await self.transaction.run_as_application(timestamps.READ_COUNTS)).rows or ()
-                statement = statement.with_counts(*counts)
-            tables: dict[str, dict[str, str]] = {}
-            for table, column, data_type in await self.transaction.fetch(timestamps.COLUMNS, {"names": sorted(names)}):
-                tables.setdefault(table, {})[column] = data_type
-            cache[names] = tables
-        return statement.text(cache[names])
+    def _check(self, statements: Sequence[Outgoing]) -> list[Savepoint]:
+        """Show statements to the guard, and cut off their closing semicolons. Return the savepoints that they set."""
+        savepoints = []
+        for statement in statements:
+            if (savepoint := self.guard.check(statement.sql, OPEN_SAVEPOINTS.get())) is not None:
+                savepoints.append(savepoint)
+            statement.sql = self.guard.without_terminator(statement.sql)
+        return savepoints
+
+    def _opening(self) -> list[Outgoing]:
+        """Return what must precede the statements that are about to be sent or queued."""
+        is_first, self._has_sent_sql = not self._has_sent_sql, True
+        return [Outgoing("SAVEPOINT `before call`")] if is_first and self.undoable else []
 
     def commit(self) -> None:
         if not self.is_reporting_outcome:
@@ -232,7 +235,8 @@ class GuardedConnection(PoolProxiedConnection):
         A thread cannot be cancelled, so this cancels the statements that threads have sent, and waits for them to end.
         Safe to cancel: only that wait is given up.
         """
-        self.ended = True
+        with self._order_lock:
+            self.ended = True
         if self._pending_statements:
             self.fail(NotAllowed("the handler returned before its statement had ended: await every task"))
         if self._thread_tasks:
@@ -245,7 +249,7 @@ class GuardedConnection(PoolProxiedConnection):
         if self._has_sent_sql:
             if not self.undoable:
                 raise NeedsSavepoint
-            await self.transaction.run_as_application(b"ROLLBACK TO `before call`")
+            await self._pipeline.flush("ROLLBACK TO `before call`")
             await self.clean_up()
 
     async def clean_up(self) -> None:
@@ -253,5 +257,11 @@ class GuardedConnection(PoolProxiedConnection):
 
         Safe to cancel: a cancellation closes the connection, which removes them too.
         """
-        for sql in self.guard.reset_statements():
-            await self.transaction.run_as_application(sql.encode())
+        if statements := self.guard.reset_statements():
+            await self._pipeline.flush(*statements)
+
+
+def _enter(savepoints: list[Savepoint]) -> None:
+    if savepoints:
+        still_open = [outer for outer in OPEN_SAVEPOINTS.get() if not outer.released]
+        OPEN_SAVEPOINTS.set((*still_open, *savepoints))

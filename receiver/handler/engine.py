@@ -13,6 +13,7 @@ from sqlalchemy.pool import NullPool
 from receiver.handler.dbapi import GuardedConnection
 from receiver.handler.errors import on_error
 from receiver.handler.guard import WHY_NO_COMMIT, NotAllowed
+from receiver.handler.queued import OPTION, Queued
 from receiver.handler.transaction import OnlyAsync
 
 if TYPE_CHECKING:
@@ -57,8 +58,32 @@ def is_handler_session(session: Session) -> bool:
     return isinstance(session, _Session)
 
 
+class _Context(MySQLDialect_aiomysql.execution_ctx_cls):  # type: ignore[misc, valid-type]
+    queued: Queued | None = None
+
+    def pre_exec(self) -> None:
+        # Until now, SQLAlchemy may have run queries for defaults in this context, and those needed their answers.
+        self.queued = self.execution_options.get(OPTION)
+
+
 class _Dialect(MySQLDialect_aiomysql):
     supports_statement_cache = True
+    execution_ctx_cls = _Context
+
+    def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
+        if context is None or context.queued is None:
+            cursor.execute(statement, parameters)
+        else:
+            cursor.execute_later(statement, parameters, context.queued)
+
+    def do_execute_no_params(self, cursor: Any, statement: str, context: Any = None) -> None:
+        self.do_execute(cursor, statement, None, context)
+
+    def do_executemany(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
+        if context is None or context.queued is None:
+            super().do_executemany(cursor, statement, parameters, context)
+        else:
+            cursor.executemany_later(statement, parameters, context.queued)
 
     def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
         # Once MySQL's transaction is over, so is any savepoint that the handler has left open, and nothing is sent.

@@ -7,8 +7,9 @@ One release raised only StatementFailed (with `errno`, `kind` and `reason`), and
 from __future__ import annotations
 
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
+from pymysql import Error
 from sqlalchemy.exc import DBAPIError
 
 from orbit.mysql.connection.driver import errno_of
@@ -17,11 +18,22 @@ from orbit.mysql.errors import Kind, Stage, StatementFailed, classify
 if TYPE_CHECKING:
     from sqlalchemy.engine import ExceptionContext
 
+_QUOTED_CHARACTERS: Final = 1000
+"""A statement with its values can have megabytes, which no message should repeat."""
+
 
 def on_error(context: ExceptionContext) -> None:
     """This listens to `handle_error`, so it covers both Core and the ORM."""
     if isinstance(context.sqlalchemy_exception, DBAPIError):
         _make_statement_failed(context.sqlalchemy_exception)
+
+
+def as_sqlalchemy_error(error: Exception, sql: str) -> Exception:
+    """Return what SQLAlchemy would have raised for a driver's error. Any other exception stays as it is."""
+    if not isinstance(error, Error):
+        return error
+    wrapped: Exception = _make_statement_failed(DBAPIError.instance(sql[:_QUOTED_CHARACTERS], None, error, Error))
+    return wrapped
 
 
 def _make_statement_failed(error: Any) -> Any:

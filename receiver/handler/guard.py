@@ -91,9 +91,9 @@ class StatementGuard:
     """
 
     def __init__(self, sql_mode: str) -> None:
-        self.quoted_or_comment = _quoted_or_comment_regex(
-            backslashes="NO_BACKSLASH_ESCAPES" not in sql_mode, ansi="ANSI_QUOTES" in sql_mode
-        )
+        backslashes, ansi = "NO_BACKSLASH_ESCAPES" not in sql_mode, "ANSI_QUOTES" in sql_mode
+        self.quoted_or_comment = _quoted_or_comment_regex(backslashes=backslashes, ansi=ansi)
+        self._self_contained = _self_contained_regex(backslashes=backslashes, ansi=ansi)
         self.unflushed: Callable[[], frozenset[int] | None] = frozenset
         self._savepoints: dict[str, Savepoint] = {}
         self._variables: set[str] = set()
@@ -130,6 +130,13 @@ class StatementGuard:
                 if match[0] == ";":
                     return sql[: match.start()]
         return sql
+
+    def can_join(self, sql: str) -> bool:
+        """Whether a checked statement certainly ends at a line break and a semicolon after it.
+
+        An unclosed quote or comment would reach into the next statement, and could turn its values into SQL.
+        """
+        return self._self_contained.fullmatch(sql) is not None
 
     def _track_session_state(self, sql: str, code: str) -> None:
         self._has_named_locks |= "GET_LOCK" in code
@@ -183,18 +190,36 @@ def _first_keyword(code: str) -> str:
 @cache
 def _quoted_or_comment_regex(*, backslashes: bool, ansi: bool) -> re.Pattern[str]:
     """Return a regex for strings, quoted names and comments. An unclosed one matches up to the end of the SQL."""
-
-    def quoted(mark: str, *, escapes: bool) -> str:
-        return rf"{mark}(?:[^{mark}\\]++|\\.)*+{mark}?" if escapes else f"{mark}[^{mark}]*+{mark}?"
-
     parts = (
-        quoted("'", escapes=backslashes),
-        quoted('"', escapes=backslashes and not ansi),
-        quoted("`", escapes=False),
+        *(f"{closed}?" for closed in _quote_patterns(backslashes=backslashes, ansi=ansi)),
         r"(?:#|--(?=[\x00-\x20\x7f]|\Z))[^\n]*+",
         r"/\*.*?(?:\*/|\Z)",
     )
     return re.compile("|".join(parts), re.DOTALL)
+
+
+@cache
+def _self_contained_regex(*, backslashes: bool, ansi: bool) -> re.Pattern[str]:
+    """Return a regex for SQL whose quotes are closed, and whose comments have nothing on which parsers disagree."""
+    parts = (
+        r"[^'\"`#/;\\\x00-]++",
+        *_quote_patterns(backslashes=backslashes, ansi=ansi),
+        r"(?:#|--(?=[\x00-\x20\x7f]))[^\n\r;\x00]*+(?:\r?\n|\Z)",
+        r"/\*(?![!+])[^*;\x00]*+(?<!/)\*/",
+        r"/\*\+[\w\s(),.=@]*+\*/",  # an optimizer hint has a parser of its own
+        r"/(?!\*)",
+        r"-(?!-(?:[\x00-\x20\x7f]|\Z))",
+    )
+    return re.compile(f"(?:{'|'.join(parts)})*", re.DOTALL)
+
+
+def _quote_patterns(*, backslashes: bool, ansi: bool) -> list[str]:
+    """Return a pattern for each kind of quoted text. Each ends with its closing mark."""
+    has_escapes = {"'": backslashes, '"': backslashes and not ansi, "`": False}
+    return [
+        rf"{mark}(?:[^{mark}\\]++|\\.)*+{mark}" if escapes else f"{mark}[^{mark}]*+{mark}"
+        for mark, escapes in has_escapes.items()
+    ]
 
 
 def _mask_quoted_or_comment(match: re.Match[str]) -> str:

@@ -23,7 +23,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from sqlalchemy import Connection
-from sqlalchemy.exc import DBAPIError
+from sqlalchemy.exc import DBAPIError, MissingGreenlet
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
 from sqlalchemy.orm import Session
 from sqlalchemy.util import greenlet_spawn
@@ -32,7 +32,8 @@ from receiver.handler.dbapi import GuardedConnection
 from receiver.handler.engine import create_connection, create_engine, create_session
 from receiver.handler.guard import NotAllowed
 from receiver.handler.origin import Origin
-from receiver.handler.statements import Parameters, execute_statement, fetch_rows
+from receiver.handler.queued import Owner, Queued
+from receiver.handler.statements import Parameters, execute_statement, fetch_rows, queue_statement
 from receiver.handler.threads import HandlerThread
 from receiver.handler.transaction import SyncTransaction, Transaction
 
@@ -41,11 +42,10 @@ if TYPE_CHECKING:
 
     from sqlalchemy import Executable
 
-    from orbit.mysql import transaction as mysql
     from orbit.mysql.connection.application import Application
-    from orbit.protocol.events.event import Event
     from receiver.handler.function import UserFunction
     from receiver.handler.mistakes import Mistake, Mistakes
+    from receiver.handler.pipeline import Pipeline
     from receiver.inbox.calls import TransactionOutcome
 
 T = TypeVar("T")
@@ -90,9 +90,10 @@ class CallScope:
     - `returned` says that the handler has raised no exception, and `succeeded` that nothing else has failed the event.
     """
 
-    def __init__(self, engine: AsyncEngine, dbapi: GuardedConnection, event: Event, mistakes: Mistakes) -> None:
+    def __init__(self, engine: AsyncEngine, dbapi: GuardedConnection, owner: Owner, mistakes: Mistakes) -> None:
         self._engine = engine
-        self.event = event
+        self._owner = owner
+        self.event = owner.events[0]
         self.dbapi = dbapi
         self.mistakes = mistakes
         self.task: asyncio.Task[Any] | None = None
@@ -152,6 +153,18 @@ class CallScope:
 
     def execute(self, statement: str | Executable, parameters: Parameters) -> int:
         return self._run(execute_statement, statement, parameters)
+
+    def execute_later(self, statement: str | Executable, parameters: Parameters, *, must_match: bool) -> None:
+        queued = Queued(self._owner, must_match=must_match)
+        try:
+            queue_statement(self._connection, statement, parameters, queued, must_match=must_match)
+        except Exception as error:
+            if isinstance(getattr(error, "orig", error), MissingGreenlet):
+                self.dbapi.refuse(
+                    "this statement needs a query first, so execute_later() cannot queue it: use execute()"
+                )
+            self.dbapi.fail(error)
+            raise
 
     def fetch(self, statement: str | Executable, parameters: Parameters) -> list[tuple[Any, ...]]:
         return self._run(fetch_rows, statement, parameters)
@@ -261,12 +274,12 @@ class CallScope:
             self.dbapi.loop.call_soon_threadsafe(self.mistakes.note, mistake, self.event)
 
 
-async def begin_call(transaction: mysql.Transaction, event: Event, mistakes: Mistakes) -> CallScope:
-    """Create the scope of a call. Only the first call on a connection has to query the server. Safe to cancel."""
-    application = await transaction.application()
+async def begin_call(pipeline: Pipeline, owner: Owner, mistakes: Mistakes) -> CallScope:
+    """Create the scope of a call. Only the first call with these settings has to query the server. Safe to cancel."""
+    application = pipeline.application
     if application not in _engines:
-        engine = await greenlet_spawn(create_engine, GuardedConnection(transaction, application), application.database)
+        engine = await greenlet_spawn(create_engine, GuardedConnection(pipeline), application.database)
         if len(_engines) >= _MAX_ENGINES:
             _engines.clear()
         _engines[application] = engine
-    return CallScope(_engines[application], GuardedConnection(transaction, application), event, mistakes)
+    return CallScope(_engines[application], GuardedConnection(pipeline), owner, mistakes)

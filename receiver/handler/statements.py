@@ -1,4 +1,4 @@
-"""Runs what `execute` and `fetch` are given on a SQLAlchemy connection. A list of dicts acts as each dict in turn."""
+"""Runs what `execute`, `execute_later` and `fetch` are given. A list of dicts acts as each dict in turn."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from sqlalchemy import BindParameter, Insert, UpdateBase
 from sqlalchemy.sql import visitors
 
 from receiver.handler.defaults import fill_defaults
+from receiver.handler.queued import OPTION, Queued, no_match
 from receiver.handler.values import adapt_parameter, text_clause
 
 if TYPE_CHECKING:
@@ -20,20 +21,30 @@ Parameters: TypeAlias = Mapping[str, Any] | Sequence[Mapping[str, Any]]
 
 def execute_statement(connection: Connection, statement: str | Executable, parameters: Parameters) -> int:
     """Run a statement, and return the number of matched or new rows."""
-    rows = _adapt_rows(connection, statement, parameters)
-    if isinstance(statement, UpdateBase) and any(row.keys() != rows[0].keys() for row in rows):
-        # SQLAlchemy takes the columns from the first dict of a list, and ignores further keys of the others.
-        # Those that name no column or parameter stay ignored, because they would raise an error in a first dict.
-        known = {*statement.table.c.keys(), *statement.compile(connection, column_keys=list(rows[0])).binds, *rows[0]}
-        rows = [{name: value for name, value in row.items() if name in known} for row in rows]
+    batches = _batches(connection, statement, parameters)
+    # Filling in defaults can take a query, so it saves nothing for two batches.
+    if isinstance(statement, Insert) and len(batches) > 2:
+        statement, rows = fill_defaults(connection, statement, [row for batch in batches for row in batch])
         batches = _group_by_keys(rows)
-        # Filling in defaults can take a query, so it saves nothing for two batches.
-        if isinstance(statement, Insert) and len(batches) > 2:
-            statement, rows = fill_defaults(connection, statement, rows)
-            batches = _group_by_keys(rows)
-    else:
-        batches = [rows] if rows else []
     return sum(connection.execute(_clause(statement), batch).rowcount for batch in batches)
+
+
+def queue_statement(
+    connection: Connection,
+    statement: str | Executable,
+    parameters: Parameters,
+    queued: Queued | None,
+    *,
+    must_match: bool,
+) -> None:
+    """Queue a statement on a handler's connection. Any other connection runs it at once."""
+    batches = _batches(connection, statement, parameters)
+    if must_match:  # a multi-row INSERT would only have one count
+        batches = [[row] for batch in batches for row in batch]
+    for batch in batches:
+        result = connection.execute(_clause(statement), batch, execution_options={OPTION: queued})
+        if must_match and result.rowcount == 0:
+            raise no_match()
 
 
 def fetch_rows(connection: Connection, statement: str | Executable, parameters: Parameters) -> list[tuple[Any, ...]]:
@@ -44,6 +55,17 @@ def fetch_rows(connection: Connection, statement: str | Executable, parameters: 
 
 def _clause(statement: str | Executable) -> Executable:
     return text_clause(statement) if isinstance(statement, str) else statement
+
+
+def _batches(connection: Connection, statement: str | Executable, parameters: Parameters) -> list[list[dict[str, Any]]]:
+    """Divide the dicts into lists that SQLAlchemy can take whole."""
+    rows = _adapt_rows(connection, statement, parameters)
+    if not isinstance(statement, UpdateBase) or all(row.keys() == rows[0].keys() for row in rows):
+        return [rows] if rows else []
+    # SQLAlchemy takes the columns from the first dict of a list, and ignores further keys of the others.
+    # Those that name no column or parameter stay ignored, because they would raise an error in a first dict.
+    known = {*statement.table.c.keys(), *statement.compile(connection, column_keys=list(rows[0])).binds, *rows[0]}
+    return _group_by_keys([{name: value for name, value in row.items() if name in known} for row in rows])
 
 
 def _group_by_keys(rows: list[dict[str, Any]]) -> list[list[dict[str, Any]]]:

@@ -81,7 +81,7 @@ class MarkedStatement:
     def reads_counts(self) -> bool:
         return "row_count" in self._words or "found_rows" in self._words
 
-    def with_counts(self, row_count: int, found_rows: int) -> MarkedStatement:
+    def with_counts(self, row_count: int, found_rows: int) -> str:
         """Return the statement with the answer to `READ_COUNTS` in place of these two functions."""
         counts = {"ROW_COUNT": row_count, "FOUND_ROWS": found_rows}
 
@@ -89,8 +89,7 @@ class MarkedStatement:
             # In ORDER BY, a bare number would be a column's position.
             return f"CAST({counts[match['function'].upper()]} AS SIGNED)" if match["function"] else match[0]
 
-        sql = re.sub(f"{self._quoted_or_comment.pattern}|{_COUNT_CALL}", replace, self._sql, flags=re.DOTALL)
-        return MarkedStatement(sql, self._quoted_or_comment)
+        return re.sub(f"{self._quoted_or_comment.pattern}|{_COUNT_CALL}", replace, self._sql, flags=re.DOTALL)
 
     def text(self, tables: Tables) -> str:
         """Return the SQL, with each marked literal for a TIMESTAMP column converted from UTC to the session's zone."""

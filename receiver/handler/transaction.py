@@ -44,6 +44,8 @@ class _Call(Protocol):
 
     def execute(self, statement: str | Executable, parameters: Parameters) -> int: ...
 
+    def execute_later(self, statement: str | Executable, parameters: Parameters, *, must_match: bool) -> None: ...
+
     def fetch(self, statement: str | Executable, parameters: Parameters) -> list[tuple[Any, ...]]: ...
 
 
@@ -69,6 +71,16 @@ class Transaction:
         If MySQL refuses the statement outside of a savepoint, the event is not stored, even if you catch the error.
         """
         return await greenlet_spawn(self._call.execute, statement, parameters)
+
+    def execute_later(
+        self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS, *, must_match: bool = False
+    ) -> None:
+        """Queue a statement whose answer you do not need, so that a batch can share a round trip. Do not await it.
+
+        It takes what `execute` takes, and runs before the transaction's next statement or its COMMIT. If it fails, or
+        matches no row although it `must_match`, the event is not stored. You cannot catch that error.
+        """
+        self._call.execute_later(statement, parameters, must_match=must_match)
 
     async def fetch(
         self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS
@@ -122,6 +134,12 @@ class SyncTransaction:
     def execute(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> int:
         """See `Transaction.execute`."""
         return (self._async_transaction or self._call).execute(statement, parameters)
+
+    def execute_later(
+        self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS, *, must_match: bool = False
+    ) -> None:
+        """See `Transaction.execute_later`."""
+        (self._async_transaction or self._call).execute_later(statement, parameters, must_match=must_match)
 
     def fetch(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> list[tuple[Any, ...]]:
         """See `Transaction.fetch`."""

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from orbit.mysql.checks.server import read_version
@@ -73,6 +73,40 @@ class Function(Protocol):
     batch: bool
 
 
+class Span(NamedTuple):
+    """The time of some work for these events: while it may have held locks on the user's rows, and without.
+
+    It `is_shared` if it is done once however many events there are, like a batch function's call.
+    """
+
+    events: Sequence[Event]
+    locked_s: float
+    unlocked_s: float = 0.0
+    is_shared: bool = False
+
+
+class Statements(Protocol):
+    """The statements of the handler's calls in one transaction. A *queued* one can outlast its call."""
+
+    first_sent_at: float | None
+
+    @property
+    def queued_count(self) -> int: ...
+
+    @property
+    def queued_events(self) -> Sequence[Event]: ...
+
+    @property
+    def suspects(self) -> Sequence[Event]:
+        """The events whose queued statement has failed, or was interrupted."""
+
+    def locate_timeout(self, error: BaseException) -> BaseException:
+        """Return an exception that points at the interrupted queued statement, or else `error`."""
+
+    async def flush(self) -> None:
+        """Send what is queued. Raises HandlerFailed and StatementFailed."""
+
+
 class Dispatcher(Protocol):
     """Passes events to the user's functions, within the transaction that stores them.
 
@@ -84,6 +118,8 @@ class Dispatcher(Protocol):
 
     def split(self, events: Sequence[Event]) -> Sequence[Sequence[Event]]:
         """Divide the events into one list for each call. Events that need no call are left out."""
+
+    async def statements_of(self, transaction: Transaction) -> Statements: ...
 
     async def invoke(
         self, transaction: Transaction, events: Sequence[Event], waiting: list[Any], *, undoable: bool
@@ -128,7 +164,7 @@ class HandlerCalls:
 
     In a short try (see `queue`), `short_s` gives the time that the handler has for an event. `handled_events` counts
     what has succeeded, and `took_s` is the time for that. `current` has the events of the call that is running or has
-    failed.
+    failed, be it by a statement that it had queued.
     """
 
     def __init__(
@@ -156,8 +192,8 @@ class HandlerCalls:
         self.current: Sequence[Event] = ()
         self.handled_events = 0
         self.took_s = 0.0
-        self.returned: list[tuple[Event, float]] = []
-        """For each call that has returned, its first event and the seconds for one event."""
+        self.spans: list[Span] = []
+        """The work that has succeeded."""
         self.durations: list[tuple[Event, float]] = []
         """The first event and the seconds of each call, also of one that has failed."""
 
@@ -198,7 +234,9 @@ class HandlerCalls:
                 await self._on_result.finish(waiting, outcome)
                 if outcome is not None and outcome.committed:
                     # This counts too, so that slow callbacks make groups smaller, and do not pile up.
-                    self.took_s += self._now() - started_at
+                    took_s = self._now() - started_at
+                    self.took_s += took_s
+                    self.spans.append(Span([event for event, _ in self.durations], 0.0, unlocked_s=took_s))
         return value
 
     async def _run_transaction(self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]]) -> T:
@@ -227,7 +265,11 @@ class HandlerCalls:
     async def handle(self, transaction: Transaction, events: Sequence[Event]) -> None:
         """Call the handler for these events. Safe to cancel."""
         events_by_call = self._on_result.split(events)
-        if events_by_call and self._transaction is None:
+        self.handled_events += len(events) - sum(map(len, events_by_call))
+        if not events_by_call:
+            return
+        statements = await self._on_result.statements_of(transaction)
+        if self._transaction is None:
             self._transaction = transaction
             self._session = await transaction.identity()
         # Unless this is a short try, all calls must end at the same time, and one timer is cheaper than many.
@@ -239,18 +281,41 @@ class HandlerCalls:
                 if self._short_s is not None:
                     self._allowed_s = min(self._allowed_s, sum(map(self._short_s, call_events)))
                     limit.reschedule(started_at + self._allowed_s)
-                await self._timed_call(transaction, call_events, limit, started_at)
-        self.handled_events += len(events) - sum(map(len, events_by_call))
+                # A short try must find out whose statement waits, so it shares no round trip.
+                flushes = call_events is events_by_call[-1] or self._short_s is not None
+                with self._timing(call_events, statements, limit, started_at):
+                    await self._call(transaction, call_events, statements)
+                    if flushes and statements.queued_count:
+                        await self._flush(statements)
 
-    async def _timed_call(
-        self, transaction: Transaction, events: Sequence[Event], limit: asyncio.Timeout, started_at: float
-    ) -> None:
+    async def _call(self, transaction: Transaction, events: Sequence[Event], statements: Statements) -> None:
+        started_at, queued_before = self._now(), statements.queued_count
+        await self._on_result.invoke(transaction, events, self._waiting, undoable=self._undoable)
+        ended_at, function = self._now(), self._on_result.function_for(events[0])
+        is_batch = function is not None and function.batch
+        if statements.first_sent_at is not None:
+            # All of a single event's call counts, because any but the first runs under the locks of those before it.
+            locked_at = max(started_at, statements.first_sent_at) if is_batch else started_at
+        else:
+            locked_at = ended_at if is_batch or statements.queued_count > queued_before else started_at
+        self.spans.append(Span(events, ended_at - locked_at, locked_at - started_at, is_shared=is_batch))
+
+    async def _flush(self, statements: Statements) -> None:
+        started_at, events = self._now(), statements.queued_events
+        await statements.flush()
+        self.spans.append(Span(events, self._now() - started_at, is_shared=True))
+
+    @contextmanager
+    def _timing(
+        self, events: Sequence[Event], statements: Statements, limit: asyncio.Timeout, started_at: float
+    ) -> Iterator[None]:
         self.current = events
         try:
-            await self._on_result.invoke(transaction, events, self._waiting, undoable=self._undoable)
+            yield
         except BaseException as error:
+            self.current = statements.suspects or events
             if limit.expired():
-                self.overrun = error
+                self.overrun = statements.locate_timeout(error)
             raise
         finally:
             took_s = self._now() - started_at
@@ -262,7 +327,6 @@ class HandlerCalls:
         self.current = ()
         self.handled_events += len(events)
         self.took_s += took_s
-        self.returned.append((events[0], took_s / len(events)))
 
     def was_stuck(self, error: Exception) -> bool:
         """Whether the failed call was stuck: it has hit MySQL's lock timeout, or has run out of time.

@@ -55,7 +55,7 @@ from receiver.inbox.decision import (
 )
 from receiver.inbox.health import Health
 from receiver.inbox.outcome import Applied, Discarded, EventRefused, Outcome, Undecided, failure_log_fields
-from receiver.inbox.sizing import CallTimes, DeadlockLimit, GroupSizer
+from receiver.inbox.sizing import Costs, DeadlockLimit, GroupSizer
 from receiver.inbox.store import STORE_TIMEOUT_S
 
 if TYPE_CHECKING:
@@ -165,8 +165,8 @@ class InboxQueue:
         self._batch_size = min(batch_size or LARGEST_GROUP, LARGEST_GROUP)
         self._deadlock_limit = DeadlockLimit(self._batch_size)
         # There is one sizer for each priority, so that failing events do not shrink the groups of new ones.
-        mean_times = CallTimes()
-        self._sizers = {is_low: GroupSizer(self._deadlock_limit, mean_times) for is_low in (False, True)}
+        costs = Costs()
+        self._sizers = {is_low: GroupSizer(self._deadlock_limit, costs) for is_low in (False, True)}
         self._waiting: deque[Entry] = deque()
         self._running: dict[asyncio.Task[list[Verdict]], list[Entry]] = {}
         self._timer: asyncio.TimerHandle | None = None

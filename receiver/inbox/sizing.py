@@ -2,34 +2,43 @@
 
 A group saves round trips and commits, but keeps the row locks of its first call until its last one has returned, and
 takes them in no particular order. The application waits for these rows, and can lose a deadlock against the group.
+
+So there is one rule for every kind of function: a group may hold locks for HOLD_TARGET_S, not counting what shared work
+takes even for one event. That *base time* has the round trips of a batch function or of queued statements, and no
+smaller group would shorten it.
 """
 
 from __future__ import annotations
 
 import math
+from collections import Counter, defaultdict
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from receiver.inbox.calls import GROUP_LIMIT_S
 from receiver.inbox.decision import LARGEST_GROUP
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from orbit.protocol.events.event import Event
-    from receiver.inbox.calls import Function, HandlerCalls
+    from receiver.inbox.calls import Function, HandlerCalls, Span
 
 HOLD_TARGET_S: Final = 0.025
-"""How long the calls for single events should take in one transaction. Waits for locks count, so groups shrink when
-their rows are busy."""
-GROUP_TARGET_S: Final = 0.25
-"""How long a whole group should take, with its batch functions and `on_commit` callbacks. Callbacks hold no locks, and
-a batch function takes nearly as long for few events as for many, so HOLD_TARGET_S would only cost them throughput."""
+"""About what a web request takes, so a wait for a group does not stand out. The group's own waits for locks count, so
+groups shrink when their rows are busy."""
+GROUP_TARGET_S: Final = GROUP_LIMIT_S / 4
+"""Time without locks harms nobody. It only counts as much as keeps a group this far below its limit."""
 FIRST_GROUP: Final = 8
 SHORT_TRY_S: Final = 0.05
 """The least time for an event in a short try. Our timer enforces it, because MySQL's lock timeout is at least 1 s."""
 COMMITS_TO_DOUBLE: Final = 256
 """The commits that make up for one deadlock. Where size causes deadlocks, they settle at one in so many groups."""
 
-_SMOOTHING: Final = 1 / 8
-"""The weight of the newest call in a mean, so that one wait for a lock does not decide the size."""
+_DECAY: Final = 7 / 8
+"""How much of the earlier groups still counts after each new one, so that one wait for a lock does not decide."""
+_OVERRUNS_TO_MEASURE: Final = 32
+"""After so many groups above the target, an event runs alone to measure the base time, which a backlog never shows."""
 _MAX_TYPES: Final = 10_000
 """Anybody who submits a task chooses its type, so the times by type need a bound."""
 
@@ -54,69 +63,112 @@ class DeadlockLimit:
         self._limit = min(self._largest, self._limit * 2 ** (1 / COMMITS_TO_DOUBLE))
 
 
-class CallTimes(dict[str | None, float]):
-    """The seconds for one event, by type of task. `weight` is the share of the newest call in each value."""
+@dataclass(slots=True)
+class _Cost:
+    """What recent events of one type have used of the target."""
 
-    def __init__(self, weight: float = _SMOOTHING) -> None:
-        super().__init__()
-        self._weight = weight
+    events: float = 0.0
+    seconds: float = 0.0
+    base_s: float = 0.0
+    overruns_left: int = 1
+    last_s: float = 0.0
+    """The time from the latest event's call to the answer of its last statement."""
 
-    def note(self, calls: HandlerCalls) -> None:
-        if len(self) > _MAX_TYPES:
-            self.clear()
-        for event, took_s in calls.returned:
-            before_s = self.get(event.handler, took_s)
-            self[event.handler] = before_s + self._weight * (took_s - before_s)
+    @property
+    def largest_group(self) -> int:
+        if self.overruns_left <= 0:
+            return 1
+        # Small groups say little about much larger ones.
+        size = FIRST_GROUP + self.events
+        if self.seconds:
+            size = min(size, HOLD_TARGET_S * self.events / self.seconds)
+        return max(1, int(size))
+
+    def note(self, events: int, spans: Sequence[tuple[Span, int]]) -> None:
+        """Add a transaction with so many events of this type. Each span comes with its number of them."""
+        seconds = sum(_weighted_s(span) * count / len(span.events) for span, count in spans if not span.is_shared)
+        shared = [(span, count) for span, count in spans if span.is_shared]
+        shared_s = sum(_weighted_s(span) for span, _ in shared)
+        if all(len(span.events) == 1 for span, _ in shared):
+            self.base_s, self.overruns_left = shared_s / events, _OVERRUNS_TO_MEASURE
+        else:
+            self.base_s = min(self.base_s, shared_s)
+            self.overruns_left -= shared_s - self.base_s > HOLD_TARGET_S
+            seconds += (shared_s - self.base_s) * max(count / len(span.events) for span, count in shared)
+        self.events = _DECAY * self.events + events
+        self.seconds = _DECAY * self.seconds + seconds
+        self.last_s = self.base_s + sum(_total_s(span) * count / len(span.events) for span, count in spans) / events
+
+
+def _weighted_s(span: Span) -> float:
+    return span.locked_s + span.unlocked_s * HOLD_TARGET_S / GROUP_TARGET_S
+
+
+def _total_s(span: Span) -> float:
+    return span.locked_s + span.unlocked_s
+
+
+_UNMEASURED: Final = _Cost()
+
+
+class Costs:
+    """What an event costs, by type of task."""
+
+    def __init__(self) -> None:
+        self._by_type: defaultdict[str | None, _Cost] = defaultdict(_Cost)
+
+    def of(self, event: Event) -> _Cost:
+        return self._by_type.get(event.handler, _UNMEASURED)
+
+    def note(self, spans: Sequence[Span]) -> None:
+        if len(self._by_type) > _MAX_TYPES:
+            self._by_type.clear()
+        spans_by_type: defaultdict[str | None, list[tuple[Span, int]]] = defaultdict(list)
+        for span in spans:
+            for name, count in Counter(event.handler for event in span.events).items():
+                spans_by_type[name].append((span, count))
+        types = {event.event_id: event.handler for span in spans for event in span.events}
+        for name, events in Counter(types.values()).items():
+            self._by_type[name].note(events, spans_by_type[name])
 
 
 class GroupSizer:
     """Measures how fast the handler is, and says from that how much of a group an event fills.
 
-    The sizers of a queue share `mean_times`, because a call that outlasts GROUP_LIMIT_S only returns when it is
+    The sizers of a queue share `costs`, because a call that outlasts GROUP_LIMIT_S only returns when it is
     repeated alone, at a low priority.
     """
 
-    def __init__(self, deadlock_limit: DeadlockLimit, mean_times: CallTimes) -> None:
+    def __init__(self, deadlock_limit: DeadlockLimit, costs: Costs) -> None:
         self._deadlock_limit = deadlock_limit
         self._group_size = FIRST_GROUP
         self._s_per_event = 0.0
-        self._mean_times = mean_times
-        self._last_times = CallTimes(weight=1)
+        self._costs = costs
 
     def largest_group(self, event: Event, function: Function | None) -> int:
         """Return how many events like this one make a full group. One without a `function` locks no user's row."""
         if function is None:
             return self._group_size
-        size = min(self._group_size, self._deadlock_limit.events)
-        if function.batch:
-            return size
-        mean_s = self._mean_times.get(event.handler)
-        return min(size, FIRST_GROUP if mean_s is None else _count_within(HOLD_TARGET_S, mean_s))
+        return min(self._group_size, self._deadlock_limit.events, self._costs.of(event).largest_group)
 
     def short_try_s(self, event: Event) -> float:
         """Return the time after which the call for an event is unusually long.
 
         With the average alone, quick results of other tasks would make every call of a slow function look blocked.
         """
-        return max(SHORT_TRY_S, 4 * max(self._s_per_event, self._last_times.get(event.handler, 0.0)))
+        return max(SHORT_TRY_S, 4 * max(self._s_per_event, self._costs.of(event).last_s))
 
     def update(self, calls: HandlerCalls, error: Exception | None) -> None:
-        self._mean_times.note(calls)
-        self._last_times.note(calls)
-        if error is None and calls.returned:
+        if error is None and calls.spans:
+            self._costs.note(calls.spans)
             self._deadlock_limit.note_commit()
         if calls.handled_events:
             self._s_per_event = calls.took_s / calls.handled_events
         if error is None and calls.handled_events:
-            limit_by_time = _count_within(GROUP_TARGET_S, self._s_per_event)
-            self._group_size = min(LARGEST_GROUP, limit_by_time, 2 * self._group_size)
+            self._group_size = min(LARGEST_GROUP, 2 * self._group_size)
         elif calls.overrun is not None:
             # Scale what the group managed within the limit down to the target.
             self._group_size = int(calls.handled_events * GROUP_TARGET_S / GROUP_LIMIT_S)
         elif calls.current:  # all calls before the failing one were in vain
             self._group_size //= 2
         self._group_size = max(1, self._group_size)
-
-
-def _count_within(target_s: float, each_s: float) -> int:
-    return max(1, int(target_s / max(each_s, 1e-6)))

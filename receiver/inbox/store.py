@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from orbit.mysql.checks.tables import judge_shape, read_tables
 from orbit.mysql.errors import DUPLICATE_KEY, DuplicateKey, Kind, NotCommitted, Stage
@@ -35,12 +35,12 @@ from receiver.inbox.statements import (
 from receiver.records.schema import SHAPES
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.mysql.statement import Parameter, Statement
-    from orbit.mysql.transaction import Transaction
+    from orbit.mysql.transaction import Answer, BoundStatement, Transaction
     from orbit.protocol.events.event import Event
     from receiver.inbox.calls import Dispatcher
 
@@ -64,6 +64,16 @@ class _Conflicts(Exception):
     """Has the errors of refused events by their ids. Raised in the transaction, so that the lane rolls it back."""
 
 
+class Admit(Protocol):
+    """Checks in each transaction that storing is still safe, without a round trip of its own."""
+
+    def begin(self, transaction: Transaction) -> Sequence[BoundStatement]:
+        """Return the queries that must run after the inbox and the views were written."""
+
+    def judge(self, answers: Sequence[Answer], events: Sequence[Event]) -> Mapping[str, Exception]:
+        """Refuse the whole transaction with NotCommitted, or return errors for single events, by their ids."""
+
+
 class Store:
     """The inbox and the views of one consumer of one queue.
 
@@ -74,10 +84,6 @@ class Store:
     of the `earlier_names`, which the receiver had before an operator renamed it. Nor is it called if the view had a
     success: only an Orbit that was restored to an older state ends such a task again, and the success has already taken
     effect.
-
-    `admit` checks at the end of each transaction that storing is still safe. It can refuse the whole transaction with
-    NotCommitted, as while a backup is being restored. It can also return errors for single events, by their ids, as for
-    one so old that pruning may have deleted its inbox row.
     """
 
     def __init__(
@@ -87,7 +93,7 @@ class Store:
         consumer_name: str,
         queue_id: str,
         on_result: Dispatcher | None = None,
-        admit: Callable[[Transaction, list[Event]], Awaitable[Mapping[str, Exception]]] | None = None,
+        admit: Admit | None = None,
         earlier_names: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         self._lane = lane
@@ -223,6 +229,7 @@ class Store:
         With `compare`, the views are locked and read before they are written. Without it, this fails with NOT_NEWER if
         an event is not newer than its view, or if the handler would get an event of a task that has already succeeded.
         """
+        checks = () if self._admit is None else self._admit.begin(transaction)
         # Always in the order of the keys, so that two transactions with the same rows wait instead of deadlocking.
         insert_events = INSERT_MANY.of([record.inbox for record in sorted(records, key=attrgetter("event_id"))])
         earlier_names = () if calls is None else self._earlier_names()
@@ -260,16 +267,17 @@ class Store:
         events = [record.event for record in newer if record.event_id not in handled_earlier]
         for_handler = [event for event in events if event.task_id not in succeeded_tasks]
         # `report_duplicate` applies to the first statement, which is the INSERT unless that was sent.
-        await transaction.together(
+        answers = await transaction.together(
             *((write, {}) for write in writes),
+            *checks,
             report_duplicate=not reads_views,
             then_application=calls is not None and any(function_of(self.on_result, event) for event in for_handler),
         )
+        if self._admit is not None and (refused := self._admit.judge(answers[len(writes) :], events)):
+            raise _Conflicts(refused)
 
         if calls is not None:
             await self._call_handler(calls, transaction, for_handler)
-        if self._admit is not None and (refused := await self._admit(transaction, events)):
-            raise _Conflicts(refused)
         return not_newer | handled_earlier | {event.event_id: _APPLIED for event in events}
 
     async def _call_handler(self, calls: HandlerCalls, transaction: Transaction, events: Sequence[Event]) -> None:

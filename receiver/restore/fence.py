@@ -3,9 +3,10 @@
 A dump replaces one table after the other. So a result that is stored meanwhile can end up twice or not at all. To
 prevent that, there is the table `0_receiver_fence`, which a dump replaces first because its name sorts first. It has
 one row for each receiver, the *fence*. That holds a time, `raised_at`, which receivers keep moving forward ("raising
-the fence"). Each transaction that stores events reads the fence at its end. If the row exists, and is not lower than
-this process has seen it before, the restore had not begun when the transaction wrote. The restore will then replace
-either all of the transaction's rows or none.
+the fence"). Each transaction that stores events begins by reading the fence. If the row exists, and is not lower than
+this process has seen it before, no restore has begun. Nor can one begin before the transaction ends, because the
+query's metadata lock makes the dump wait at its first table. So a restore replaces all of the transaction's rows or
+none. A query takes no such lock in OceanBase, so there the fence is read again before COMMIT.
 
 Nothing in the database shows when a restore is over. An operator declares that, by starting a receiver or running a
 replay. Until then the process pauses, whatever happens to the row or the server. `receiver.restore.fence_state` has the
@@ -132,11 +133,24 @@ class Fence:
         transaction.require(Precondition((fence.READ, self._scope), halt_if_restored))
 
     def require(self, transaction: Transaction) -> None:
-        """Make the transaction's next statement read the fence, and raise Refusal if a restore has begun.
+        """Make the transaction raise Refusal if a restore begins before it commits. It locks no row.
 
-        Call it after the last write of a transaction that stores events. It locks no row.
+        The fence is read with the next statement. That should be the first, so that the transaction locks the tables in
+        the same order as a dump.
         """
-        self._events_stored.set()
+        transaction.when_over(lambda _: self._events_stored.set())
+        self._read_with_next_statement(transaction)
+        transaction.before_commit(partial(self._check_before_commit, transaction, self._state))
+
+    async def _check_before_commit(self, transaction: Transaction, fence_state: FenceState | None) -> None:
+        if transaction.is_oceanbase:
+            self._read_with_next_statement(transaction)
+        await transaction.check_precondition()
+        # The loss check may have noticed a restore that does not touch the fence.
+        if self._can_pause and fence_state is not None and fence_state.restoring:
+            raise Refusal(_RESTORING_REASON)
+
+    def _read_with_next_statement(self, transaction: Transaction) -> None:
         if not self._can_pause or (fence_state := self._state) is None:
             return
         before = fence_state.seen  # see `_read_and_note`

@@ -4,9 +4,10 @@ While a receiver runs, the DSN can start to point to another database, a backup 
 renamed or get a handler, and old tasks can be pruned.
 
 An instance or a command that changes the name or the handler, or prunes tasks, first commits a *note* about this, which
-is a named value in `receiver_state`. A storing transaction reads the notes after its events have arrived, so it sees
-every note that is older than their delivery. A refusal pauses the receiver, which then repeats the check until it
-passes.
+is a named value in `receiver_state`. A storing transaction reads the notes after it has written the inbox and the
+views, and before it calls the handler. So it sees every note that is older than its events' delivery, and the note of
+any pruning that has made room for its rows. A receiver with a name from a later note waits for the locks on those
+views. A refusal pauses the receiver, which then repeats the check until it passes.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from typing import TypeAlias
 
     from orbit.mysql.lane import Lane
-    from orbit.mysql.transaction import Transaction
+    from orbit.mysql.transaction import Answer, BoundStatement, Transaction
     from orbit.protocol.events.event import Event
     from orbit.sdk import Binding, Subscription
     from receiver.settings import ConsumeSettings
@@ -73,7 +74,7 @@ class Admission:
     def for_store(self) -> dict[str, Any]:
         """The keyword arguments for a `Store` that makes these checks."""
         return self._settings.store_arguments | {
-            "admit": self._admit_events,
+            "admit": self,
             "earlier_names": lambda: self.earlier_names,
         }
 
@@ -109,16 +110,18 @@ class Admission:
         finally:
             self._requested.discard(event_id)
 
-    async def check(self, transaction: Transaction) -> datetime | None:
-        """Raise Refusal if this receiver must not store anything now. Return what `check_notes` does."""
-        # The fence is read ahead of the notes, because a restore may have dropped their table.
-        self._require_fence(transaction)
-        pruned_until = await self.check_notes(transaction)
-        await transaction.check_precondition()  # without that table, no query has taken the fence along
-        return pruned_until
+    async def check(self, transaction: Transaction) -> None:
+        """Raise Refusal if this receiver must not store anything now."""
+        self._judge_notes(await transaction.together(*self.begin(transaction)))
 
-    async def _admit_events(self, transaction: Transaction, events: Sequence[Event]) -> dict[str, Exception]:
-        pruned_until = await self.check(transaction)
+    def begin(self, transaction: Transaction) -> list[BoundStatement]:
+        """Put the fence ahead of the transaction's next statement, and return the queries for `judge`."""
+        self._require_fence(transaction)
+        return self._queries_for_notes()
+
+    def judge(self, answers: Sequence[Answer], events: Sequence[Event]) -> dict[str, Exception]:
+        """Raise Refusal like `check`, or return the errors of events that are too old."""
+        pruned_until = self._judge_notes(answers)
         if pruned_until is None or self._settings.handler is None:
             return {}
         # Pruning has deleted the inbox rows of events this old, so the inbox cannot recognise such an event as a
@@ -126,23 +129,30 @@ class Admission:
         too_old = {event.event_id for event in events if event.occurred_at <= pruned_until}
         return {event_id: InvalidEvent(_PRUNED_REASON) for event_id in too_old - self._requested}
 
-    async def check_notes(self, transaction: Transaction) -> datetime | None:
-        """Raise Refusal if the subscription was bound to another name, or only another instance has a handler.
+    async def check_notes(self, transaction: Transaction) -> None:
+        """Raise Refusal if the subscription was bound to another name, or only another instance has a handler."""
+        self._judge_notes(await transaction.together(*self._queries_for_notes()))
 
-        Return the time up to which `receiver prune --tasks` has removed events, or None.
-        """
-        settings, name = self._settings, self._settings.consumer_name
-        names_note = names.NOTE_PREFIX + settings.subscription_id
+    @property
+    def _names_note(self) -> str:
+        return names.NOTE_PREFIX + self._settings.subscription_id
+
+    def _queries_for_notes(self) -> list[BoundStatement]:
         parameters = {
-            "owners": [name, SHARED_OWNER, *self.earlier_names],
-            "queue_id": settings.scope["queue_id"],
-            "names": [HANDLER_NOTE, state.TASKS_PRUNED_UNTIL, names_note],
+            "owners": [self._settings.consumer_name, SHARED_OWNER, *self.earlier_names],
+            "queue_id": self._settings.scope["queue_id"],
+            "names": [HANDLER_NOTE, state.TASKS_PRUNED_UNTIL, self._names_note],
         }
-        rows = await transaction.fetch(state.OF_OWNERS, parameters) if self._has_state else []
+        return [(state.OF_OWNERS, parameters)] if self._has_state else []
+
+    def _judge_notes(self, answers: Sequence[Answer]) -> datetime | None:
+        """Return the time up to which `receiver prune --tasks` has removed events, or None. Raises Refusal."""
+        settings, name = self._settings, self._settings.consumer_name
+        rows = [row for answer in answers for row in answer.rows]
         notes = {(owner, note): value for owner, note, value in rows}
         if settings.handler is None and notes.get((name, HANDLER_NOTE)) == "true":
             raise Refusal("another instance has a handler, so your rows would not be written: set RECEIVER_HANDLER")
-        if text := notes.get((SHARED_OWNER, names_note)):
+        if text := notes.get((SHARED_OWNER, self._names_note)):
             # An earlier name that this process does not know shows a rename since its start, even if the name was then
             # changed back. The store would not look under that name for events that the handler has already had.
             recorded_names = msgspec.json.decode(text, type=names.ReceiverNames)

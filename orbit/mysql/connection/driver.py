@@ -132,6 +132,8 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
     _reader: Any
     application: Application | None = None
     """Known once the connection has been prepared for a user's statements."""
+    as_application = False
+    """Whether the session has the application's settings now. They can outlast a transaction."""
     identity: tuple[int, str] | None = None
     """Known once `Transaction.identity` has asked for it."""
     _several = False

@@ -18,7 +18,7 @@ from orbit.runtime.settings import SettingsError
 from receiver.celery.sending.own_connection import get_pool
 from receiver.django.installed import database_alias, is_django_app_configured
 from receiver.handler.current import CURRENT_CALL
-from receiver.handler.statements import Parameters, execute_statement, fetch_rows
+from receiver.handler.statements import Parameters, execute_statement, fetch_rows, queue_statement
 from receiver.handler.values import expand_lists, has_list
 
 if TYPE_CHECKING:
@@ -40,6 +40,11 @@ class EagerTransaction:
 
     def execute(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> int:
         return execute_statement(self.connection, statement, parameters)
+
+    def execute_later(
+        self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS, *, must_match: bool = False
+    ) -> None:
+        queue_statement(self.connection, statement, parameters, None, must_match=must_match)
 
     def fetch(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> list[tuple[Any, ...]]:
         return fetch_rows(self.connection, statement, parameters)

@@ -8,6 +8,7 @@ from orbit.mysql.errors import DEADLOCK, Kind, NotCommitted, Stage
 from orbit.runtime import lease_clock
 from receiver import Router
 from receiver.handler.call import Handler
+from receiver.inbox.calls import Span
 from receiver.inbox.decision import LARGEST_GROUP
 from receiver.inbox.outcome import Applied
 from receiver.inbox.queue import InboxQueue
@@ -37,7 +38,7 @@ class TimedStore:
             raise NotCommitted(DEADLOCK, Kind.RETRY, Stage.WORKING)
         for first, *others in self.on_result.split(events):
             calls.took_s += CALL_S[first.handler]
-            calls.returned.append((first, CALL_S[first.handler] / (1 + len(others))))
+            calls.spans.append(Span([first, *others], CALL_S[first.handler], is_shared=first.handler == "batch"))
         calls.handled_events = len(events)
         self.groups.append([event.handler for event in events])
         return [Applied(applied=True, duplicate=False)] * len(events)
