@@ -104,7 +104,7 @@ ONLY ?=
 BESIDE ?=
 # ONLY names faults of one kind of run. BESIDE names a release for some nodes and receivers; 0.6.0 cannot run flows,
 # and the imports need `once` of 0.8.0.
-HANDLER ?= $(if $(ONLY),orm,orm app embedded $(if $(filter 63de22ce,$(BESIDE)),,flows separate-flows) $(if $(filter 63de22ce f4855225,$(BESIDE)),,imports))
+HANDLER ?= $(if $(ONLY),orm,orm $(if $(BESIDE),,queued) app embedded $(if $(filter 63de22ce,$(BESIDE)),,flows separate-flows) $(if $(filter 63de22ce f4855225,$(BESIDE)),,imports))
 
 chaos: $(installed) ## Let everything fail at random; SEED=7 SECONDS=300
 	@for handler in $(HANDLER); do \

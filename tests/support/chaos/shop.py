@@ -12,6 +12,7 @@ from tests.support.chaos.orders import first_task, second_tasks
 HANDLERS = {
     "orm": {"RECEIVER_HANDLER": f"{__name__}:on_result"},
     "batch": {"RECEIVER_HANDLER": f"{__name__}:batches"},
+    "queued": {"RECEIVER_HANDLER": f"{__name__}:queue_writes"},
     "django": {"DJANGO_SETTINGS_MODULE": "tests.support.django_site.settings"},
     "app": {"RECEIVER_HANDLER": "tests.support.chaos.app:app"},
     "processes": {"RECEIVER_HANDLER": "tests.support.chaos.unruly_app:app"},
@@ -81,6 +82,18 @@ async def on_result(transaction, event):
     await book(transaction.session, event)
     for task in second_tasks(event):
         await transaction.session.execute(outbox.task(**task))
+
+
+async def queue_writes(transaction, event):
+    """The same with `execute_later`. Each statement needs the row of the first."""
+    row = {"task_id": event.task_id, "state": event.state, "event_id": event.event_id}
+    transaction.execute_later(
+        "INSERT INTO orders VALUES (:task_id, :state, 0) ON DUPLICATE KEY UPDATE state = :state", row
+    )
+    transaction.execute_later("UPDATE orders SET results = results + 1 WHERE task_id = :task_id", row, must_match=True)
+    transaction.execute_later("INSERT INTO bookings (event_id, task_id) VALUES (:event_id, :task_id)", row)
+    for task in second_tasks(event):
+        transaction.execute_later(outbox.task(**task))
 
 
 batches = Router()
