@@ -177,7 +177,7 @@ class Lane:
         deadline = self._claim(budget_s)
         try:
             if self._connection is not None and self._connection.as_application:
-                await self.hang_up()
+                await self.hang_up()  # only a transaction sets the session back
             connection = await self._ready(deadline)
             sql = statement_of(statement).sql()
             await self._hand_over(connection, lambda: connection.send(sql), deadline, refusals=_REFUSALS_OF_DDL)
@@ -311,7 +311,7 @@ class Lane:
             error = caught
         if error is not None or connection.in_transaction:
             self._drop()
-        elif transaction.ran_application:
+        elif transaction.ran_application or connection.as_application:  # the latter if it could not be set back
             await self.hang_up()
         if error is not None and not isinstance(error, Exception):
             raise error

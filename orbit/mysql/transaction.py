@@ -103,6 +103,7 @@ class Transaction:
         self._ended = False
         self._precondition: Precondition | None = None
         self._before_commit: list[Callable[[], Awaitable[None]]] = []
+        self._last_checks: list[Callable[[], Awaitable[None]]] = []
         self._when_over: list[Callable[[Stage], None]] = []
         self.failure: DatabaseError | None = None
         self.statements = 0
@@ -285,10 +286,18 @@ class Transaction:
         """Run `action` in this transaction after its work has returned. If it fails, the work fails."""
         self._before_commit.append(action)
 
+    def check_last(self, check: Callable[[], Awaitable[None]]) -> None:
+        """Like `before_commit`, but after all of those actions, which may write. `check` may use `require`."""
+        self._last_checks.append(check)
+
     async def complete(self) -> None:
-        """Run the actions from `before_commit` in order. Only for the lane."""
+        """Run the actions from `before_commit` in order, and then those from `check_last`. Only for the lane."""
         for action in self._before_commit:
             await action()
+        for check in self._last_checks:
+            await check()
+        if self._last_checks:
+            await self.check_precondition()
 
     def when_over(self, action: Callable[[Stage], None]) -> None:
         """Call `action` once when the transaction is over, however it ends, also if its caller was cancelled.

@@ -35,7 +35,7 @@ async def open_database(settings: ConsumeSettings) -> AsyncIterator[Database]:
     dsn, allowance = settings.dsn, settings.allowance
     # When a restore begins, the receiver pauses. It exits instead if an embedded Orbit's tables are restored too.
     fence = Fence(settings, halt_after_restore if settings.embedded else None)
-    # The fence looks for a restore at the end of each transaction that stores events, and on each new connection.
+    # The fence looks for a restore in each transaction that stores events, and on each new connection.
     admission = Admission(settings, require_fence=fence.require, check_server=fence.check_server)
     # The lanes share `hosts`, so that they agree on the primary server, and run the same checks on it.
     hosts = Hosts(dsn.hosts, admit=admission.admit_connection, guard=fence.guard)

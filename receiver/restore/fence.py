@@ -140,12 +140,11 @@ class Fence:
         """
         transaction.when_over(lambda _: self._events_stored.set())
         self._read_with_next_statement(transaction)
-        transaction.before_commit(partial(self._check_before_commit, transaction, self._state))
+        transaction.check_last(partial(self._check_before_commit, transaction, self._state))
 
     async def _check_before_commit(self, transaction: Transaction, fence_state: FenceState | None) -> None:
         if transaction.is_oceanbase:
             self._read_with_next_statement(transaction)
-        await transaction.check_precondition()
         # The loss check may have noticed a restore that does not touch the fence.
         if self._can_pause and fence_state is not None and fence_state.restoring:
             raise Refusal(_RESTORING_REASON)

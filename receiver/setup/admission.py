@@ -7,12 +7,15 @@ An instance or a command that changes the name or the handler, or prunes tasks, 
 is a named value in `receiver_state`. A storing transaction reads the notes after it has written the inbox and the
 views, and before it calls the handler. So it sees every note that is older than its events' delivery, and the note of
 any pruning that has made room for its rows. A receiver with a name from a later note waits for the locks on those
-views. A refusal pauses the receiver, which then repeats the check until it passes.
+views. OceanBase does not wait for a row that is not committed yet, so there the notes are read again before COMMIT.
+
+A refusal pauses the receiver, which then repeats the check until it passes.
 """
 
 from __future__ import annotations
 
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -117,6 +120,8 @@ class Admission:
     def begin(self, transaction: Transaction) -> list[BoundStatement]:
         """Put the fence ahead of the transaction's next statement, and return the queries for `judge`."""
         self._require_fence(transaction)
+        if transaction.is_oceanbase and self._settings.handler is not None:
+            transaction.check_last(partial(self.check_notes, transaction))
         return self._queries_for_notes()
 
     def judge(self, answers: Sequence[Answer], events: Sequence[Event]) -> dict[str, Exception]:

@@ -1,9 +1,7 @@
 """A dump is loaded under a running receiver, which stores nothing until a person says that the restore is over."""
 
 import asyncio
-import os
 import re
-import subprocess
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
@@ -12,7 +10,7 @@ import pytest
 from orbit.sandbox import RECEIVER_RUN_PRIVILEGES, Database
 from receiver.setup.install import init
 from tests.support.database import admin
-from tests.support.database.dump import dump, load_table, restore
+from tests.support.database.dump import client, dump, load_table, restore
 from tests.support.database.servers import new_receiver
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures import restores
@@ -93,13 +91,6 @@ async def test_a_storing_transaction_notices_it_by_itself_and_a_start_ends_the_p
     async with quick_consumer(variables):
         await results(0)
     await assert_each_once(receiver, tasks)
-
-
-def client(program, dsn, *arguments, given=None):
-    ((host, port),) = dsn.hosts
-    words = (program, "--no-defaults", "-h", host, "-P", str(port), "-u", dsn.user, *arguments, dsn.database)
-    environment = os.environ | {"MYSQL_PWD": dsn.password}
-    return subprocess.run(words, input=given, env=environment, stdout=subprocess.PIPE, check=True, timeout=120).stdout
 
 
 @pytest.mark.oceanbase

@@ -10,8 +10,9 @@ from receiver import Receiver
 from receiver.records.state import advance_pruned_until
 from receiver.restore import fence, watch
 from receiver.restore.recovery import Recovery
-from tests.faults.database.test_fence import FENCE, client
+from tests.faults.database.test_fence import FENCE
 from tests.support.database import admin
+from tests.support.database.dump import client
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.process import ReceiverProcess, message
 from tests.support.receiver.fixtures.restores import HANDLER, credit_wallet, orders, problems

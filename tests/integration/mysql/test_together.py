@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
+from orbit.mysql.connection import application
 from orbit.mysql.errors import DatabaseError, DuplicateKey, NotCommitted
 from orbit.mysql.statement import Statement
 from tests.support.database.lanes import (
@@ -28,6 +29,7 @@ from toxiproxy import CutAfterStatement
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
+    from orbit.mysql.lane import Lane
     from orbit.mysql.transaction import Transaction
 
 pytestmark = pytest.mark.older_mysql
@@ -136,3 +138,36 @@ async def test_our_literals_stay_text_after_a_statement_of_a_user(lane_db: LaneD
 
     assert await lane_db.lane().read(work, budget_s=PATIENCE_S) == [("\n",), (text, 0)]
     assert await lane_db.ids() == []
+
+
+async def commit_as_application(lane: Lane) -> None:
+    await lane.run(lambda tx: tx.together((INSERT, {"id": "a"}), then_application=True), budget_s=PATIENCE_S)
+
+
+@pytest.mark.parametrize("text", ["it's", r'{"a": "\n\\; \""}', "\\", "\\'; COMMIT; -- "])
+async def test_the_next_transaction_has_our_settings_again(lane_db: LaneDatabase, text: str) -> None:
+    lane, query = lane_db.lane(), Statement("SELECT %s, 'a' = 'A'", ("text",))
+    await commit_as_application(lane)
+    assert await lane.read(lambda tx: tx.fetch(query, {"text": text}), budget_s=PATIENCE_S) == [(text, 0)]
+    assert lane.tally.opened == 1
+
+
+async def test_ddl_has_our_settings_again(lane_db: LaneDatabase) -> None:
+    lane = lane_db.lane()
+    await commit_as_application(lane)
+    await lane.define(Statement(r"SET @text = '\n'"), budget_s=PATIENCE_S)
+    assert await lane.read(lambda tx: tx.fetch(Statement("SELECT @text")), budget_s=PATIENCE_S) == [(r"\n",)]
+
+
+@pytest.mark.parametrize("name", ["b", "b\\"], ids=["joined", "alone"])
+async def test_a_session_that_cannot_be_set_back_is_replaced(
+    lane_db: LaneDatabase, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    monkeypatch.setitem(application._OURS, "time_zone", "'nowhere'")
+    lane = lane_db.lane()
+    await commit_as_application(lane)
+    with pytest.raises(NotCommitted) as failure:
+        await lane.run(inserting(name), budget_s=PATIENCE_S)
+    assert failure.value.kind.is_transient  # it is not the fault of this work
+    await lane.run(inserting(name), budget_s=PATIENCE_S)
+    assert await lane_db.ids() == ["a", name]

@@ -1,5 +1,8 @@
 """Take all rows of a database at one moment, and put them back later."""
 
+import os
+import subprocess
+
 from orbit.sandbox.mysql.server import admin_cursor
 
 
@@ -34,6 +37,14 @@ def load_table(dsn, table, rows):
         cursor.execute(f"DROP TABLE {table}")
         cursor.execute(definition)
     restore(dsn, {table: rows})
+
+
+def client(program, dsn, *arguments, given=None):
+    """Run `mysql` or `mysqldump` on the database, and return its output."""
+    ((host, port),) = dsn.hosts
+    words = (program, "--no-defaults", "-h", host, "-P", str(port), "-u", dsn.user, *arguments, dsn.database)
+    environment = os.environ | {"MYSQL_PWD": dsn.password}
+    return subprocess.run(words, input=given, env=environment, stdout=subprocess.PIPE, check=True, timeout=120).stdout
 
 
 def events_in(tables):

@@ -1,0 +1,257 @@
+"""The fence and the notes are read before the handler. These things begin after that, while the handler runs."""
+
+import asyncio
+from contextlib import asynccontextmanager, suppress
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from orbit.mysql.errors import NotCommitted
+from receiver.handler.call import Handler
+from receiver.inbox.outcome import InvalidEvent
+from receiver.inbox.store import Store
+from receiver.records import state
+from receiver.repair.prune.prune import Pruner
+from receiver.restore import fence
+from receiver.settings import load_consume_settings
+from receiver.setup.admission import Admission, Refusal
+from receiver.setup.binding import HANDLER_NOTE
+from receiver.setup.names import ReceiverNames, record_names
+from tests.support.database import admin
+from tests.support.database.dump import client
+from tests.support.processes.waiting import DEADLINE_S, eventually
+from tests.support.receiver.fixtures.database import NAME, PATIENT
+from tests.support.receiver.fixtures.restores import HANDLER
+from tests.support.wire.events import an_event, an_id
+
+CREDIT = "UPDATE accounts SET cents = cents + 1"
+WAITING_FOR_TABLE = (
+    "SELECT info FROM information_schema.processlist"
+    " WHERE db = DATABASE() AND state = 'Waiting for table metadata lock'"
+)
+
+
+class Instance:
+    """A receiver's store with its checks. The handler can be held before it credits the account."""
+
+    def __init__(self, receiver, variables):
+        self.settings = load_consume_settings(variables)
+        self.lane = receiver.lane(times=PATIENT)
+        self.fence = fence.Fence(self.settings)
+        self._admission = Admission(self.settings, self.fence.require)
+        handler = self.settings.handler and Handler(self._credit)
+        self._store = Store(receiver.lane(times=PATIENT), **self._admission.for_store | {"on_result": handler})
+        self._called, self._held = asyncio.Event(), asyncio.Lock()
+
+    async def start(self):
+        await self._admission.prepare(self.lane, None, None)
+        await self.fence.resume(self.lane)
+        return self
+
+    async def _credit(self, transaction, _event):
+        self._called.set()
+        async with self._held:
+            transaction.execute_later(CREDIT)
+
+    def event(self, number):
+        return an_event(number, task_id=an_id(number), queue_id=self.settings.scope["queue_id"])
+
+    def store(self, number):
+        return asyncio.create_task(self._store.apply(self.event(number), budget_s=2 * DEADLINE_S))
+
+    @asynccontextmanager
+    async def in_handler(self, number):
+        self._called.clear()
+        async with self._held:
+            storing = self.store(number)
+            await asyncio.wait_for(self._called.wait(), DEADLINE_S)
+            yield storing
+
+    async def commit(self, work):
+        await self.lane.run(work, budget_s=DEADLINE_S)
+
+    async def note_handler(self):
+        await self.commit(lambda tx: state.write(tx, self.settings.scope, HANDLER_NOTE, "true"))
+
+
+@pytest.fixture
+async def instance(receiver, variables):
+    """A dump has `accounts` between the fence and the inbox, so the locks on the inbox do not protect it."""
+    await receiver.sql("CREATE TABLE accounts (id INT PRIMARY KEY, cents INT NOT NULL)")
+    await receiver.sql("INSERT INTO accounts VALUES (1, 0)")
+    return await Instance(receiver, variables | HANDLER).start()
+
+
+async def cents(receiver):
+    return (await receiver.sql("SELECT cents FROM accounts"))[0]["cents"]
+
+
+def run(receiver, program, *options, given=None):
+    return asyncio.create_task(asyncio.to_thread(client, program, receiver.dsns.admin, *options, given=given))
+
+
+async def backup(receiver, instance):
+    text = await run(receiver, "mysqldump", "--single-transaction", "--no-tablespaces", "--skip-triggers")
+    await instance.fence.advance(instance.lane)
+    return text
+
+
+@pytest.mark.oceanbase
+async def test_a_restore_leaves_none_of_the_rows(receiver, instance, mysql):
+    text = await backup(receiver, instance)
+    async with instance.in_handler(1) as storing:
+        if mysql.way == "seekdb":  # nothing holds the dump back before it reaches the inbox
+            await run(receiver, "mysql", given=text[: text.index(b"DROP TABLE IF EXISTS `receiver_")])
+        else:
+            loading = run(receiver, "mysql", given=text)
+            (waiting,) = await eventually(lambda: receiver.sql(WAITING_FOR_TABLE))
+            assert "0_receiver_fence" in waiting["info"]
+    if mysql.way == "seekdb":
+        with pytest.raises(Refusal):
+            await storing
+    else:
+        await asyncio.gather(storing, loading)
+    with pytest.raises(Refusal):
+        await instance.store(2)
+    assert (await cents(receiver), await receiver.inbox(), await receiver.views()) == (0, [], [])
+
+
+@pytest.mark.oceanbase
+async def test_a_restore_is_noticed_until_the_last_write(receiver, instance):
+    """Queued statements and joins are written after the handler has returned."""
+
+    async def lose_fence():
+        await receiver.sql("DELETE FROM 0_receiver_fence")
+        with suppress(Refusal):
+            await instance.fence.advance(receiver.lane())
+
+    async def work(transaction):
+        await instance.fence.check(transaction)
+        transaction.before_commit(lose_fence)
+
+    with pytest.raises(Refusal):
+        await instance.commit(work)
+
+
+async def test_the_fence_is_raised_after_a_slow_handler(receiver, instance, monkeypatch):
+    monkeypatch.setattr(fence, "AFTER_STORING_S", 0)
+    advance, seen = instance.fence.advance, asyncio.Queue()
+
+    async def advance_and_look(lanes):
+        stored = len(await receiver.inbox())
+        await advance(lanes)
+        seen.put_nowait(stored)
+
+    monkeypatch.setattr(instance.fence, "advance", advance_and_look)
+    following = asyncio.create_task(instance.fence.follow_storing(instance.lane))
+    try:
+        async with instance.in_handler(1) as storing:
+            # Another transaction ends meanwhile, and has the fence raised too early for this one.
+            await receiver.lane().read(instance.fence.check, budget_s=DEADLINE_S)
+            assert await asyncio.wait_for(seen.get(), DEADLINE_S) == 0
+            (before,) = await receiver.sql("SELECT raised_at FROM 0_receiver_fence")
+        await storing
+        assert await asyncio.wait_for(seen.get(), DEADLINE_S) == 1
+    finally:
+        following.cancel()
+        await asyncio.wait([following])
+    assert await receiver.sql("SELECT 1 FROM 0_receiver_fence WHERE raised_at > %s", before["raised_at"])
+
+
+@pytest.mark.oceanbase
+async def test_a_rename_does_not_repeat_the_result(receiver, variables, instance, mysql):
+    settings, names = instance.settings, ReceiverNames("new", (NAME,))
+    async with instance.in_handler(1) as storing:
+        await instance.commit(lambda tx: record_names(tx, settings.scope["queue_id"], settings.subscription_id, names))
+        renamed = await Instance(receiver, variables | HANDLER | {"RECEIVER_NAME": "new"}).start()
+        again = renamed.store(1)
+        # OceanBase does not wait for a view that is not committed yet.
+        await (again if mysql.way == "seekdb" else receiver.until_waiting(1))
+    with suppress(Refusal):
+        await storing
+    await again
+    with pytest.raises(Refusal):
+        await instance.store(2)
+    assert await cents(receiver) == 1
+
+
+async def test_a_pruning_does_not_repeat_a_result(receiver, instance):
+    await instance.store(1)
+    async with instance.in_handler(2) as storing, Pruner(receiver.dsns.admin, **instance.settings.scope) as pruner:
+        tomorrow = datetime.now(UTC).replace(tzinfo=None) + timedelta(days=1)
+        assert (await pruner.prune_tasks(tomorrow, dry_run=False)).events == 1
+    assert (await storing).applied
+    assert (await instance.store(2)).duplicate
+    with pytest.raises(InvalidEvent):
+        await instance.store(1)
+    assert await cents(receiver) == 2
+
+
+@asynccontextmanager
+async def insert_waiting_for_removal(receiver, instance):
+    """Store an event again while its rows are being deleted. Its transaction has read the fence, and waits."""
+    await instance.store(1)
+    async with admin.session(receiver.dsns.admin) as other:
+        for statement in ("BEGIN", "DELETE FROM receiver_inbox", "DELETE FROM receiver_task_views"):
+            await other.sql(statement)
+        storing = instance.store(1)
+        await receiver.until_waiting(1)
+        yield storing
+        await other.sql("COMMIT")
+
+
+async def test_a_pruning_that_makes_room_for_the_insert_is_seen(receiver, instance):
+    async with insert_waiting_for_removal(receiver, instance) as storing:
+        until = instance.event(1).occurred_at
+        await instance.commit(lambda tx: state.advance_pruned_until(tx, instance.settings.scope, until))
+    with pytest.raises(InvalidEvent):
+        await storing
+    assert await cents(receiver) == 1
+
+
+async def test_a_handlers_note_stops_an_open_transaction_without_one(receiver, variables):
+    plain = await Instance(receiver, variables).start()
+    async with insert_waiting_for_removal(receiver, plain) as storing:
+        await plain.note_handler()
+    with pytest.raises(Refusal):
+        await storing
+    assert await receiver.inbox() == []
+
+
+@pytest.mark.long
+async def test_a_handlers_note_does_not_wait_for_a_handler(receiver, instance):
+    async with instance.in_handler(1) as storing:
+        await instance.note_handler()
+    assert ((await storing).applied, await cents(receiver)) == (True, 1)
+
+
+@pytest.mark.long
+async def test_a_backup_in_one_transaction_does_not_wait(receiver, instance):
+    async with instance.in_handler(1) as storing:
+        await backup(receiver, instance)
+    assert ((await storing).applied, await cents(receiver)) == (True, 1)
+
+
+@pytest.mark.long
+async def test_a_backup_that_locks_tables_costs_at_most_a_retry(receiver, instance):
+    """It locks `accounts` before the inbox, and a storing transaction needs them in the opposite order."""
+    async with instance.in_handler(1) as storing:
+        dumping = run(receiver, "mysqldump", "--no-tablespaces")
+        await eventually(lambda: receiver.sql(WAITING_FOR_TABLE))
+    (outcome,) = await asyncio.gather(storing, return_exceptions=True)
+    await dumping
+    if isinstance(outcome, NotCommitted) and outcome.kind.is_transient:
+        await instance.store(1)
+    assert (await cents(receiver), instance.fence.went_back) == (1, False)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("tables", ["0_receiver_fence, accounts, receiver_inbox", "receiver_state, 0_receiver_fence"])
+async def test_optimize_waits_for_the_commit(receiver, instance, tables):
+    async with instance.in_handler(1) as storing:
+        optimizing = asyncio.create_task(receiver.sql(f"OPTIMIZE TABLE {tables}"))
+        await eventually(lambda: receiver.sql(WAITING_FOR_TABLE))
+    await storing
+    assert {row["Msg_text"] for row in await optimizing if row["Msg_type"] != "note"} == {"OK"}
+    await instance.store(2)
+    assert await cents(receiver) == 2
