@@ -1,6 +1,7 @@
 """Database connections and transactions, with a reliable answer to the question whether a COMMIT succeeded.
 
 lane, transaction, times           one connection that runs one transaction at a time, and its time limits
+exchange, user_statements          a transaction's texts and answers, and whether it survives an error
 pool, abandoned                    lanes for many callers, and a limit on the sessions that wait for a COMMIT
 allowance                          a limit on the connections that several lanes keep open together
 group_commit, group_line           commands that arrive together share one transaction

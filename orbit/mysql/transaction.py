@@ -1,48 +1,28 @@
-"""Run the statements of one transaction, and remember whether one of them failed."""
+"""Run the statements of one transaction, each with the session settings that it needs."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from orbit.mysql.connection.application import READ_SERVER, Application, Server, choose_session
-from orbit.mysql.connection.driver import Connection, Result, errno_of, from_driver
-from orbit.mysql.connection.session import is_oceanbase
-from orbit.mysql.errors import (
-    NO_SUCH_TABLE,
-    DatabaseError,
-    DuplicateKey,
-    Kind,
-    Stage,
-    StatementFailed,
-    classify,
-    classify_application,
-    keeps_connection,
-)
+from orbit.mysql.connection.driver import Connection, Result
+from orbit.mysql.errors import NO_SUCH_TABLE, DatabaseError, Kind, Stage, StatementFailed
+from orbit.mysql.exchange import JOINED_BYTES, Exchange
 from orbit.mysql.literals import Unsendable
 from orbit.mysql.statement import Parameter, Source, Statement, statement_of
+from orbit.mysql.user_statements import CANCELLED, SEPARATOR, send_user_statements
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from orbit.mysql.sampling.sampler import Sampler
     from orbit.mysql.times import LaneTimes
 
-JOINED_BYTES: Final = 1024 * 1024
-"""Longer statements are not joined, because max_allowed_packet limits the whole text."""
-SEPARATOR: Final = b"\n;"
-"""It joins a user's statements. The line break ends a comment."""
-
-CANCELLED: Final = "a statement was cancelled"
+__all__ = ["CANCELLED", "JOINED_BYTES", "SEPARATOR", "Answer", "BoundStatement", "Done", "Precondition", "Transaction"]
 
 _IDENTITY: Final = Statement("SELECT CONNECTION_ID(), @@server_uuid")
 _NO_PARAMETERS: Final[Mapping[str, Parameter]] = MappingProxyType({})
-
-
-def _unnumbered(error: BaseException, errno: int | None) -> str:
-    """Return the class of an exception without an error number. It is often a defect."""
-    return type(error).__name__ if errno is None else ""
 
 
 class Done(NamedTuple):
@@ -82,33 +62,24 @@ class Precondition(NamedTuple):
 class Transaction:
     """The transaction that `Lane.run` and `Lane.read` pass to `work`. It cannot be used after `work` has ended.
 
-    It runs one statement at a time. After a failed statement, the transaction must be rolled back. Most errors only
-    undo the statement (such as 1205), but others undo the whole transaction, and the next statement would silently open
-    a new one (1213). In both cases, continuing could commit only a part. So further statements are refused, and `run`
-    rolls back even if `work` has caught the error.
+    It runs one statement at a time, and none after one has failed. `Exchange` says why.
     """
 
     def __init__(
         self, connection: Connection, times: LaneTimes, dsn: DSN, sampler: Sampler, *, autocommit: bool = False
     ) -> None:
         self._connection = connection
+        self._exchange = Exchange(connection, times.statement_s)
         self._times = times
         self._autocommit = autocommit
         self.dsn = dsn
         self._sampler = sampler
         self.ran_application = False
         """Whether it had the application's settings. No ROLLBACK removes these, nor a user's named lock."""
-        self._began = False
-        self._sending = False
-        self._ended = False
         self._precondition: Precondition | None = None
         self._before_commit: list[Callable[[], Awaitable[None]]] = []
         self._last_checks: list[Callable[[], Awaitable[None]]] = []
         self._when_over: list[Callable[[Stage], None]] = []
-        self.failure: DatabaseError | None = None
-        self.statements = 0
-        self.changed = False
-        """Whether a statement has changed rows. Without changes, COMMIT has nothing to wait for."""
         self.rolled_back = False
         """Whether `fetch_last` has already rolled back."""
 
@@ -116,6 +87,34 @@ class Transaction:
     def connection_id(self) -> int:
         """Return the server's thread id of this connection."""
         return self._connection.connection_id
+
+    @property
+    def is_oceanbase(self) -> bool:
+        """Whether the server is OceanBase."""
+        return self._exchange.is_oceanbase
+
+    @property
+    def failure(self) -> DatabaseError | None:
+        """Why the transaction cannot commit, if it has failed."""
+        return self._exchange.failure
+
+    @property
+    def statements(self) -> int:
+        """How many statements of ours were sent."""
+        return self._exchange.statements
+
+    @property
+    def changed(self) -> bool:
+        """Whether a statement has changed rows. Without changes, COMMIT has nothing to wait for."""
+        return self._exchange.changed
+
+    def refuse_if_over(self) -> None:
+        """Raise unless the transaction can take another statement now."""
+        self._exchange.refuse_if_over()
+
+    def doom(self, failure: DatabaseError) -> DatabaseError:
+        """Keep the transaction from going on and from committing. Return `failure`, for the caller to raise."""
+        return self._exchange.doom(failure)
 
     async def execute(
         self,
@@ -162,9 +161,9 @@ class Transaction:
         """Run the last query of a `read`, and roll back. Raises the exceptions of `execute`."""
         rows = await self.fetch(statement, parameters)
         if not self._autocommit:
-            self._began = False
-            await self._send(b"ROLLBACK")
-        self.rolled_back = self._ended = True
+            await self._exchange.roll_back()
+        self.rolled_back = True
+        self.end()
         return rows
 
     async def together(
@@ -220,45 +219,13 @@ class Transaction:
         Each result is appended to `results` when it arrives. No statement runs after one that has failed.
         """
         self.refuse_if_over()
-        connection = self._connection
-        if not (self.ran_application and connection.as_application):
+        if not (self.ran_application and self._connection.as_application):
             await self._run([], then_application=True)
-        self._sending = True
-        try:
-            # OceanBase also splits a text at some semicolons that MySQL's rules put inside a comment.
-            if self.is_oceanbase and any(b";" in text for text in texts):
-                await connection.forbid_several()
-            for number in range(1, len(texts) + 1):
-                result = await (connection.send(SEPARATOR.join(texts)) if number == 1 else connection.next_answer())
-                self._check(result, more=number < len(texts))
-                results.append(result)
-        except BaseException as error:
-            self._sending = False
-            await self._judge(error)
-            raise
-        self._sending = False
+        await send_user_statements(self._exchange, texts, results)
 
     async def can_join(self) -> bool:
         """Allow several statements in a text, unless a proxy refuses that. Raises the exceptions of `execute`."""
-        self.refuse_if_over()
-        try:
-            return await self._connection.allow_several()
-        except BaseException as error:  # noqa: BLE001 - a cancellation is raised unchanged
-            raise self._doomed_by(error, report_duplicate=False) from None
-
-    async def _judge(self, error: BaseException) -> None:
-        """Find out whether the transaction has survived the error of a user's statement."""
-        errno = errno_of(error)
-        if not from_driver(error):
-            self._connection.drop()
-            unreadable = StatementFailed(None, Kind.DATA, "a row could not be read")
-            self.doom(unreadable if isinstance(error, Exception) else StatementFailed(None, Kind.RETRY, CANCELLED))
-        elif classify_application(errno, oceanbase=self.is_oceanbase).is_transient:
-            self._doomed_by(error, report_duplicate=False)
-        else:
-            # An error packet does not say whether the transaction is still open, but the next answer does. In MySQL,
-            # a diagnostic statement leaves ROW_COUNT() and the warnings as the error has left them.
-            await self._send(b"DO 0" if self.is_oceanbase else b"SHOW ERRORS LIMIT 0")
+        return await self._exchange.allow_several()
 
     async def fetch_one(
         self, statement: Source, parameters: Mapping[str, Parameter] = _NO_PARAMETERS
@@ -313,15 +280,8 @@ class Transaction:
             action(stage)
 
     def end(self) -> None:
-        """Refuse further statements. The lane calls this after the work has ended.
-
-        If a task of the work is still running a statement, the connection is dropped, because the answer could be
-        mistaken for that of COMMIT.
-        """
-        self._ended = True
-        if self._sending:
-            self._connection.drop()
-            self.doom(StatementFailed(None, Kind.DEFECT, "the work ended before its statement did"))
+        """Refuse further statements. The lane calls this after the work has ended."""
+        self._exchange.end()
 
     async def _run(
         self, statements: Sequence[BoundStatement], *, report_duplicate: bool = False, then_application: bool = False
@@ -334,7 +294,7 @@ class Transaction:
         texts = [self._sql(*statement) for statement in statements]
         set_back = await self._prepare_session([*query, *texts])
         first = len(set_back) + len(query)
-        results, failure = await self._exchange(
+        results, failure = await self._exchange.send_all(
             [*set_back, *query, *texts, *switch], report_duplicate_at=first if report_duplicate else None
         )
         if results:  # otherwise, even `set_back` has not run
@@ -356,48 +316,12 @@ class Transaction:
             ambiguous = b"\\" if self.is_oceanbase else b"\\'"
             if not any(ambiguous in text for text in texts):
                 return [set_back]
-            await self._send(set_back)
+            await self._exchange.send(set_back)
             self._connection.as_application = False
         if not self._connection.lost and not self._connection.doubles_quotes:
             # In another mode, the literals would allow SQL injection.
             raise self.doom(StatementFailed(None, Kind.DEFECT, "the session lost NO_BACKSLASH_ESCAPES"))
         return []
-
-    async def _send(self, text: bytes) -> None:
-        """Run a fixed text that means the same with any settings."""
-        _, failure = await self._exchange([text])
-        if failure is not None:
-            raise failure
-
-    async def _exchange(
-        self, texts: list[bytes], *, report_duplicate_at: int | None = None
-    ) -> tuple[list[Result], BaseException | None]:
-        """Return the results up to the first failure, and that failure, which the caller must raise."""
-        self.refuse_if_over()
-        self.statements += len(texts)
-        connection = self._connection
-        results: list[Result] = []
-        error: BaseException | None = None
-        self._sending = True
-        try:
-            async with asyncio.timeout(self._times.statement_s):
-                joined = len(texts) > 1 and sum(map(len, texts)) <= JOINED_BYTES and await connection.allow_several()
-                for number, sql in enumerate(texts, 1):
-                    if joined and results:
-                        result = await connection.next_answer()
-                    else:
-                        result = await connection.send(b";".join(texts) if joined else sql)
-                    self._check(result, more=joined and number < len(texts))
-                    results.append(result)
-        except DatabaseError:
-            raise
-        except BaseException as caught:  # noqa: BLE001 - converted below, outside, so that it is not the context
-            error = caught
-        finally:
-            self._sending = False
-        if error is None:
-            return results, None
-        return results, self._doomed_by(error, report_duplicate=len(results) == report_duplicate_at)
 
     def _hear(self, precondition: Precondition, results: list[Result]) -> None:
         """Raise the objection, if there is one. It goes before the error of a later statement, which it may explain."""
@@ -410,22 +334,8 @@ class Transaction:
         else:
             return
         if reason is not None:
-            self.failure = StatementFailed(None, Kind.BACK_OFF, reason)
-            raise self.failure
-
-    @property
-    def is_oceanbase(self) -> bool:
-        """Whether the server is OceanBase."""
-        return is_oceanbase(self._connection.server_version)
-
-    def refuse_if_over(self) -> None:
-        """Raise unless the transaction can take another statement now."""
-        if self._ended:
-            raise RuntimeError("the transaction has ended")
-        if self._sending:
-            raise RuntimeError("a transaction runs one statement at a time")
-        if self.failure is not None:
-            raise StatementFailed(self.failure.errno, self.failure.kind, "an earlier statement failed")
+            self._exchange.failure = StatementFailed(None, Kind.BACK_OFF, reason)
+            raise self._exchange.failure
 
     def _sql(self, statement: Source, parameters: Mapping[str, Parameter]) -> bytes:
         reason: str | None = None
@@ -436,31 +346,3 @@ class Transaction:
         if reason is not None:
             raise self.doom(StatementFailed(None, Kind.DATA, reason))
         return sql
-
-    def _doomed_by(self, error: BaseException, *, report_duplicate: bool) -> BaseException:
-        errno = errno_of(error)
-        if not keeps_connection(errno, oceanbase=self.is_oceanbase):
-            self._connection.drop()
-        if report_duplicate and errno == 1062:
-            return self.doom(DuplicateKey())
-        reason = "no answer in time" if isinstance(error, TimeoutError) else _unnumbered(error, errno)
-        failure = self.doom(StatementFailed(errno, classify(Stage.WORKING, errno, oceanbase=self.is_oceanbase), reason))
-        # Raise a cancellation, KeyboardInterrupt and similar exceptions unchanged.
-        return failure if isinstance(error, Exception) else error
-
-    def _check(self, result: Result, *, more: bool = False) -> None:
-        if bool(result.has_next) != more:
-            self._connection.drop()
-            raise self.doom(StatementFailed(None, Kind.DEFECT, "the statement had several results"))
-        self.changed = self.changed or (result.rows is None and result.affected_rows > 0)
-        if self._connection.in_transaction:
-            self._began = True
-        elif self._began:
-            # DDL and some other statements commit automatically. Earlier changes cannot be rolled back any more.
-            raise self.doom(StatementFailed(None, Kind.DEFECT, "the statement ended the transaction by itself"))
-
-    def doom(self, failure: DatabaseError) -> DatabaseError:
-        """Keep the transaction from going on and from committing. Return `failure`, for the caller to raise."""
-        if self.failure is None:
-            self.failure = failure
-        return failure
