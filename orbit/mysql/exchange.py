@@ -86,10 +86,13 @@ class Exchange:
     async def allow_several(self) -> bool:
         """Allow several statements in a text if possible, and return whether it is."""
         self.refuse_if_over()
+        self.sending = True
         try:
             return await self.connection.allow_several()
         except BaseException as error:  # noqa: BLE001 - a cancellation is raised unchanged
             raise self.doomed_by(error, report_duplicate=False) from None
+        finally:
+            self.sending = False
 
     async def roll_back(self) -> None:
         """End the server's transaction on purpose, so that `check` does not object."""

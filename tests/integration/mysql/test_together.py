@@ -140,6 +140,20 @@ async def test_our_literals_stay_text_after_a_statement_of_a_user(lane_db: LaneD
     assert await lane_db.ids() == []
 
 
+async def test_no_commit_is_sent_while_the_answer_about_joining_is_due(lane_db: LaneDatabase) -> None:
+    asking = []
+
+    async def work(transaction: Transaction) -> None:
+        await transaction.execute(INSERT, {"id": "a"})
+        asking.append(asyncio.create_task(transaction.can_join()))
+        await asyncio.sleep(0)  # lets the task send its command
+
+    with pytest.raises(NotCommitted):
+        await lane_db.lane().run(work, budget_s=PATIENCE_S)
+    await asyncio.gather(*asking, return_exceptions=True)
+    assert await lane_db.ids() == []
+
+
 async def commit_as_application(lane: Lane) -> None:
     await lane.run(lambda tx: tx.together((INSERT, {"id": "a"}), then_application=True), budget_s=PATIENCE_S)
 
