@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Protocol
 
 from orbit import tracing
 from orbit.mysql.errors import DatabaseError
-from orbit.runtime import lease_clock
 from orbit.sdk import RetryLater, Unavailable
 from orbit.sdk.events.handling import NeverAtOnce
 from receiver.consume.reporting import FailureReporter, report_stored
@@ -79,7 +78,7 @@ class DeliveryHandler:
         spans = self._start_spans(deliveries)
         # A delivery's deadline is a monotonic time. The queue uses the lease clock instead, which differs from that by
         # the time for which the machine was suspended.
-        clock_offset_s = lease_clock.from_monotonic(0.0)
+        clock_offset_s = self._queue.clock.from_monotonic(0.0)
         last_applied_at = self._tally.last_applied_at
         undecided = {
             position: Entry(

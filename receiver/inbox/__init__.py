@@ -11,6 +11,7 @@ queue             forms groups of events, and repeats their transactions, also a
 sizing            no I/O: how many events share a transaction
 decision          no I/O: what becomes of an event after a try
 health            whether the database works, and which COMMITs got no answer
+clock             which of the two clocks is for what
 outcome, record   no I/O: the possible outcomes, and the rows of an event
 attempts          for a function with its own rules for retries: its attempt, and how it retries or gives up
 cause             no I/O: the format in which Orbit keeps why an event has failed

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -28,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
 
     from orbit.protocol.events.event import Event
+    from receiver.inbox.clock import LeaseClock
 
 DOUBTS: Final = 3
 """So many unconfirmed COMMITs in a row begin an outage."""
@@ -43,9 +43,11 @@ _log: Final = get_logger(__name__)
 class Health:
     """Knows the database's state, and the events whose COMMIT got no answer. Its waits are safe to cancel."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: LeaseClock = lease_clock, jitter: Callable[[], float] = random.random) -> None:
+        self._clock = clock
+        self._jitter = jitter
         self.in_doubt: dict[str, float] = {}
-        """The `time.monotonic()` since which each event has been in doubt, by its id and oldest first."""
+        """The time since which each event has been in doubt, by its id and oldest first."""
         self.outages = 0
         self.reason = ""
         """What an operator must change to end the outage, if that is known."""
@@ -63,7 +65,7 @@ class Health:
 
     @property
     def oldest_doubt_s(self) -> float:
-        return time.monotonic() - next(iter(self.in_doubt.values())) if self.in_doubt else 0.0
+        return self._clock.now() - next(iter(self.in_doubt.values())) if self.in_doubt else 0.0
 
     def record_failed(self, failure: CommitUnconfirmed | NotCommitted) -> None:
         """Begin an outage for a failure that would hit every event."""
@@ -80,7 +82,7 @@ class Health:
         The events of one transaction are all reported with the same `failure` object, which counts as one COMMIT.
         """
         if len(self.in_doubt) < IN_DOUBT_MAX:
-            self.in_doubt.setdefault(event.event_id, time.monotonic())
+            self.in_doubt.setdefault(event.event_id, self._clock.now())
         if failure is not self._last_unconfirmed_failure:
             self._unconfirmed_in_a_row += 1
         self._last_unconfirmed_event, self._last_unconfirmed_failure = event, failure
@@ -127,7 +129,7 @@ class Health:
         """
         while True:
             # Unlike `asyncio.sleep`, this also counts the time during which the machine is suspended.
-            await lease_clock.sleep(probe_delay(self._probes, jitter=random.random()))  # noqa: S311 - spreads probes
+            await self._clock.sleep(probe_delay(self._probes, jitter=self._jitter()))
             self._probes += 1
             if await probe(self._last_unconfirmed_event, self._probes):
                 break

@@ -19,7 +19,7 @@ interrupted as soon as they take unusually long, and they count as blocked too.
 A try that was cancelled before its COMMIT, or never began, gets a `NotCommitted` with `Kind.RETRY` and `Stage.OPENING`,
 so that no event is blamed.
 
-Times are those of `lease_clock`, except for a transaction's deadline, which is on the loop's clock.
+Times are those of the lease clock, except for a transaction's deadline, which is on the loop's clock.
 """
 
 from __future__ import annotations
@@ -63,6 +63,7 @@ if TYPE_CHECKING:
 
     from orbit.protocol.events.event import Event
     from receiver.inbox.calls import Function
+    from receiver.inbox.clock import LeaseClock
     from receiver.inbox.store import Store, Verdict
 
 LIMITS: Final = GroupLimits(commands=LARGEST_GROUP)
@@ -152,9 +153,13 @@ class InboxQueue:
         find_discarded: FindDiscarded | None = None,
         in_order: bool = False,
         observer: Observer | None = None,
+        clock: LeaseClock = lease_clock,
+        jitter: Callable[[], float] = random.random,
     ) -> None:
-        self.health = Health()
+        self.clock = clock
+        self.health = Health(clock, jitter)
         self.tally = GroupTally()
+        self._jitter = jitter
         self._store = store
         self._transactions = 1 if in_order else transactions
         self._in_order = in_order
@@ -197,7 +202,7 @@ class InboxQueue:
         """
         if self._closed:
             raise RuntimeError("the queue is closed")
-        caller, undecided, now = _Caller(), len(entries), lease_clock.now()
+        caller, undecided, now = _Caller(), len(entries), self.clock.now()
         for entry in entries:
             entry.caller = caller
             entry.function = function_of(self._store.on_result, entry.event)
@@ -250,7 +255,7 @@ class InboxQueue:
 
     def _start_transactions(self, *, overdue: bool = False) -> None:
         """Unless `overdue`, a small group waits while another transaction runs."""
-        loop, now = asyncio.get_running_loop(), lease_clock.now()
+        loop, now = asyncio.get_running_loop(), self.clock.now()
         while self._waiting and not self._closed and len(self._running) < self._transactions:
             if self._running and not overdue and not self._has_enough_for_group():
                 break
@@ -416,8 +421,8 @@ class InboxQueue:
             self._decide(expired, [TryResult(timeout)] * len(expired))
 
     def _conditions(self) -> Conditions:
-        jitter = random.random()  # noqa: S311 - spreads retries, guards nothing
-        return Conditions(lease_clock.now(), self._closed or self._draining.is_set(), self.health.outage, jitter)
+        is_draining = self._closed or self._draining.is_set()
+        return Conditions(self.clock.now(), is_draining, self.health.outage, self._jitter())
 
     def _decide(self, entries: list[Entry], results: list[TryResult]) -> None:
         conditions = self._conditions()

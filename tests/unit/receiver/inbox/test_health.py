@@ -17,7 +17,7 @@ class Rig:
     """Stands for probe and consumer. `calls` has what was asked of both, and the waits between, which take no time."""
 
     def __init__(self):
-        self.health = Health()
+        self.health = Health(jitter=lambda: 1.0)
         self.calls = []
         self.failing_probes = 0
 
@@ -47,7 +47,6 @@ class Rig:
 async def watched(monkeypatch):
     rig = Rig()
     monkeypatch.setattr("receiver.inbox.health.lease_clock.sleep", rig.sleep)
-    monkeypatch.setattr("receiver.inbox.health.random.random", lambda: 1.0)
     task = asyncio.create_task(rig.watch())
     yield rig
     task.cancel()
