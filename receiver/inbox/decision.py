@@ -22,6 +22,7 @@ from orbit.mysql.errors import (
 )
 from receiver.inbox.attempts import Retrying
 from receiver.inbox.outcome import Applied, EventRefused, HandlerFailed, Outcome
+from receiver.inbox.store import STORE_TIMEOUT_S
 
 LARGEST_GROUP: Final = 256
 SHORTEST_TRY_S: Final = 0.5
@@ -235,11 +236,15 @@ def _after_database_failure(
         )
     first_s, longest_s = _BACKOFF_S[failure.kind]
     delay_s = backoff(state.tries - 1, first_s, longest_s, jitter=conditions.jitter)
-    if conditions.now + delay_s + SHORTEST_TRY_S > state.deadline:
+    was_working = isinstance(failure, NotCommitted) and failure.stage is Stage.WORKING
+    waited_for_lock = was_working and failure.kind is Kind.RETRY
+    # The next try may wait again. If the lease ended meanwhile, that would look like a database that does not answer.
+    can_wait_in_orbit = state.epoch and not state.in_doubt
+    needed_s = STORE_TIMEOUT_S if waited_for_lock and can_wait_in_orbit else SHORTEST_TRY_S
+    if conditions.now + delay_s + needed_s > state.deadline:
         return _give_up(state, failure)
     if isinstance(failure, CommitUnconfirmed):
         return TryAgain(delay_s, largest_group=LARGEST_GROUP)
-    waited_for_lock = failure.kind is Kind.RETRY and failure.stage is Stage.WORKING
     return TryAgain(delay_s, largest_group=1 if waited_for_lock else state.largest_group)
 
 
