@@ -1,0 +1,32 @@
+"""Scripted simulations, such as what seeds have found, reduced to its cause."""
+
+import pytest
+
+from tests.support.simulation import planted
+from tests.support.simulation.run import simulate
+from tests.support.simulation.scenario import Fault, Result, Scenario, Trouble
+
+
+def test_a_lock_that_outlasts_leases_is_no_outage():
+    """Seed 263. The later result keeps the first one in the queue, where it is tried until its lease is nearly over."""
+    results = [Result(1, state="NEEDS_REVIEW"), Result(1, version=2)]
+    history = simulate(Scenario(results, [Fault(Trouble.LOCKED_VIEWS, lasts_s=400, rows=[1])], round_trip_s=0.02))
+    assert history.violation is None
+    assert min(history.latencies_s.values()) > 400
+    assert "pauses" not in history.trace_text()
+
+
+def test_the_pause_keeps_a_result_from_expiring(monkeypatch):
+    scenario = Scenario([Result(1, at=2)], [Fault(Trouble.DISK_FULL, at=1, lasts_s=600)])
+    assert simulate(scenario).violation is None
+    planted.never_pause(monkeypatch)
+    assert simulate(scenario).violation == ("good result expired", "t1v1")
+
+
+@pytest.mark.parametrize(("call_s", "violation"), [(2.5, None), (3, "good result blamed")])
+def test_a_lock_wait_counts_towards_the_time_limit(call_s, violation):
+    """This is a limit: if the call's time ends before MySQL reports the lock, it looks like any slow statement."""
+    results = [Result(1, rows=[1], extra_s=call_s)]
+    history = simulate(Scenario(results, [Fault(Trouble.LOCKED_ROWS, lasts_s=8, rows=[1])]))
+    assert history.fired[Trouble.LOCKED_ROWS]
+    assert (history.violation and history.violation[0]) == violation

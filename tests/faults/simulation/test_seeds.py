@@ -1,0 +1,57 @@
+"""The inbox keeps its promises under simulated faults, and the simulation notices when it does not."""
+
+import os
+import subprocess
+import sys
+from collections import Counter
+
+import pytest
+
+from tests.support.simulation import planted
+from tests.support.simulation.run import CI_SEEDS, explain, failures, simulate
+from tests.support.simulation.scenario import Trouble, draw_scenario
+
+PARTS = 4
+
+
+@pytest.mark.parametrize("part", range(PARTS))
+def test_seeds_pass(part):
+    fired = Counter()
+    for seed in CI_SEEDS[part::PARTS]:
+        history = simulate(draw_scenario(seed))
+        assert history.violation is None, explain(history)
+        fired += history.fired
+    assert set(fired) == set(Trouble)
+
+
+@pytest.mark.parametrize(
+    ("plant", "check"),
+    [
+        (planted.acknowledge_unconfirmed, "acknowledged before its commit"),
+        (planted.blame_named_member, "good result blamed"),
+        (planted.retry_at_the_back, "overtook its task"),
+        (planted.call_for_stale_events, "out of order"),
+        (planted.never_pause, "attempt lost without a fault"),
+        (planted.charge_for_waiting, "attempt lost without a fault"),
+        (planted.never_end_an_outage, "undecided"),
+    ],
+)
+def test_a_planted_defect_is_found(monkeypatch, plant, check):
+    plant(monkeypatch)
+    history = next(failures(CI_SEEDS))
+    print(explain(history))
+    assert history.violation[0] == check
+
+
+def test_another_process_has_the_same_traces(pytestconfig):
+    seeds = range(25)
+    program = (
+        "from tests.support.simulation.run import draw_scenario, simulate\n"
+        f"for seed in reversed({seeds}): print(simulate(draw_scenario(seed)).trace_text())"
+    )
+    variables = os.environ | {"PYTHONHASHSEED": "random"}
+    printed = subprocess.check_output(
+        [sys.executable, "-c", program], cwd=pytestconfig.rootpath, env=variables, text=True
+    )
+    traces = [simulate(draw_scenario(seed)).trace_text() for seed in seeds]
+    assert printed.splitlines() == "\n".join(reversed(traces)).splitlines()

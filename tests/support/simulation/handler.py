@@ -1,0 +1,105 @@
+"""The user's functions, as the `Dispatcher` and the `Statements` of `receiver.inbox.calls`."""
+
+import asyncio
+from functools import partial
+
+from orbit.mysql.errors import StatementFailed
+from receiver.handler.call import Handler
+from receiver.inbox.outcome import HandlerFailed, NoRoute
+from tests.support.simulation.clock import now
+from tests.support.simulation.database import ServerError
+from tests.support.simulation.scenario import Flaw, Style
+from tests.support.simulation.statements import CHECK_VIOLATED
+
+HANG_S = 20
+
+
+class Functions:
+    split = Handler.split
+
+    def __init__(self, history):
+        self._history = history
+
+    def function_for(self, event):
+        result = self._history.results[event.event_id]
+        if result.flaw is Flaw.UNKNOWN_TYPE:
+            raise HandlerFailed(event.event_id, "NoRoute", "", None, error=NoRoute())
+        return result.function
+
+    async def statements_of(self, transaction):
+        transaction.pipeline = transaction.pipeline or Pipeline(transaction)
+        return transaction.pipeline
+
+    async def invoke(self, transaction, events, waiting, *, undoable):
+        results = [self._history.results[event.event_id] for event in events]
+        function, flaws = results[0].function, [result.flaw for result in results]
+        self._history.calls += 1
+        self._history.note(transaction.session.name, "calls", function.name, *(event.event_id for event in events))
+        await asyncio.sleep(function.call_s + sum(result.extra_s for result in results))
+        steps = [step for result in results for step in _steps(result)]
+        if function.style is Style.QUEUEING:
+            transaction.pipeline.queued += [(step, events) for step in steps]
+        else:
+            for round_trip in [steps] if function.batch else [[step] for step in steps]:
+                await transaction.pipeline.send(round_trip, events)
+        if Flaw.CALL_HANGS in flaws:
+            await asyncio.sleep(HANG_S)
+        if Flaw.CALL_RAISES in flaws:
+            raise HandlerFailed(events[0].event_id, "ValueError", "", None)
+
+    async def conclude(self, transaction, events):
+        """No result has follow-up tasks."""
+
+
+def _steps(result):
+    return [*(partial(_update, result, row) for row in result.rows), partial(_take_effect, result)]
+
+
+async def _update(result, row, session):
+    await session.lock(("shared", row))
+    await asyncio.sleep(result.function.statement_s)
+
+
+async def _take_effect(result, session):
+    await asyncio.sleep(HANG_S if result.flaw is Flaw.STATEMENT_HANGS else result.function.statement_s)
+    if result.flaw is Flaw.STATEMENT_FAILS:
+        raise ServerError(CHECK_VIOLATED)
+    session.effects.append(result)
+
+
+class Pipeline:
+    def __init__(self, transaction):
+        self._transaction = transaction
+        self.first_sent_at = None
+        self.suspects = ()
+        self.queued = []
+        """Each statement, with the events of the call that has queued it."""
+
+    @property
+    def queued_count(self):
+        return len(self.queued)
+
+    @property
+    def queued_events(self):
+        return list({event.event_id: event for _, events in self.queued for event in events}.values())
+
+    def locate_timeout(self, error):
+        return error
+
+    async def flush(self):
+        await self.send([], ())
+
+    async def send(self, steps, events):
+        queued, self.queued = self.queued, []
+        if self.first_sent_at is None:
+            self.first_sent_at = now()
+        try:
+            await self._transaction.run_as_application([step for step, _ in queued] + steps)
+        except (StatementFailed, asyncio.CancelledError) as error:
+            if self._transaction.answered < len(queued):
+                _, self.suspects = queued[self._transaction.answered]
+            if isinstance(error, StatementFailed) and not error.kind.is_transient:
+                raise HandlerFailed(
+                    (self.suspects or events)[0].event_id, "OperationalError", "", error.errno
+                ) from None
+            raise

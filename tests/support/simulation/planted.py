@@ -1,0 +1,72 @@
+"""Defects that a test plants in the inbox, to show that the simulation finds them. Each takes `monkeypatch`."""
+
+import asyncio
+
+from orbit.mysql.errors import CommitUnconfirmed
+from receiver.inbox import decision, queue
+from receiver.inbox.health import Health
+from receiver.inbox.outcome import Applied
+from receiver.inbox.store import Store
+
+
+def acknowledge_unconfirmed(monkeypatch):
+    def decide(state, result, conditions):
+        if isinstance(result.verdict, CommitUnconfirmed):
+            return decision.Acknowledge(Applied(applied=True, duplicate=False))
+        return decision.decide(state, result, conditions)
+
+    monkeypatch.setattr(queue, "decide", decide)
+
+
+def blame_named_member(monkeypatch):
+    """A batch function's failure names its first event, which need not be the cause."""
+
+    def decide(state, result, conditions):
+        if getattr(result.verdict, "event_id", None) == state.event.event_id:
+            result = result._replace(group_size=1)
+        return decision.decide(state, result, conditions)
+
+    monkeypatch.setattr(queue, "decide", decide)
+
+
+def retry_at_the_back(monkeypatch):
+    decide = queue.InboxQueue._decide
+
+    def decide_and_rotate(self, entries, results):
+        before = len(self._waiting)
+        decide(self, entries, results)
+        self._waiting.rotate(before - len(self._waiting))
+
+    monkeypatch.setattr(queue.InboxQueue, "_decide", decide_and_rotate)
+
+
+def call_for_stale_events(monkeypatch):
+    write = Store.write
+
+    async def write_and_call(self, records, calls, transaction, *, compare):
+        verdicts = await write(self, records, calls, transaction, compare=compare)
+        if calls is not None:
+            await calls.handle(transaction, [row.event for row in records if not verdicts[row.event_id].applied])
+        return verdicts
+
+    monkeypatch.setattr(Store, "write", write_and_call)
+
+
+def never_pause(monkeypatch):
+    def decide(state, result, conditions):
+        decided = decision.decide(state, result, conditions)
+        return decision.Release(*decided, delay_s=None) if isinstance(decided, decision.Pause) else decided
+
+    monkeypatch.setattr(queue, "decide", decide)
+
+
+def charge_for_waiting(monkeypatch):
+    def give_up(state, failure):
+        return original(state, failure)._replace(uses_attempt=True, delay_s=None)
+
+    original = decision._give_up
+    monkeypatch.setattr(decision, "_give_up", give_up)
+
+
+def never_end_an_outage(monkeypatch):
+    monkeypatch.setattr(Health, "until_available", lambda *_: asyncio.Future())

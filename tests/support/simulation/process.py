@@ -1,0 +1,141 @@
+"""One receiver process: the real path from `DeliveryHandler` to `Store`, behind a model of the SDK's consumer."""
+
+import asyncio
+from collections import defaultdict
+
+from orbit.mysql.errors import DatabaseError
+from orbit.sdk import Unavailable
+from receiver.consume.deliveries import DeliveryHandler
+from receiver.consume.path import MAX_IN_FLIGHT, MAX_IN_FLIGHT_UNBATCHED
+from receiver.consume.services import _pause_in_outages
+from receiver.inbox.outcome import EventRefused
+from receiver.inbox.queue import InboxQueue
+from receiver.inbox.store import STORE_TIMEOUT_S, Store
+from receiver.observe.tally import Tally
+from tests.support.simulation.handler import Functions
+from tests.support.simulation.lanes import Lanes
+from tests.support.wire.events import QUEUE
+
+DRAIN_S = 10
+
+
+class _NoRetryRules:
+    async def release_for(self, deliveries, decision):
+        return None
+
+    async def finish(self):
+        pass
+
+
+class Process:
+    def __init__(self, name, database, subscription, clock):
+        self._name, self._history, self._subscription = name, database.history, subscription
+        scenario = self._history.scenario
+        functions = [result.function for result in scenario.results if result.function]
+        is_unbatched = functions and not any(function.batch for function in functions)
+        self._free = MAX_IN_FLIGHT_UNBATCHED if is_unbatched else MAX_IN_FLIGHT
+        self._leases_by_task = defaultdict(dict)
+        self._is_paused = True
+        self._has_stopped = False
+        self._draining = asyncio.Event()
+        self._handling = []
+        self._lanes = Lanes(database, name)
+        on_result = Functions(self._history) if functions else None
+        self._store = Store(self._lanes, consumer_name="simulated", queue_id=QUEUE, on_result=on_result)
+        self._queue = InboxQueue(
+            self._store,
+            scenario.transactions,
+            batch_size=scenario.batch_size,
+            draining=self._draining,
+            find_discarded=self._find_discarded,
+            clock=clock,
+            jitter=self._history.random.random,
+        )
+        self._handler = DeliveryHandler(
+            self._queue, Tally(), self._keep, retry_rules=_NoRetryRules, name=name, subscription_id="simulated"
+        )
+        self._main = self._start(self._run())
+
+    @property
+    def room(self):
+        return 0 if self._is_paused or self._has_stopped or self._draining.is_set() else self._free
+
+    def take(self, leases):
+        deliveries = [lease.delivery for lease in leases]
+        self._history.note(self._name, "takes", *(delivery.delivery_id for delivery in deliveries))
+        self._free -= len(leases)
+        for lease in leases:
+            self._leases_by_task[lease.delivery.event.task_id][lease.delivery.delivery_id, lease.delivery.epoch] = lease
+        self._handling.append(self._start(self._handler(deliveries, self._end)))
+
+    def pause(self):
+        self._history.note(self._name, "pauses")
+        self._is_paused = True
+
+    def resume(self):
+        self._history.note(self._name, "resumes")
+        self._is_paused = False
+        self._subscription.wake()
+
+    async def is_outage_over(self, in_doubt=None, probes=0):
+        """Stand for `Probe`, which tests a COMMIT."""
+        try:
+            await self._lanes.run(lambda transaction: transaction.identity(), budget_s=STORE_TIMEOUT_S)
+        except DatabaseError:
+            return False
+        return True
+
+    async def drain(self):
+        self._draining.set()
+        if self._handling:
+            _, unfinished = await asyncio.wait(self._handling, timeout=DRAIN_S)
+            self._history.check(not unfinished, "drain too slow", self._name)
+        self.stop()
+
+    def stop(self):
+        """End without telling Orbit."""
+        self._has_stopped = True
+        for leases in self._leases_by_task.values():
+            for lease in leases.values():
+                lease.is_excused = True
+        for task in (self._main, *self._handling):
+            task.cancel()
+
+    async def _run(self):
+        async with self._queue:
+            while not await self.is_outage_over():  # the check at the start fails, and a supervisor tries again
+                await asyncio.sleep(10)
+            self.resume()
+            await _pause_in_outages(self._queue.health, self, self._store, self, lambda: asyncio.sleep(0))
+
+    def _start(self, work):
+        def check(task):
+            error = None if task.cancelled() else task.exception()
+            self._history.check(error is None, "unexpected exception", repr(error))
+
+        task = asyncio.create_task(work)
+        task.add_done_callback(check)
+        return task
+
+    async def _find_discarded(self, event_ids):
+        """Nothing is discarded, but the query takes its time, and can fail."""
+        await self._store.recorded(event_ids)
+        return set()
+
+    def _keep(self, delivery_id, event, outcome, error):
+        self._history.check(isinstance(error, EventRefused | DatabaseError), "unexpected exception", repr(error))
+
+    def _end(self, deliveries, error):
+        verb = "acknowledges" if error is None else f"releases with {type(error).__name__}"
+        self._history.note(self._name, verb, *(delivery.delivery_id for delivery in deliveries))
+        for delivery in deliveries:
+            leases, key = self._leases_by_task[delivery.event.task_id], (delivery.delivery_id, delivery.epoch)
+            if error is None:
+                self._history.check(next(iter(leases)) == key, "overtook its task", delivery.delivery_id)
+                self._subscription.acknowledge(leases.pop(key))
+            else:
+                self._subscription.release(leases.pop(key), error)
+        self._free += len(deliveries)
+        if isinstance(error, Unavailable):
+            self.pause()
+        self._subscription.wake()

@@ -1,0 +1,132 @@
+"""Runs a scenario until each result is decided, or a check fails.
+
+    results = [Result(task, Function("credit", Style.QUEUEING), rows=[task % 50]) for task in range(1000)]
+    faults = [Fault(Trouble.LOCKED_ROWS, at=0.1, lasts_s=20, rows=[7])]
+    history = simulate(Scenario(results, faults, round_trip_s=0.02))
+    print(history.violation, history.summary())
+
+Code takes no simulated time, and calls never compete for a CPU. So rates compare rules, and predict no benchmark.
+"""
+
+import asyncio
+import logging
+from collections import defaultdict
+from contextlib import suppress
+
+from receiver.inbox.health import LONGEST_PROBE_S
+from receiver.inbox.store import STORE_TIMEOUT_S
+from tests.support.simulation.clock import SimulatedLeaseClock, SimulatedLoop, later, now
+from tests.support.simulation.database import Database, ServerError, Session
+from tests.support.simulation.history import History
+from tests.support.simulation.process import Process
+from tests.support.simulation.scenario import Flaw, Trouble, draw_scenario
+from tests.support.simulation.subscription import ATTEMPTS, LEASE_S, Subscription
+
+CI_SEEDS = range(1000)
+
+
+def simulate(scenario):
+    """Return the `History` of a run. Its `violation` is None if all checks have passed."""
+    history, disabled = History(scenario), logging.root.manager.disable
+    logging.disable()
+    try:
+        with asyncio.Runner(loop_factory=SimulatedLoop, debug=False) as runner:
+            runner.run(_World(history).run())
+    finally:
+        logging.disable(disabled)
+    return history
+
+
+def failures(seeds):
+    """Yield the history of each seed that fails."""
+    for seed in seeds:
+        if (history := simulate(draw_scenario(seed))).violation:
+            yield history
+
+
+def explain(history):
+    command = f"python -m tests.support.simulation --seed {history.scenario.seed}"
+    return f"{': '.join(map(str, history.violation))}. Repeat it with: {command}"
+
+
+def _decision_deadline(scenario):
+    """After the last fault, allow for a probe, two leases, and handling each result alone a few times."""
+    calm_at = max([result.at for result in scenario.results] + [fault.until for fault in scenario.faults])
+    work_s = 0
+    for result in scenario.results:
+        if result.flaw in {Flaw.CALL_HANGS, Flaw.STATEMENT_HANGS}:
+            work_s += ATTEMPTS * STORE_TIMEOUT_S
+        call_s = result.function.call_s + result.extra_s if result.function else 0
+        work_s += 3 * (call_s + scenario.commit_s + (4 + len(result.rows)) * scenario.round_trip_s)
+    return calm_at + LONGEST_PROBE_S + 2 * LEASE_S + work_s
+
+
+class _World:
+    def __init__(self, history):
+        self._history = history
+        self._clock = SimulatedLeaseClock()
+        self._database = Database(history)
+        self._subscription = Subscription(history, self._database)
+        self._processes = self._subscription.receivers
+
+    async def run(self):
+        history, scenario = self._history, self._history.scenario
+        asyncio.get_running_loop().set_exception_handler(
+            lambda _, context: history.check(False, "unexpected exception", repr(context.get("exception")))
+        )
+        self._processes += map(self._start_process, range(scenario.receivers))
+        arrivals = defaultdict(list)
+        for result in scenario.results:
+            arrivals[result.at].append(result.event_id)
+        for at, event_ids in arrivals.items():
+            later(at, self._subscription.offer, *event_ids)
+        later(_decision_deadline(scenario), lambda: history.check(False, "undecided", *self._subscription.undecided))
+        async with asyncio.TaskGroup() as group:
+            injections = [group.create_task(self._inject(fault)) for fault in scenario.faults]
+            await history.over.wait()
+            for task in injections:
+                task.cancel()
+            for process in self._processes:
+                process.stop()
+        self._database.stop(until=now())
+
+    def _start_process(self, number):
+        return Process(f"receiver{number}", self._database, self._subscription, self._clock)
+
+    async def _inject(self, fault):
+        """Begin a fault that acts by itself. For the others, each operation asks `History.strikes`."""
+        await asyncio.sleep(fault.at)
+        match fault.trouble:
+            case Trouble.DATABASE_DOWN:
+                self._history.fire(fault.trouble)
+                self._database.stop(fault.until)
+            case Trouble.LOCKED_ROWS | Trouble.LOCKED_VIEWS:
+                session = Session(self._database, "application")
+                session.start(self._lock_rows(session, fault))
+                session.disconnect()
+            case Trouble.SUSPEND:
+                self._history.fire(fault.trouble)
+                self._clock.suspended_s += 2 * LEASE_S
+                self._subscription.expire_leases()
+            case Trouble.DRAIN | Trouble.CRASH:
+                await self._restart(fault)
+
+    async def _lock_rows(self, session, fault):
+        with suppress(ServerError):  # it has lost a deadlock
+            for row in fault.rows:
+                key = ("shared", row) if fault.trouble is Trouble.LOCKED_ROWS else ("views", str(row))
+                await session.lock(key, timeout_s=None)
+            self._history.fire(fault.trouble, session.name)
+            self._history.application_waits_s.append(now() - fault.at)
+            await asyncio.sleep(fault.lasts_s)
+
+    async def _restart(self, fault):
+        self._history.fire(fault.trouble, f"receiver{fault.receiver}")
+        process = self._processes[fault.receiver]
+        if fault.trouble is Trouble.DRAIN:
+            await process.drain()
+        else:
+            process.stop()
+        await asyncio.sleep(fault.lasts_s)
+        if self._processes[fault.receiver] is process:
+            self._processes[fault.receiver] = self._start_process(fault.receiver)

@@ -1,0 +1,131 @@
+"""A model of Orbit's leases and attempts, which also checks how each delivery ends."""
+
+from collections import Counter, deque
+from dataclasses import dataclass, replace
+
+from orbit.sdk import Delivery, RetryLater, Unavailable
+from tests.support.simulation.clock import later, now
+from tests.support.simulation.scenario import Flaw, Trouble
+from tests.support.wire.events import an_event
+
+LEASE_S = 30
+SAFETY_MARGIN_S = 0.25
+ATTEMPTS = 10
+DELIVERY_S = 0.005
+
+_EVENT = an_event(1)
+
+
+def event_of(result):
+    return replace(
+        _EVENT,
+        event_id=result.event_id,
+        task_id=str(result.task),
+        task_version=result.version,
+        state=result.state,
+        handler=result.function and result.function.name,
+    )
+
+
+@dataclass
+class Lease:
+    delivery: Delivery
+    began_at: float
+    is_excused: bool = False
+    """Whether a fault has happened that may cost even a good result this attempt."""
+
+
+class Subscription:
+    def __init__(self, history, database):
+        self._history, self._database = history, database
+        self.receivers = []
+        self.undecided = dict(history.results)
+        """Results that were neither acknowledged, nor refused for a flaw of their own."""
+        self._ready = deque()
+        self._leases = {}
+        self._epochs = Counter()
+        self._attempts_used = Counter()
+        self._is_delivering = False
+
+    def offer(self, *event_ids):
+        self._ready += event_ids
+        self.wake()
+
+    def wake(self):
+        if self._ready and not self._is_delivering:
+            self._is_delivering = True
+            later(DELIVERY_S, self._deliver)
+
+    def _deliver(self):
+        self._is_delivering = False
+        for receiver in self._history.random.sample(self.receivers, len(self.receivers)):
+            if leases := [self._lease(self._ready.popleft()) for _ in range(min(receiver.room, len(self._ready)))]:
+                receiver.take(leases)
+
+    def _lease(self, event_id):
+        self._epochs[event_id] += 1
+        delivery = Delivery(
+            delivery_id=event_id,
+            event=event_of(self._history.results[event_id]),
+            attempt=self._attempts_used[event_id] + 1,
+            attempt_budget=ATTEMPTS,
+            deadline=now() + LEASE_S - SAFETY_MARGIN_S,
+            epoch=self._epochs[event_id],
+        )
+        lease = self._leases[event_id] = Lease(delivery, now())
+        later(LEASE_S, self._requeue, lease)
+        if delivery.epoch <= 2 and self._history.strikes(Trouble.DUPLICATE, event_id):
+            later(self._history.random.choice([0, 0.05, 1]), lambda: self._requeue(lease, uses_attempt=False))
+        return lease
+
+    def acknowledge(self, lease):
+        history, event_id = self._history, lease.delivery.delivery_id
+        history.check(("inbox", event_id) in self._database.rows, "acknowledged before its commit", event_id)
+        if history.strikes(Trouble.ACKNOWLEDGEMENT_LOST, event_id):
+            lease.is_excused = True
+        elif self._leases.get(event_id) is lease:
+            del self._leases[event_id]
+            history.acknowledged_at[event_id] = now()
+            self._decide(event_id)
+
+    def release(self, lease, error):
+        """Follow the SDK: with an attempt used and no delay, the delivery comes again when its lease ends."""
+        event_id, database = lease.delivery.delivery_id, self._database
+        uses_attempt = error.started if isinstance(error, RetryLater | Unavailable) else True
+        # In an outage, only deliveries that have begun may lose an attempt.
+        lease.is_excused |= min(database.failed_at, database.tried_at.get(event_id, -1)) >= lease.began_at
+        if isinstance(error, RetryLater):
+            flaw = self._history.results[event_id].flaw
+            self._history.check(flaw or not uses_attempt, "good result blamed", event_id, error.cause)
+            self._requeue(lease, uses_attempt=uses_attempt, delay_s=error.delay_s)
+            if uses_attempt or (flaw is Flaw.UNKNOWN_TYPE and error.cause):
+                self._decide(event_id)
+        elif not uses_attempt:
+            self._requeue(lease, uses_attempt=False)
+
+    def expire_leases(self):
+        for lease in list(self._leases.values()):
+            lease.is_excused = True
+            self._requeue(lease)
+
+    def _requeue(self, lease, *, uses_attempt=True, delay_s=0):
+        history, event_id = self._history, lease.delivery.delivery_id
+        if self._leases.get(event_id) is not lease:
+            return
+        del self._leases[event_id]
+        history.note("orbit requeues", event_id, "in", delay_s, *["and takes an attempt"] * uses_attempt)
+        self._attempts_used[event_id] += uses_attempt
+        has_expired = self._attempts_used[event_id] == ATTEMPTS
+        if uses_attempt and not history.results[event_id].flaw:
+            history.attempts_lost[event_id] += 1
+            history.check(lease.is_excused, "attempt lost without a fault", event_id)
+            history.check(not has_expired, "good result expired", event_id)
+        if has_expired:
+            self._decide(event_id)
+        else:
+            later(delay_s, self.offer, event_id)
+
+    def _decide(self, event_id):
+        self.undecided.pop(event_id, None)
+        if not self.undecided:
+            self._history.over.set()
