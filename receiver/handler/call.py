@@ -184,6 +184,8 @@ class Handler:
             moved[call.misplaced.function] = call.misplaced.awaitable_error
         _raise_if_failed(pipeline, owner, raised, recorded_failure)
         await call.dbapi.clean_up()
+        if pipeline.is_full:
+            await pipeline.flush()
 
     async def conclude(self, transaction: mysql.Transaction, events: Sequence[Event]) -> None:
         """Let an App write the rows that follow from these results, such as the next steps of a chain.

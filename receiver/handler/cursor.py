@@ -22,6 +22,9 @@ if TYPE_CHECKING:
 _DICT_MIXINS: Final = frozenset({"DictCursorMixin", "CursorDictRowsMixIn"})
 """The base classes of the dict cursors of PyMySQL and of mysqlclient, which may not be installed."""
 
+_PORTION_CHARACTERS: Final = 8 * JOINED_BYTES
+"""How much of a list is formatted at once. That fills several round trips, because a portion's last one is not full."""
+
 DEFAULT: Final = object()
 """A parameter that is written as the keyword DEFAULT."""
 
@@ -60,7 +63,7 @@ class Cursor(cursors.Cursor):  # type: ignore[misc]  # - PyMySQL ships no types
         self._get_db()  # raises if the cursor is closed
         count = 0
         # An iterator can run queries, which must see the rows of its earlier items.
-        limit = JOINED_BYTES if isinstance(args, list | tuple) else 0
+        limit = _PORTION_CHARACTERS if isinstance(args, list | tuple) else 0
         for statements in _in_portions(self._statements(query, args), limit):
             self._clear_result()
             results = self._send(statements)

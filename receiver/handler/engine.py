@@ -62,6 +62,7 @@ class _Context(MySQLDialect_aiomysql.execution_ctx_cls):  # type: ignore[misc, v
     queued: Queued | None = None
 
     def pre_exec(self) -> None:
+        super().pre_exec()
         # Until now, SQLAlchemy may have run queries for defaults in this context, and those needed their answers.
         self.queued = self.execution_options.get(OPTION)
 

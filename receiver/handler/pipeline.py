@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from dataclasses import dataclass
-from itertools import takewhile
+from itertools import chain, islice, takewhile
 from typing import TYPE_CHECKING, AnyStr, Final
 
 from orbit.mysql.connection.driver import errno_of
@@ -74,6 +74,11 @@ class Pipeline:
         return len(self._queue)
 
     @property
+    def is_full(self) -> bool:
+        """Whether the queue fills a round trip. No call leaves more, because that would count against the next one."""
+        return self._queued_characters >= JOINED_BYTES
+
+    @property
     def queued_events(self) -> list[Event]:
         owners = {id(queued.owner): queued.owner for statement in self._queue if (queued := statement.queued)}
         return [event for owner in owners.values() for event in owner.events]
@@ -88,7 +93,7 @@ class Pipeline:
     def enqueue(self, statements: Sequence[Outgoing], queued: Queued) -> None:
         for statement in statements:
             self._queued_characters += len(statement.sql)
-            if self._queued_characters > MAX_QUEUED_CHARACTERS:
+            if self._queued_characters > MAX_QUEUED_CHARACTERS + JOINED_BYTES:  # see `is_full`
                 raise NotAllowed("execute_later() has queued more than 64 MiB: use execute()")
             statement.queued = queued
             self._queue.append(statement)
@@ -163,7 +168,9 @@ class Pipeline:
             # key comes twice. Only the server knows which keys are equal.
             waiting.popleft()
             for part in reversed(failed.insert.split()):
-                waiting.appendleft(Outgoing(self._guard.without_terminator(part.sql), part, failed.queued))
+                # A part that can fail again goes alone, or all that follows it would be sent again each time.
+                sql = self._guard.without_terminator(part.sql)
+                waiting.appendleft(Outgoing(sql, part, failed.queued, must_go_alone=len(part.rows) > 1))
             return True
         return False
 
@@ -179,12 +186,14 @@ class Pipeline:
     async def _next_texts(self, waiting: deque[Outgoing]) -> list[bytes]:
         """Return the first statement, and those that can share its round trip."""
         limit = min(JOINED_BYTES, self.application.max_allowed_packet // 2)
-        joinable = (
-            [] if len(waiting) == 1 else _within(limit, (item.sql for item in takewhile(self._can_join, waiting)))
-        )
-        if len(joinable) < 2 or not await self.transaction.can_join():
-            joinable = [waiting[0].sql]
-        texts = _within(limit, map(str.encode, await self._column_types.convert_timestamps(joinable)))
+        chosen = [waiting[0].sql]
+        if len(waiting) > 1:
+            # Only two are examined at first, or a list behind a proxy that joins none would take quadratic time.
+            joinable = (statement.sql for statement in takewhile(self._can_join, waiting))
+            first_two = list(islice(joinable, 2))
+            if len(first_two) == 2 and await self.transaction.can_join():
+                chosen = _within(limit, chain(first_two, joinable))
+        texts = _within(limit, map(str.encode, await self._column_types.convert_timestamps(chosen)))
         if len(texts[0]) + 1 >= self.application.max_allowed_packet:
             # The server would close the connection, which looks like an outage.
             raise NotAllowed("a statement is larger than the server's max_allowed_packet")

@@ -1,5 +1,6 @@
 """A handler's statements have the session settings in the DSN, and ours keep our own."""
 
+import os
 import random
 from contextlib import suppress
 from datetime import datetime, timedelta, timezone
@@ -17,6 +18,7 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from receiver.config.url import dsn_of_url
 from receiver.handler.guard import NotAllowed, StatementGuard
+from receiver.handler.pipeline import Outgoing, pipeline_of
 from receiver.inbox.outcome import HandlerFailed
 from receiver.setup.startup import find_settings_left_out
 from tests.support.receiver.fixtures.notes_table import add, apply, notes
@@ -148,20 +150,26 @@ async def test_a_raw_cursor_can_return_dicts(lane):
 
 QUOTING = [("'", "'"), ('"', '"'), ("`", "`"), ("/*", "*/"), ("/*+", "*/"), ("-- ", "\n"), ("#", "\n"), ("", "")]
 PIECES = ["'", '"', "`", "\\", "\\\\", "''", "/*", "*/", "/*!", "--", "-- ", "#", "\n", "\r", "\0", " ", "é", "@", "1"]
+PIECES += ["$$", "-", "/", "*", "x", "N", "\x7f", *[";SELECT 2 "] * 6]
+JOINED_TEXTS = int(os.environ.get("JOINED_TEXTS", "300"))
+
+
+def random_query(chance, value=1):
+    def fragment():
+        opening, closing = chance.choice(QUOTING)
+        return opening + "".join(chance.choices(PIECES, k=chance.randrange(4))) + closing
+
+    return f"SELECT {fragment()} {value} {fragment()}{fragment()}"
 
 
 @pytest.mark.parametrize("sql_mode", ["", "ANSI_QUOTES", "NO_BACKSLASH_ESCAPES"])
 def test_the_guard_passes_no_text_that_mysql_splits(receiver, sql_mode):
     chance, ran = random.Random(1), 0
 
-    def fragment():
-        opening, closing = chance.choice(QUOTING)
-        return opening + "".join(chance.choices([*PIECES, *[";SELECT 2 "] * 6], k=chance.randrange(4))) + closing
-
     with connect_with_defaults(receiver.dsns.admin) as connection, connection.cursor() as cursor:
         cursor.execute("SET sql_mode = %s", [sql_mode])
         for _ in range(5000):
-            guard, sql = StatementGuard(sql_mode), f"SELECT {fragment()} 1 {fragment()}{fragment()}"
+            guard, sql = StatementGuard(sql_mode), random_query(chance)
             try:
                 guard.check(sql)
                 cursor.execute(guard.without_terminator(sql))
@@ -170,3 +178,41 @@ def test_the_guard_passes_no_text_that_mysql_splits(receiver, sql_mode):
             ran += ";" in sql
             assert not cursor.nextset(), sql
     assert ran > 100
+
+
+@pytest.mark.oceanbase
+@pytest.mark.parametrize("sql_mode", ["", "ANSI_QUOTES", "NO_BACKSLASH_ESCAPES", "ANSI_QUOTES,NO_BACKSLASH_ESCAPES"])
+async def test_joined_statements_run_as_they_do_alone(receiver, sql_mode):
+    chance, guard = random.Random(1), StatementGuard(sql_mode)
+
+    def checked_query(value):
+        while True:
+            with suppress(NotAllowed):
+                guard.check(sql := random_query(chance, value))
+                return guard.without_terminator(sql)
+
+    async def rows_or_errno(pipeline, *queries):
+        try:
+            return [result.rows for result in await pipeline.send([Outgoing(sql) for sql in queries])]
+        except pymysql.Error as error:
+            return error.args[0]
+
+    async def compare(transaction):
+        pipeline, joined = await pipeline_of(transaction), 0
+        previous, previous_rows = "SELECT 0", [((0,),)]
+        for number in range(JOINED_TEXTS):
+            sql = checked_query(number)
+            alone = await rows_or_errno(pipeline, sql)
+            # This one would close a quote or a comment that the server takes for open.
+            closing = "SELECT 0 # " + chance.choice(["'", '"', "`", "*/", "$$"])
+            together = await rows_or_errno(pipeline, previous, sql, closing)
+            if isinstance(alone, int):
+                assert together == alone, (previous, sql, closing)
+            else:
+                assert together == [*previous_rows, *alone, ((0,),)], (previous, sql, closing)
+                previous, previous_rows = sql, alone
+                joined += guard.can_join(sql)
+        return joined
+
+    lane = lane_with(receiver, init_command=f"SET sql_mode = '{sql_mode}'")
+    assert await lane.read(compare, budget_s=600) > JOINED_TEXTS / 20

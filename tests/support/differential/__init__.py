@@ -6,6 +6,7 @@ functions         makes functions of steps
 table, values     what the steps work on
 sql_steps         steps with SQL that runs both as text and on a raw cursor
 cursor_steps      steps with the rest of a raw cursor's interface
+later_steps       steps with `execute_later`
 with_sqlalchemy   an application with SQLAlchemy, and steps with Core and the ORM
 with_django       an application with Django
 django_steps      steps with Django's ORM

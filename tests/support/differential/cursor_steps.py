@@ -3,8 +3,8 @@
 import re
 from contextlib import suppress
 
-from tests.support.differential.functions import Steps, attempt
-from tests.support.differential.values import TEXTS, rows
+from tests.support.differential.functions import Steps, attempt, caught
+from tests.support.differential.values import BAD_UPDATES, FAILING_UPDATE, GOOD_UPDATES, TEXTS, at_each_position, rows
 
 STEPS = Steps()
 INSERT = "INSERT INTO things (code, n, note) VALUES (%s, %s, %s)"
@@ -55,6 +55,18 @@ def percent_signs(db, dice):
 def executemany(db, dice, case):
     yield db.cursor.executemany(INSERT, case(tuples(dice, dice.randint(1, 5)))), db.cursor.lastrowid
     yield db.cursor.executemany("UPDATE things SET note = %s WHERE id = 1", case([note] for note in TEXTS))
+
+
+@STEPS.add(BAD_UPDATES)
+def error_in_list(db, dice, case):
+    for parameters in at_each_position(case, GOOD_UPDATES):
+        yield caught(db.execute, FAILING_UPDATE, parameters)
+        yield db.fetch("SELECT n, price FROM things WHERE id <= 3")
+
+
+@STEPS.add()
+def list_of_queries(db, dice):
+    yield db.fetch("SELECT id, SEC_TO_TIME(90) FROM things WHERE id <= :id ORDER BY id", [{"id": 3}, {"id": 2}])
 
 
 @STEPS.add()

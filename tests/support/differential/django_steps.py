@@ -1,5 +1,6 @@
 """Steps with Django's ORM."""
 
+from contextlib import suppress
 from datetime import timedelta
 from decimal import Decimal
 
@@ -95,3 +96,17 @@ def cast(db, dice):
 )
 def unfit(db, dice, case):
     yield attempt(db, Thing.objects.create, **case)
+
+
+@STEPS.add()
+def between_queued_statements(db, dice):
+    thing = Thing.objects.create(n=1)
+    double = f"UPDATE things SET n = 2 * n WHERE id = {thing.id}"
+    db.execute_later(double)
+    yield Thing.objects.filter(id=thing.id).update(n=F("n") + 1)
+    db.execute_later(double)
+    with suppress(LookupError), db.savepoint():
+        db.execute_later(double)
+        raise LookupError
+    db.execute_later(double)
+    yield Thing.objects.get(id=thing.id).n

@@ -64,3 +64,16 @@ def attempt(db, function, *arguments, **keywords):
             return function(*arguments, **keywords)
     except Exception as error:  # noqa: BLE001 - its class is compared
         return describe_error(error)
+
+
+def caught(function, *arguments):
+    """Like `attempt` without a savepoint, so that the rows which were written before the error stay."""
+    try:
+        return function(*arguments)
+    except Exception as error:  # noqa: BLE001 - its class is compared
+        return describe_error(error)
+
+
+def execute_later_of(transaction):
+    """The application's own connection, and earlier releases, have only `execute`."""
+    return getattr(transaction, "execute_later", transaction.execute)

@@ -66,6 +66,8 @@ LISTS = {
     "INSERT SET": "INSERT INTO things SET n = :n, note = :note",
     "INSERT SELECT": "INSERT INTO things (n, note) SELECT COUNT(*), :note FROM things",
     "UPDATE": "UPDATE things SET n = n + :n, note = :note WHERE code = :code",
+    "a comment at the end": "UPDATE things SET note = :note WHERE code = :code -- it's last",
+    "semicolons": "UPDATE things /* a; b */ SET note = :note WHERE code = :code;",
     "DELETE": "DELETE FROM things WHERE code = :code AND n <= :n",
 }
 

@@ -72,7 +72,22 @@ UNFIT = {
 }
 """`sql_mode` decides whether these fail."""
 
+FAILING_UPDATE = "UPDATE things SET n = n + 1, price = :price WHERE id <= 3 ORDER BY id LIMIT :count"
+GOOD_UPDATES = [{"price": 1, "count": 1}, {"price": 2, "count": 2}]
+BAD_UPDATES = {
+    "MySQL's": {"price": -5, "count": 1},
+    "syntax": {"price": 3, "count": -1},
+    "formatting": {"price": float("nan"), "count": 1},
+    "encoding": {"price": "\ud800", "count": 1},
+}
+"""For each kind of error, the parameters with which `FAILING_UPDATE` gets it."""
+
 
 def rows(dice, count):
     """Return the parameters for new rows."""
     return [{"code": dice.randbytes(6).hex(), "n": dice.randrange(9), "note": dice.choice(TEXTS)} for _ in range(count)]
+
+
+def at_each_position(item, others):
+    """Return a list for each place that an item can have among the others."""
+    return [[*others[:index], item, *others[index:]] for index in range(len(others) + 1)]

@@ -7,6 +7,8 @@ from django.db import connection
 from django.db.backends.signals import connection_created
 from django.db.transaction import atomic
 
+from tests.support.differential.functions import execute_later_of
+
 
 class Application:
     receiver_dsn = None  # the receiver takes it from the settings
@@ -39,16 +41,17 @@ class Application:
 
     def in_own_transaction(self, function):
         try:
-            with atomic():
-                function(Database())
+            with atomic(), connection.cursor() as cursor:
+                function(Database(cursor.execute))
         finally:
             connection.close()
 
-    def in_handler(self, function, _transaction):
-        function(Database())
+    def in_handler(self, function, transaction):
+        function(Database(execute_later_of(transaction)))
 
 
 class Database:
-    def __init__(self):
+    def __init__(self, execute_later):
+        self.execute_later = execute_later
         self.driver, self.driver_connection = connection.Database, connection.connection
         self.cursor, self.savepoint = connection.cursor, atomic

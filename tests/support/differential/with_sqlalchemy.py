@@ -6,10 +6,20 @@ from urllib.parse import urlencode
 import sqlalchemy as sa
 from sqlalchemy.dialects import mysql
 from sqlalchemy.orm import Session, registry
+from sqlalchemy.orm.exc import StaleDataError
 
-from tests.support.differential import sql_steps
-from tests.support.differential.functions import Steps, attempt, describe_error
-from tests.support.differential.values import BYTES, MOMENT, TEXTS, rows
+from tests.support.differential import later_steps, sql_steps
+from tests.support.differential.functions import Steps, attempt, caught, describe_error, execute_later_of
+from tests.support.differential.values import (
+    BAD_UPDATES,
+    BYTES,
+    FAILING_UPDATE,
+    GOOD_UPDATES,
+    MOMENT,
+    TEXTS,
+    at_each_position,
+    rows,
+)
 
 CORE, ORM = Steps(), Steps()
 
@@ -34,6 +44,12 @@ class Thing:
     __table__ = things
 
 
+@registry().mapped
+class VersionedThing:
+    __table__ = things
+    __mapper_args__ = {"version_id_col": things.c.n}  # noqa: RUF012 - SQLAlchemy's form
+
+
 class Application:
     def __init__(self, project, driver, url):
         dialect = {"PyMySQL": "mysql+pymysql", "mysqlclient": "mysql+mysqldb"}[driver]
@@ -43,6 +59,7 @@ class Application:
         zone = {} if "time_zone" in project.options.get("init_command", "") else {"time_zone": "DEFAULT"}
         self.receiver_dsn = f"{url.render_as_string(hide_password=False)}?{urlencode(project.options | zone)}"
         self.steps = [*sql_steps.STEPS.through("text"), *CORE.through("Core"), *ORM.through("ORM")]
+        self.steps += later_steps.STEPS.through("later")
 
     def in_own_transaction(self, function):
         with Session(self._engine) as session, session.begin():
@@ -69,6 +86,7 @@ class Database:
     def __init__(self, transaction, driver):
         self.session, self.connection = transaction.session, transaction.connection
         self.execute, self.fetch = transaction.execute, transaction.fetch
+        self.execute_later = execute_later_of(transaction)
         self.driver, self.driver_connection = driver, self.connection.connection
         self.cursor, self.savepoint = self.driver_connection.cursor, self.connection.begin_nested
 
@@ -100,6 +118,13 @@ def lists(db, dice):
     yield db.connection.execute(things.insert().values(rows(dice, 3))).lastrowid
     update = things.update().where(things.c.code == sa.bindparam("key"))
     yield db.connection.execute(update, [{"key": row["code"], **typed_values(dice)} for row in new]).rowcount
+
+
+@CORE.add(BAD_UPDATES)
+def error_in_list(db, dice, case):
+    for parameters in at_each_position(case, GOOD_UPDATES):
+        yield caught(db.connection.execute, sa.text(FAILING_UPDATE), parameters)
+        yield db.fetch("SELECT n, price FROM things WHERE id <= 3")
 
 
 @CORE.add()
@@ -163,3 +188,29 @@ def failed_flush(db, dice, case):
     except sa.exc.DBAPIError as error:
         yield describe_error(error)
     yield db.session.query(Thing).count()
+
+
+@ORM.add()
+def missing_row_in_list(db, dice):
+    for keys in at_each_position(-1, [1, 2]):
+        try:
+            with db.session.begin_nested():
+                db.session.execute(sa.update(Thing), [{"id": key, "note": "undone"} for key in keys])
+        except StaleDataError as error:
+            yield str(error)
+
+
+@ORM.add({"update": lambda _, thing: setattr(thing, "note", "changed"), "delete": Session.delete})
+def version_counter(db, dice, case):
+    new = [VersionedThing() for _ in range(3)]
+    db.session.add_all(new)
+    db.session.flush()
+    for stale_id in [*(thing.id for thing in new), None]:
+        try:
+            with db.session.begin_nested():
+                yield [thing.n for thing in new]
+                db.execute_later("UPDATE things SET n = n + 1 WHERE id = :id", {"id": stale_id})
+                for thing in new:
+                    case(db.session, thing)
+        except StaleDataError as error:
+            yield str(error)

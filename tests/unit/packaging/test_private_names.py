@@ -49,7 +49,7 @@ OF_LIBRARIES = {
     "multiprocessing.process": "_identity",
     "pydantic.main": "__pydantic_decorators__ __pydantic_root_model__",
     "pymysql.connections": "_execute_command _read_packet _read_timeout _result _secure",
-    "pymysql.cursors": "_get_db _result",
+    "pymysql.cursors": "_clear_result _do_get_result _get_db _result",
     "sqlalchemy.connectors.asyncio": "_async_soft_close",
     "sqlalchemy.dialects.mysql.base": """_backslash_escapes _requires_alias_for_on_duplicate_key
         _support_default_function _support_float_cast""",

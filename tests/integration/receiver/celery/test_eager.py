@@ -168,3 +168,14 @@ async def test_an_eager_task_expands_lists(site):
 
     task = site.task(match, exactly_once=True)
     assert await to_thread(lambda: task.apply().get()) == ([(2, "%s"), (1, "%s")], 2)
+
+
+async def test_an_eager_task_can_queue(site):
+    def match(ids, *, tx):
+        tx.execute_later("SET @n = 2")
+        tx.execute_later("SELECT 1 FROM DUAL WHERE @n IN (:ids)", [{"ids": [2]}, {"ids": ids}], must_match=True)
+        return tx.fetch("SELECT @n")
+
+    task = site.task(match, exactly_once=True)
+    assert await to_thread(lambda: task.apply([[1, 2]]).get()) == [(2,)]
+    assert isinstance((await to_thread(task.apply, [[3]])).result, LookupError)

@@ -21,7 +21,8 @@ mail = app.task("mail")(lambda payload: None)
 @app.on("order")
 def ordered(tx, event):
     for number in os.environ.get("MAILS", "1").split():
-        tx.execute(mail.statement(int(number)))
+        execute = tx.execute if number == "1" else tx.execute_later
+        execute(mail.statement(int(number)))
 
 
 @pytest.fixture

@@ -26,7 +26,7 @@ async def counted(transaction, event):
         gate.touch()
         await until(lambda: not gate.exists())
     await fixed(transaction, event)
-    await transaction.execute("INSERT INTO calls (event_id) VALUES (:id)", {"id": event.event_id})
+    transaction.execute_later("INSERT INTO calls (event_id) VALUES (:id)", {"id": event.event_id})
 
 
 async def failing(transaction, event):
