@@ -200,10 +200,10 @@ class Pipeline:
         return texts
 
     def _can_join(self, statement: Outgoing) -> bool:
-        # OceanBase splits a text at some semicolons that MySQL's rules put inside a comment.
-        if statement.must_go_alone or (";" in statement.sql and self.transaction.is_oceanbase):
+        # OceanBase has other rules than MySQL for where a comment ends, and so could split a text elsewhere.
+        if self.transaction.is_oceanbase and any(mark in statement.sql for mark in (";", "--", "#")):
             return False
-        return self._guard.can_join(statement.sql)
+        return not statement.must_go_alone and self._guard.can_join(statement.sql)
 
 
 def _within(limit: int, texts: Iterable[AnyStr]) -> list[AnyStr]:

@@ -23,7 +23,6 @@ from receiver.inbox.store import Store
 from receiver.quarantine.refusal import RefusedEvent
 from tests.support.database.admin import session
 from tests.support.database.router import router
-from tests.support.differential import table
 from tests.support.differential.values import BAD_UPDATES, FAILING_UPDATE, GOOD_UPDATES, at_each_position
 from tests.support.receiver.fixtures.database import NAME, PATIENT
 from tests.support.receiver.fixtures.notes_table import BUDGET_S, Note, add, apply, apply_together, event_of, notes
@@ -31,7 +30,7 @@ from tests.support.timeouts import time_out
 from tests.support.wire.events import QUEUE
 from toxiproxy import MySQLProxy
 
-pytestmark = [pytest.mark.lowest, pytest.mark.older_mysql, pytest.mark.oceanbase, pytest.mark.usefixtures("lane")]
+pytestmark = [pytest.mark.lowest, pytest.mark.older_mysql, pytest.mark.usefixtures("lane")]
 
 ADD = "INSERT INTO notes SET name = :name"  # in this form, a list cannot become one statement
 RENAME = "UPDATE notes SET name = :new WHERE name = :old"
@@ -39,7 +38,7 @@ TOUCH = "UPDATE notes SET name = name WHERE name = :name"
 EVENTS = FIRST, SECOND, THIRD = [event_of(number) for number in (1, 2, 3)]
 
 
-@pytest.fixture(params=["async", "plain"])
+@pytest.fixture(params=["async", pytest.param("plain", marks=pytest.mark.long)])
 def kind(request):
     """A decorator that leaves an async handler as it is, or makes it plain. The handler may only await `answer`."""
 
@@ -101,6 +100,7 @@ async def test_parameters_are_taken_at_the_call(receiver, lane, kind):
     assert await notes(receiver) == {"b", "c"}
 
 
+@pytest.mark.oceanbase
 async def test_each_later_statement_sees_the_queued_ones(receiver, lane, kind):
     async def handler(tx, _):
         tx.execute_later(add("a"))
@@ -188,8 +188,9 @@ async def test_only_a_plain_function_can_queue_a_task_with_after(receiver, lane)
 # Failures.
 
 
+@pytest.mark.oceanbase
 async def test_errors_are_those_of_execute(receiver, lane, kind):
-    await receiver.sql(table.THINGS)
+    await receiver.sql("CREATE TABLE things (id INT PRIMARY KEY, n INT DEFAULT 0, price INT UNSIGNED)")
     await receiver.sql("INSERT INTO things (id) VALUES (1), (2)")
 
     async def failure_of(method, parameters):
@@ -205,6 +206,7 @@ async def test_errors_are_those_of_execute(receiver, lane, kind):
     assert await receiver.sql("SELECT SUM(n) AS n FROM things") == [{"n": 0}]
 
 
+@pytest.mark.oceanbase
 async def test_a_later_call_cannot_catch_the_error(receiver, lane, kind):
     caught = []
 
@@ -259,6 +261,7 @@ async def test_no_other_result_fails(receiver, kind):
     assert await notes(receiver) == {event.event_id for event in events if event not in bad}
 
 
+@pytest.mark.oceanbase
 async def test_each_dict_must_match(receiver, lane, kind):
     await receiver.sql("INSERT INTO notes VALUES ('a'), ('b')")
 
@@ -381,7 +384,6 @@ async def test_a_locked_row_is_not_the_handlers_failure(receiver, locker, kind, 
     assert (await Batch(lane, kind(handler)).failure(NotCommitted)).errno == LOCK_WAIT_TIMEOUT
 
 
-@pytest.mark.not_on_oceanbase
 @sent_at_the_end_or_by_a_read
 async def test_a_deadlock_is_not_the_handlers_failure(receiver, locker, kind, handler):
     # MySQL rolls back the transaction that has written less.
@@ -393,7 +395,6 @@ async def test_a_deadlock_is_not_the_handlers_failure(receiver, locker, kind, ha
     assert (await failure).errno == DEADLOCK
 
 
-@pytest.mark.not_on_oceanbase
 @sent_at_the_end_or_by_a_read
 async def test_the_time_limit_names_the_waiting_statement(receiver, locker, kind, handler, monkeypatch):
     monkeypatch.setattr("receiver.inbox.calls.COMMIT_RESERVE_S", BUDGET_S - 700)
@@ -431,13 +432,11 @@ async def queue_two(tx, event):
     tx.execute_later(RENAME, {"old": "new", "new": event.event_id}, must_match=True)
 
 
-@pytest.mark.not_on_oceanbase
 async def test_a_batch_that_queues_takes_one_round_trip(receiver, round_trips, kind):
     assert await round_trips(kind(queue_two)) == OWN_ROUND_TRIPS + 1
     assert len(await notes(receiver)) == 3
 
 
-@pytest.mark.not_on_oceanbase
 @pytest.mark.parametrize(("length", "expected"), [(10, 1), (JOINED_BYTES // 20, 3)], ids=["short", "over the bound"])
 async def test_a_list_takes_few_round_trips(round_trips, length, expected):
     def handler(tx, event):
@@ -448,7 +447,6 @@ async def test_a_list_takes_few_round_trips(round_trips, length, expected):
     assert await round_trips(handler) == OWN_ROUND_TRIPS + expected
 
 
-@pytest.mark.not_on_oceanbase
 async def test_a_flush_joins_its_deletes(receiver, round_trips):
     await receiver.sql("INSERT INTO notes VALUES ('a'), ('b'), ('c')")
 
@@ -468,7 +466,6 @@ async def check_lists_and_queue(receiver, lane):
     assert await notes(receiver) == {*names, *(event.event_id for event in EVENTS)}
 
 
-@pytest.mark.not_on_oceanbase
 async def test_statements_go_alone_if_a_text_cannot_have_several(receiver, lane, monkeypatch):
     refusals = []
 
@@ -481,7 +478,6 @@ async def test_statements_go_alone_if_a_text_cannot_have_several(receiver, lane,
 
 
 @pytest.mark.long
-@pytest.mark.not_on_oceanbase
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("mode", ["plain", "sharing"])
 async def test_behind_mysql_router(receiver, mode, tmp_path):

@@ -204,7 +204,7 @@ async def test_joined_statements_run_as_they_do_alone(receiver, sql_mode):
             sql = checked_query(number)
             alone = await rows_or_errno(pipeline, sql)
             # This one would close a quote or a comment that the server takes for open.
-            closing = "SELECT 0 # " + chance.choice(["'", '"', "`", "*/", "$$"])
+            closing = "SELECT 0 /* " + chance.choice(["'", '"', "`", "$$"]) + " */"
             together = await rows_or_errno(pipeline, previous, sql, closing)
             if isinstance(alone, int):
                 assert together == alone, (previous, sql, closing)

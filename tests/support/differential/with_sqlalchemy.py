@@ -208,6 +208,7 @@ def version_counter(db, dice, case):
     for stale_id in [*(thing.id for thing in new), None]:
         try:
             with db.session.begin_nested():
+                db.session.connection()  # a plain session would delay its SAVEPOINT
                 yield [thing.n for thing in new]
                 db.execute_later("UPDATE things SET n = n + 1 WHERE id = :id", {"id": stale_id})
                 for thing in new:
