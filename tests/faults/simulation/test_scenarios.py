@@ -30,3 +30,10 @@ def test_a_lock_wait_counts_towards_the_time_limit(call_s, violation):
     history = simulate(Scenario(results, [Fault(Trouble.LOCKED_ROWS, lasts_s=8, rows=[1])]))
     assert history.fired[Trouble.LOCKED_ROWS]
     assert (history.violation and history.violation[0]) == violation
+
+
+def test_lasting_connection_losses_can_use_up_all_attempts():
+    """This is a limit: while probes pass, a result whose connections keep breaking may itself be the cause."""
+    faults = [Fault(Trouble.CONNECTION_CUT, at=1, lasts_s=3600, share=0.5)]
+    history = simulate(Scenario([Result(1, at=2, rows=range(20))], faults))
+    assert history.violation == ("good result expired", "t1v1")
