@@ -3,20 +3,44 @@
 from __future__ import annotations
 
 import json
-from collections import Counter
+from collections import Counter, defaultdict
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from math import ceil
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from bench.harness.idle import cpu_ticks, idle_share
-from bench.harness.requests import counts, latencies
+from bench.harness.requests import counts, latencies, tail
 from bench.harness.rounds import Sample
-from bench.harness.wallets import WALLETS, audit
+from bench.harness.wallets import REQUESTS_PER_S, WALLETS, audit
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
 
     from bench.harness.agent import Agent
     from bench.orbit import Orbit
+
+
+class Backlog(NamedTuple):
+    """`store` stores these tasks' results, and returns its seconds.
+
+    `settle` waits until no result can be delivered again, so that the audit also finds a late duplicate.
+    """
+
+    task_ids: Collection[str]
+    store: Callable[[], float]
+    settle: Callable[[], None] = lambda: None
+
+
+class Inbox:
+    """One side. `gather` makes a backlog of so many results."""
+
+    def __init__(self, gather: Callable[[int], Backlog]) -> None:
+        self._gather = gather
+        self.results_per_s = 40.0
+
+    def backlog_for(self, requests: int) -> Backlog:
+        """Return a backlog that lasts for a little more than so many requests, at the latest rate."""
+        return self._gather(ceil(1.1 * self.results_per_s * requests / REQUESTS_PER_S))
 
 
 class Bank:
@@ -35,33 +59,36 @@ class Bank:
             " (id BIGINT AUTO_INCREMENT PRIMARY KEY, task_id CHAR(32), wallet INT, amount INT)"
         )
 
-    def sample(
-        self,
-        wallets: str,
-        task_ids: Collection[str],
-        store: Callable[[], float],
-        settle: Callable[[], None] = lambda: None,
-    ) -> Sample:
-        """Let the application use these wallets while `store` stores these tasks' results and returns its seconds.
-
-        `settle` waits until no result can be delivered again, so that the audit also finds a late duplicate.
-        """
-        self._reset(WALLETS[wallets].count)
-        before, cpu, ticks = self._counters(), self._orbit.cpu(), cpu_ticks()
-        self._application.call("start", wallets=wallets)
-        seconds = store()
-        requests = self._application.call("stop")["requests"]
-        idle, cpu_ms = idle_share(ticks), self._orbit.cpu_ms(cpu, len(task_ids))
-        spent = self._counters() - before
-        settle()
-        self._audit(task_ids, requests)
+    def sample(self, wallets: str, inbox: Inbox, least_requests: int) -> Sample:
+        """Let the inbox store backlogs, until the application has made enough requests on these wallets meanwhile."""
+        requests: list[dict[str, Any]] = []
+        spent: Counter[str] = Counter()
+        cpu_ms: defaultdict[str, float] = defaultdict(float)
+        results, seconds, idle_s = 0, 0.0, 0.0
+        while len(requests) < least_requests:
+            backlog = inbox.backlog_for(least_requests - len(requests))
+            self._reset(WALLETS[wallets].count)
+            before, cpu, ticks = self._counters(), self._orbit.cpu(), cpu_ticks()
+            self._application.call("start", wallets=wallets)
+            took_s = backlog.store()
+            new_requests = self._application.call("stop")["requests"]
+            idle_s += idle_share(ticks) * took_s
+            for process, ms in self._orbit.cpu_ms(cpu, 1).items():
+                cpu_ms[process] += ms
+            spent += self._counters() - before
+            backlog.settle()
+            self._audit(backlog.task_ids, new_requests)
+            requests += new_requests
+            results, seconds = results + len(backlog.task_ids), seconds + took_s
+            inbox.results_per_s = results / seconds
         facts = counts(requests) | {
             "all deadlocks": spent["deadlocks"],
-            "statements": spent["statements"] / len(task_ids),
-            "commits": spent["commits"] / len(task_ids),
-            "busy CPU %": (1 - idle) * 100,
+            "statements": spent["statements"] / results,
+            "commits": spent["commits"] / results,
+            "busy CPU %": (1 - idle_s / seconds) * 100,
         }
-        return Sample({"events/s": len(task_ids) / seconds} | latencies(requests), cpu_ms, facts)
+        each_ms = {process: ms / results for process, ms in cpu_ms.items()}
+        return Sample({"events/s": results / seconds} | latencies(requests), each_ms, facts, tail(requests))
 
     def _reset(self, wallet_count: int) -> None:
         self._orbit.sql(f"TRUNCATE {self._ledger}")

@@ -2,6 +2,7 @@
 
 import os
 from collections import Counter
+from operator import itemgetter
 
 from bench.harness.wallets import AMOUNT, CREDIT, RECORD, WALLETS, WALLETS_VARIABLE
 from orbit.protocol.events.event import Event
@@ -9,6 +10,7 @@ from receiver import Router, Transaction
 
 wallets = WALLETS[os.environ[WALLETS_VARIABLE]]
 batches = Router()
+lists = Router()
 
 
 async def on_result(transaction: Transaction, event: Event) -> None:
@@ -16,6 +18,24 @@ async def on_result(transaction: Transaction, event: Event) -> None:
     entry = wallets.entry(event.task_id)
     await transaction.execute(CREDIT, {"wallet": entry["wallet"], "amount": AMOUNT})
     await transaction.execute(RECORD, entry)
+
+
+async def queued(transaction: Transaction, event: Event) -> None:
+    """Queue the same two statements. A release that cannot do that sends them."""
+    if not hasattr(Transaction, "execute_later"):
+        await on_result(transaction, event)
+        return
+    entry = wallets.entry(event.task_id)
+    transaction.execute_later(CREDIT, {"wallet": entry["wallet"], "amount": AMOUNT}, must_match=True)
+    transaction.execute_later(RECORD, entry)
+
+
+@lists.on("*", batch=True)
+async def on_list(transaction: Transaction, events: list[Event]) -> None:
+    """Run the same two statements with a list each. The wallets are locked in the order of their ids."""
+    entries = sorted((wallets.entry(event.task_id) for event in events), key=itemgetter("wallet"))
+    await transaction.execute(CREDIT, entries)
+    await transaction.execute(RECORD, entries)
 
 
 @batches.on("*", batch=True)

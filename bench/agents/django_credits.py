@@ -37,6 +37,10 @@ class Entry(models.Model):  # type: ignore[misc]  # - Django ships no types
 
 def on_result(_transaction: SyncTransaction, event: Event) -> None:
     """Send two statements for one result."""
-    entry = wallets.entry(event.task_id)
+    credit(wallets.entry(event.task_id))
+
+
+def credit(entry: dict[str, str | int]) -> None:
+    """The plain inbox calls this too."""
     Wallet.objects.filter(id=entry["wallet"]).update(balance=models.F("balance") + AMOUNT)
     Entry.objects.create(**entry)

@@ -1,9 +1,11 @@
-"""An inbox of async SQLAlchemy alone, which credits wallets with one transaction for each result."""
+"""An inbox that credits wallets with one transaction for each result. Argument: SQLAlchemy, or Django for its ORM."""
 
 from __future__ import annotations
 
 import asyncio
 import os
+import sys
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 from sqlalchemy import URL, text
@@ -24,10 +26,23 @@ Rows = tuple[list[Any], list[Any], dict[str, str | int]]
 """One result's values for the inbox, the view and the ledger."""
 
 
-async def main(dsn: DSN) -> None:
+def _store_with_django(rows: Rows) -> None:
+    from django.db import connection, transaction
+
+    from bench.agents.django_credits import credit  # it sets Django up
+
+    inbox, view, entry = rows
+    with transaction.atomic(), connection.cursor() as cursor:
+        cursor.execute(INSERT_INBOX.text, inbox)
+        cursor.execute(ADVANCE_VIEW.text, view)
+        credit(entry)
+
+
+async def main(dsn: DSN, library: str) -> None:
     """Answer commands. `prepare` makes a list of results with their digests, and `store` stores it."""
     url = URL.create("mysql+aiomysql", dsn.user, dsn.password, *dsn.hosts[0], dsn.database)
     engine = create_async_engine(url, pool_size=LANES, isolation_level="READ COMMITTED")
+    threads = ThreadPoolExecutor(LANES)  # each keeps its connection of Django
     backlog: list[Rows] = []
 
     async def prepare(count: int, wallets: str) -> dict[str, Any]:
@@ -47,8 +62,11 @@ async def main(dsn: DSN) -> None:
             for statement in STATEMENTS:
                 await connection.execute(statement, entry)
 
+    async def store_in_thread(rows: Rows) -> None:
+        await asyncio.get_running_loop().run_in_executor(threads, _store_with_django, rows)
+
     async def store() -> dict[str, Any]:
-        return await timed(side_by_side(store_one, backlog, LANES))
+        return await timed(side_by_side(store_in_thread if library == "Django" else store_one, backlog, LANES))
 
     try:
         await serve(prepare=prepare, store=store)
@@ -57,4 +75,4 @@ async def main(dsn: DSN) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(main(DSN.parse(os.environ["ORBIT_RECEIVER_DSN"])))
+    asyncio.run(main(DSN.parse(os.environ["ORBIT_RECEIVER_DSN"]), sys.argv[1]))

@@ -17,11 +17,10 @@ from typing import Any, Final
 import pymysql
 
 from bench.harness.agent import serve
-from bench.harness.wallets import WALLETS, Wallets
+from bench.harness.wallets import REQUESTS_PER_S, WALLETS, Wallets
 from orbit.mysql.dsn import DSN
 
 THREADS: Final = 8
-REQUESTS_PER_S: Final = 40
 
 
 class Application:

@@ -1,7 +1,7 @@
 """`receiver consume` on rows that an application also uses, compared with a plain SQLAlchemy inbox.
 
 Each result of a backlog credits a wallet, and adds a row to a ledger. Both inboxes reach MySQL through a proxy that
-adds 1 ms to each round trip. The application and Orbit reach it directly. A request's time includes its wait for one
+delays each round trip. The application and Orbit reach it directly. A request's time includes its wait for one
 of the application's threads, and a failed request is not repeated.
 
 The plain inbox takes one transaction for each result, on four connections. It reads a list, and has no Orbit, digest
@@ -15,11 +15,12 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from importlib.metadata import version
+from math import ceil
 from typing import TYPE_CHECKING, Final
 
-from bench.bank import running_bank
+from bench.bank import Backlog, Inbox, running_bank
 from bench.harness.distant import running_proxy
-from bench.harness.rounds import Run, Sample, Side
+from bench.harness.rounds import ROUNDS, Run, Sample, Side
 from bench.harness.wallets import WALLETS_VARIABLE
 from bench.orbit import running_orbit
 from bench.receiver import running_receiver
@@ -31,16 +32,19 @@ if TYPE_CHECKING:
     from bench.harness.agent import Agent
     from bench.receiver import Receiver
 
-ROUND_TRIP_S: Final = 0.001
-WARM_UP: Final = 200
+LEAST_REQUESTS: Final = ceil(1_000 / ROUNDS)
+"""A round lasts for so many of the application's requests, so that a p99 rests on a thousand."""
+WARM_UP_REQUESTS: Final = 40
+DJANGO: Final = {"DJANGO_SETTINGS_MODULE": "bench.agents.credits_settings"}
 
 
 @dataclass(frozen=True)
 class Case:
-    """One workload. The backlogs keep each side busy for some seconds, so that it meets enough requests."""
+    """One workload."""
 
-    results: int = 1_500
-    plain_results: int = 1_200
+    round_trip_s: float = 0.001
+    library: str = "SQLAlchemy"
+    """What the plain inbox uses."""
     credited: str = "busy"
     """The wallets of the results."""
     transferred: str = "busy"
@@ -52,16 +56,15 @@ class Case:
 
 CASES: Final = {
     "busy rows": Case(),
-    "batch size 1": Case(results=1_000, settings={"RECEIVER_BATCH_SIZE": "1"}),
+    "execute_later": Case(handler="credits:queued"),
+    "execute_later, 20 ms away": Case(handler="credits:queued", round_trip_s=0.02),
+    "batch size 1": Case(settings={"RECEIVER_BATCH_SIZE": "1"}),
     "two receivers": Case(receivers=2),
-    "Django's ORM": Case(
-        results=1_000,
-        handler="django_credits:on_result",
-        settings={"DJANGO_SETTINGS_MODULE": "bench.agents.credits_settings"},
-    ),
-    "batch function": Case(results=10_000, handler="credits:batches"),
-    "one row": Case(results=700, plain_results=700, credited="one"),
-    "unshared rows": Case(results=2_000, credited="unshared", transferred="unshared"),
+    "Django's ORM": Case(handler="django_credits:on_result", library="Django", settings=DJANGO),
+    "batch function with a list": Case(handler="credits:lists"),
+    "batch function with an upsert": Case(handler="credits:batches"),
+    "one row": Case(credited="one"),
+    "unshared rows": Case(credited="unshared", transferred="unshared"),
 }
 
 
@@ -71,16 +74,14 @@ def measure(run: Run) -> None:
     run.uses("Django", f"{version('Django')} with PyMySQL")
     with running_orbit(run) as orbit, running_proxy(orbit.sandbox.server) as proxy, ExitStack() as stack:
         stack.enter_context(orbit.counting("proxy", proxy.pid))
-        proxy.call("delay", seconds=ROUND_TRIP_S)
         dsn = orbit.sandbox.receiver_dsn.with_host(**proxy.call("address")).render()
         bank = stack.enter_context(running_bank(orbit))
         producer = stack.enter_context(orbit.agent("producer"))
 
         @cache  # the code of another commit does not need it
-        def plain_inbox() -> Agent:
-            inbox = stack.enter_context(orbit.agent("plain_inbox", ORBIT_RECEIVER_DSN=dsn))
-            _plain(bank, lambda: inbox, Case(), run.scaled(WARM_UP))
-            return inbox
+        def plain_inbox(library: str) -> Agent:
+            settings = DJANGO | {WALLETS_VARIABLE: "busy"} if library == "Django" else {}
+            return stack.enter_context(orbit.agent("plain_inbox", library, ORBIT_RECEIVER_DSN=dsn, **settings))
 
         for number, (name, case) in enumerate(CASES.items()):
             if not run.wants(name):
@@ -91,17 +92,31 @@ def measure(run: Run) -> None:
                 "RECEIVER_HANDLER": f"bench.agents.{case.handler}",
                 WALLETS_VARIABLE: case.credited,
             }
+            proxy.call("delay", seconds=0)
             with running_receiver(orbit, producer, case.receivers, **settings) as receiver:
                 receiver.until_consuming()
-                _consume(bank, receiver, case, run.scaled(WARM_UP))
-                run.compare(
-                    name,
-                    Side("receiver", partial(_consume, bank, receiver, case, run.scaled(case.results))),
-                    Side("SQLAlchemy", partial(_plain, bank, plain_inbox, case, run.scaled(case.plain_results))),
-                )
+                proxy.call("delay", seconds=case.round_trip_s)
+                ours = _sampler(run, bank, case, partial(_backlog_of_receiver, receiver))
+                plain = _sampler(run, bank, case, partial(_plain_backlog, plain_inbox, case))
+                run.compare(name, Side("receiver", partial(_with_memory, receiver, ours)), Side(case.library, plain))
 
 
-def _consume(bank: Bank, receiver: Receiver, case: Case, count: int) -> Sample:
+def _sampler(run: Run, bank: Bank, case: Case, gather: Callable[[int], Backlog]) -> Callable[[], Sample]:
+    @cache
+    def warm_inbox() -> Inbox:
+        inbox = Inbox(gather)
+        bank.sample(case.transferred, inbox, run.scaled(WARM_UP_REQUESTS))
+        return inbox
+
+    return lambda: bank.sample(case.transferred, warm_inbox(), run.scaled(LEAST_REQUESTS))
+
+
+def _with_memory(receiver: Receiver, measure_once: Callable[[], Sample]) -> Sample:
+    sample = measure_once()
+    return replace(sample, values={**sample.values, "peak MiB": receiver.peak_mib()})
+
+
+def _backlog_of_receiver(receiver: Receiver, count: int) -> Backlog:
     total = len(receiver.committed) + count
     receiver.gather(count)
 
@@ -111,16 +126,14 @@ def _consume(bank: Bank, receiver: Receiver, case: Case, count: int) -> Sample:
         receiver.until_committed(total)
         return max(receiver.committed.values()) - begun
 
-    sample = bank.sample(case.transferred, receiver.waiting(), store, receiver.until_acknowledged)
-    return replace(sample, values={**sample.values, "peak MiB": receiver.peak_mib()})
+    return Backlog(receiver.waiting(), store, receiver.until_acknowledged)
 
 
-def _plain(bank: Bank, started: Callable[[], Agent], case: Case, count: int) -> Sample:
-    inbox = started()
-    task_ids = inbox.call("prepare", count=count, wallets=case.credited)["task_ids"]
+def _plain_backlog(started: Callable[[str], Agent], case: Case, count: int) -> Backlog:
+    inbox = started(case.library)
 
     def store() -> float:
         took = inbox.call("store")
         return float(took["ended"] - took["begun"])
 
-    return bank.sample(case.transferred, task_ids, store)
+    return Backlog(inbox.call("prepare", count=count, wallets=case.credited)["task_ids"], store)

@@ -1,12 +1,15 @@
 """The figures of a case, calculated from the samples of all its rounds.
 
-A machine's speed varies between rounds more than within one. So each round has its own ratio.
+A machine's speed varies between rounds more than within one. So each round has its own ratio. In place of a median,
+an application's p99 is that of all rounds' requests.
 """
 
 from __future__ import annotations
 
 from statistics import median
 from typing import TYPE_CHECKING, Any, NamedTuple
+
+from bench.harness.requests import P99, pooled_p99
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -45,7 +48,12 @@ def lines(result: Mapping[str, Any]) -> list[Line]:
             continue
         theirs = [sample["values"][unit] for sample in reference]
         ratios = [_times_as_good(unit, *pair) for pair in zip(ours, theirs, strict=True)]
-        found.append(Line(unit, spread(ours), spread(theirs), spread(ratios)))
+        spreads = [spread(ours), spread(theirs), spread(ratios)]
+        if unit == P99 and subject[0].get("tail"):
+            our_p99, their_p99 = pooled_p99(subject), pooled_p99(reference)
+            pooled = our_p99, their_p99, _times_as_good(unit, our_p99, their_p99)
+            spreads = [rounds._replace(median=value) for rounds, value in zip(spreads, pooled, strict=True)]
+        found.append(Line(unit, *spreads))
     return found
 
 

@@ -15,12 +15,26 @@ P99: Final = "application's p99 ms"
 REQUESTS: Final = "requests"
 DEADLOCKED: Final = "requests with error 1213"
 FAILED_OTHERWISE: Final = "requests with other errors"
+_TAIL: Final = 100
+"""So many of a round's slowest requests are saved. They decide the p99 of up to 10,000 requests."""
 
 
 def latencies(requests: Sequence[Mapping[str, Any]]) -> dict[str, float]:
     """Return percentiles by nearest rank. Failed requests count too."""
     times = sorted(request["ms"] for request in requests)
     return {unit: times[ceil(len(times) * percent / 100) - 1] for unit, percent in ((P50, 50), (P99, 99))}
+
+
+def tail(requests: Sequence[Mapping[str, Any]]) -> str:
+    """Return the milliseconds of the slowest requests, as one line for the saved results."""
+    return " ".join(f"{ms:.2f}" for ms in sorted((request["ms"] for request in requests), reverse=True)[:_TAIL])
+
+
+def pooled_p99(samples: Sequence[Mapping[str, Any]]) -> float:
+    """Return the p99 of all rounds together. One round has too few requests for it."""
+    count = sum(sample["facts"][REQUESTS] for sample in samples)
+    slowest = sorted((float(ms) for sample in samples for ms in sample["tail"].split()), reverse=True)
+    return slowest[int(count) - ceil(count * 99 / 100)]
 
 
 def counts(requests: Sequence[Mapping[str, Any]]) -> dict[str, float]:

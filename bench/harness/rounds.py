@@ -24,12 +24,14 @@ class Sample:
     """The measurements of one side in one round.
 
     `values` has the values that the page shows, by unit. `cpu_ms` is the CPU time of each process for one unit of
-    work, in milliseconds. `facts` has other numbers that help to understand the values.
+    work, in milliseconds. `facts` has other numbers that help to understand the values. `tail` is that of an
+    application's requests.
     """
 
     values: Mapping[str, float]
     cpu_ms: Mapping[str, float] = field(default_factory=dict)
     facts: Mapping[str, float] = field(default_factory=dict)
+    tail: str = ""
 
     def only(self, *units: str) -> Sample:
         """Return this sample with only these values. The others become facts."""

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
 
+REQUESTS_PER_S: Final = 40
 AMOUNT: Final = 5
 """What each result credits."""
 CREDIT: Final = "UPDATE wallets SET balance = balance + :amount WHERE id = :wallet"

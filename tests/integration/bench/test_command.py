@@ -63,7 +63,7 @@ def test_pipeline_has_the_rate_of_both_kinds_of_handler_and_the_time_of_a_single
     assert min(backlog["subject"], backlog["reference"], single["subject"]) > 0
 
 
-@pytest.mark.timeout(600)  # it starts eight receivers
+@pytest.mark.timeout(600)  # it starts eleven receivers
 def test_shared_rows_passes_its_audit_in_each_case():
     rates = [line for line in bench("shared_rows") if line["unit"] == "events/s"]
     assert [line["case"] for line in rates] == list(CASES)
