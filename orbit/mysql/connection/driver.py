@@ -15,6 +15,7 @@ import getpass
 import itertools
 import os
 import socket
+import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, Protocol, cast
@@ -26,6 +27,7 @@ from pymysql.protocol import MysqlPacket
 from orbit.mysql.connection.application import Application
 from orbit.mysql.connection.results import decoder_of, describe, field_of, read_row
 from orbit.network.connect import connect
+from orbit.network.handover import disown, handing_over
 
 _USER_VARIABLE: Final = "LOGNAME"
 
@@ -160,7 +162,8 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
                 self._reader, self._writer = await _open_unix_connection(self._unix_socket)
                 self._secure = True  # as with TLS, the server expects the password without RSA
             else:
-                self._reader, self._writer = await _open_connection(sock=await connect(self._host, self._port))
+                with handing_over(await connect(self._host, self._port)) as link:
+                    self._reader, self._writer = await _open_connection(sock=link)
             self._next_seq_id = 0
             await self._get_server_information()
             await self._request_authentication()
@@ -316,7 +319,14 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]  # - aiomysql ships
     async def _request_authentication(self) -> None:
         if self._ssl_context is not None and not self.server_capabilities & CLIENT.SSL:
             raise LoginRefused("the server offers no TLS")
-        await super()._request_authentication()
+        try:
+            await super()._request_authentication()
+        except (asyncio.CancelledError, OSError) as error:
+            # For TLS, the driver hands a copy of the socket to the loop, and only keeps it in a local variable.
+            for frame, _ in traceback.walk_tb(error.__traceback__):
+                if isinstance(link := frame.f_locals.get("raw_sock"), socket.socket):
+                    disown(link)
+            raise
 
 
 def watch_socket(link: socket.socket, unacknowledged_s: float) -> None:
