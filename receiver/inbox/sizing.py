@@ -3,9 +3,9 @@
 A group saves round trips and commits, but keeps the row locks of its first call until its last one has returned, and
 takes them in no particular order. The application waits for these rows, and can lose a deadlock against the group.
 
-So there is one rule for every kind of function: a group may hold locks for HOLD_TARGET_S, not counting what shared work
-takes even for one event. That *base time* has the round trips of a batch function or of queued statements, and no
-smaller group would shorten it.
+So there is one rule for every kind of function: a group may hold locks for HOLD_TARGET_S longer than a single event
+would. What shared work takes even for one event is its *base time*. That has the round trips of a batch function or of
+queued statements, and no smaller group would shorten it.
 """
 
 from __future__ import annotations
@@ -81,8 +81,8 @@ class _Cost:
         # Small groups say little about much larger ones.
         size = FIRST_GROUP + self.events
         if self.seconds:
-            size = min(size, HOLD_TARGET_S * self.events / self.seconds)
-        return max(1, int(size))
+            size = min(size, 1 + HOLD_TARGET_S * self.events / self.seconds)
+        return int(size)
 
     def note(self, events: int, spans: Sequence[tuple[Span, int]]) -> None:
         """Add a transaction with so many events of this type. Each span comes with its number of them."""

@@ -15,7 +15,7 @@ from receiver.inbox.queue import InboxQueue
 from receiver.inbox.sizing import COMMITS_TO_DOUBLE, HOLD_TARGET_S
 from tests.support.wire.events import an_event, an_id
 
-CALL_S = {"quick": HOLD_TARGET_S / 16.5, "slow": 2 * HOLD_TARGET_S, "batch": 2 * HOLD_TARGET_S}
+CALL_S = {"quick": HOLD_TARGET_S / 15.5, "slow": 2 * HOLD_TARGET_S, "batch": 2 * HOLD_TARGET_S}
 
 
 class TimedStore:
