@@ -159,12 +159,7 @@ class Handler:
                 raise _to_handler_failed(function, events[0], error) from None
         install_hooks()
         install_session_hooks()
-
-        def to_failure(error: BaseException) -> HandlerFailed:
-            failed = _to_handler_failed(function, events[0], error)
-            failed.has_decrypted = encryption.is_encrypted
-            return failed
-
+        to_failure = partial(_failure_of_call, function, events[0], encryption)
         pipeline, owner = await pipeline_of(transaction), Owner(events, to_failure)
         moved: dict[UserFunction, Exception | None] = {}
         while True:
@@ -290,6 +285,14 @@ async def _run_in_own_task(
     if raised is not None and is_a(raised, asyncio.CancelledError) and caller.cancelling() > cancellations_before:
         raise raised
     return raised, recorded_failure
+
+
+def _failure_of_call(
+    function: UserFunction, event: Event, encryption: EncryptionScope, error: BaseException
+) -> HandlerFailed:
+    failed = _to_handler_failed(function, event, error)
+    failed.has_decrypted = encryption.is_encrypted
+    return failed
 
 
 def _to_handler_failed(function: UserFunction, event: Event, failure: BaseException) -> HandlerFailed:

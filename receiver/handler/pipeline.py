@@ -62,6 +62,7 @@ class Pipeline:
         self.transaction = transaction
         self.application = application
         self.first_sent_at: float | None = None
+        self.first_statement_s = 0.0
         self._guard = StatementGuard(application.sql_mode)
         self._queue: list[Outgoing] = []
         self._queued_characters = 0
@@ -130,9 +131,7 @@ class Pipeline:
             answers: list[Result] = []
             try:
                 texts = await self._next_texts(waiting)
-                if self.first_sent_at is None:
-                    self.first_sent_at = asyncio.get_running_loop().time()
-                await self.transaction.run_several_as_application(texts, answers)
+                await self._round_trip(texts, answers)
             except Exception as error:
                 results += self._take_answered(waiting, answers)
                 if self._prepare_retry(waiting, error, was_joined=len(texts) > 1):
@@ -145,6 +144,15 @@ class Pipeline:
                 raise
             results += self._take_answered(waiting, answers)
         return results
+
+    async def _round_trip(self, texts: list[bytes], answers: list[Result]) -> None:
+        now = asyncio.get_running_loop().time
+        sent_at, is_first = now(), self.first_sent_at is None
+        if is_first:
+            self.first_sent_at = sent_at
+        await self.transaction.run_several_as_application(texts, answers)
+        if is_first and len(texts) == 1:
+            self.first_statement_s = now() - sent_at
 
     def _take_answered(self, waiting: deque[Outgoing], answers: list[Result]) -> list[Result]:
         results = []

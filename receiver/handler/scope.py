@@ -130,6 +130,7 @@ class CallScope:
         """Let the call's thread end, and mark its origin as ended. Both had to last for the `outcome_callbacks`."""
         self.origin.has_ended = True
         self.thread.close()
+        self._owner = self._owner._replace(events=())  # only the garbage collector frees this object
 
     def ids_referenced_elsewhere(self) -> set[int]:
         """Return the ids of the handler's transaction, session and connection, if other objects refer to them.

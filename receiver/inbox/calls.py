@@ -89,6 +89,8 @@ class Statements(Protocol):
     """The statements of the handler's calls in one transaction. A *queued* one can outlast its call."""
 
     first_sent_at: float | None
+    first_statement_s: float
+    """How long the first statement took, if it had a round trip to itself."""
 
     @property
     def queued_count(self) -> int: ...
@@ -293,11 +295,15 @@ class HandlerCalls:
         await self._on_result.invoke(transaction, events, self._waiting, undoable=self._undoable)
         ended_at, function = self._now(), self._on_result.function_for(events[0])
         is_batch = function is not None and function.batch
-        if statements.first_sent_at is not None:
-            # All of a single event's call counts, because any but the first runs under the locks of those before it.
-            locked_at = max(started_at, statements.first_sent_at) if is_batch else started_at
-        else:
+        if statements.first_sent_at is None:
             locked_at = ended_at if is_batch or statements.queued_count > queued_before else started_at
+        elif is_batch:
+            # One statement for many events is the quickest way to write them. Smaller groups would halve its rate,
+            # and not help the application. The base time does include it, because a list of one is one statement too.
+            exempt_s = statements.first_statement_s if len(events) > 1 else 0.0
+            locked_at = max(started_at, statements.first_sent_at + exempt_s)
+        else:
+            locked_at = started_at  # any call but the first runs under the locks of those before it
         self.spans.append(Span(events, ended_at - locked_at, locked_at - started_at, is_shared=is_batch))
 
     async def _flush(self, statements: Statements) -> None:

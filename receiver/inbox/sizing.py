@@ -91,8 +91,10 @@ class _Cost:
         shared_s = sum(_weighted_s(span) for span, _ in shared)
         if all(len(span.events) == 1 for span, _ in shared):
             self.base_s, self.overruns_left = shared_s / events, _OVERRUNS_TO_MEASURE
+        elif shared_s < self.base_s:
+            # The single event has been unlucky, or this group lucky. Taking the least would shrink groups under load.
+            self.base_s = (self.base_s + shared_s) / 2
         else:
-            self.base_s = min(self.base_s, shared_s)
             self.overruns_left -= shared_s - self.base_s > HOLD_TARGET_S
             seconds += (shared_s - self.base_s) * max(count / len(span.events) for span, count in shared)
         self.events = _DECAY * self.events + events

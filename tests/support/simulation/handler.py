@@ -71,6 +71,7 @@ class Pipeline:
     def __init__(self, transaction):
         self._transaction = transaction
         self.first_sent_at = None
+        self.first_statement_s = 0.0  # a batch function of the model sends a list
         self.suspects = ()
         self.queued = []
         """Each statement, with the events of the call that has queued it."""
