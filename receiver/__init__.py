@@ -12,8 +12,7 @@ observe/            metrics, problems, the state of each task, and the diagnosti
 repair/             reprocess, verify and prune
 restore/            detects that the database was restored from a backup, and replays the events that it has lost
 celery/             the transport and the result backend for Celery, whose tasks an App then runs
-dedup/              `first_time`, which records a message or a step in the application's own transaction
-receipts/           `once`, with which a task's own transaction commits once
+receipts/           `once` and `first_time`, with which the application's own transaction commits once
 explanations        error messages for operators, which name the setting to check
 django/             the Django app: the ORM in a handler, `manage.py receiver`, and migrations
 app/                App, which defines each task once, and its worker beside a receiver
@@ -67,11 +66,11 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver import outbox
     from receiver.app.definition import App
-    from receiver.dedup.function import first_time
     from receiver.handler.router import Router
     from receiver.handler.transaction import SyncTransaction, Transaction
     from receiver.outbox.progress import TaskResult
     from receiver.receipts.decorator import once
+    from receiver.receipts.first_time.function import first_time
     from receiver.records.schema import include_name, include_name_embedded, metadata
     from receiver.service import Receiver
     from receiver.setup.binding import BindingRefused
@@ -83,7 +82,7 @@ else:
         {
             "orbit.protocol.events.event": "Event",
             "receiver.app.definition": "App",
-            "receiver.dedup.function": "first_time",
+            "receiver.receipts.first_time.function": "first_time",
             "receiver.handler.router": "Router",
             "receiver.handler.transaction": "SyncTransaction Transaction",
             "receiver.records.schema": "include_name include_name_embedded metadata",

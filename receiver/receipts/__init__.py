@@ -1,9 +1,10 @@
-"""`once`, which lets a transaction of a task commit only once, however often the task is repeated.
+"""`once` and `first_time`, which let a transaction commit only once, however often its task or message is repeated.
 
-The transaction first inserts a receipt: a row that commits with the user's rows, and keeps the function's return value.
+`once` first inserts a receipt: a row that commits with the user's rows, and keeps the function's return value.
 If that INSERT finds a duplicate key (error 1062), an earlier attempt has committed, and the function is skipped. A task
 with several transactions gives each a key, and each is then called a step.
 
+first_time/      `first_time`, the same rule in a transaction that the application begins and commits
 decorator        `once` itself, which decides whether a call needs a receipt
 call             one call with a receipt: skip it, commit it, or repeat it
 stale_sessions   kills the MySQL session of an earlier attempt that still locks a receipt

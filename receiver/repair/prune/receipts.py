@@ -73,7 +73,7 @@ def may_write_receipts() -> bool:
 
     The receiver never imports these modules by itself, so only the application's code can have done that.
     """
-    return "receiver.receipts.decorator" in sys.modules or "receiver.dedup.function" in sys.modules
+    return "receiver.receipts.decorator" in sys.modules or "receiver.receipts.first_time.function" in sys.modules
 
 
 async def keys_with_receipts(rows: RowReader, keys: Collection[str]) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""The code of docs/first-time.md, as printed. tests/faults/dedup/ runs its consumer and its task on Redis."""
+"""The code of docs/first-time.md, as printed. tests/faults/first_time/ runs its consumer and its task on Redis."""
 # ruff: noqa: F811 - the fixtures are imported
 
 import ast

@@ -11,7 +11,7 @@ from receiver.observe.messages import parse_lookups, search_messages
 from receiver.records.access import RowReader
 from receiver.records.message_search import IN_ALL_SOURCES
 from receiver.setup.install import init
-from tests.integration.receiver.dedup.test_routers import ADD_OLD, KEYS, MIGRATE, billing, site  # noqa: F401
+from tests.integration.receiver.receipts.first_time.test_routers import ADD_OLD, KEYS, MIGRATE, billing, site  # noqa: F401
 from tests.support.database import admin
 from tests.support.receiver.fixtures.commands import ran
 from tests.support.receiver.fixtures.embedded import own_database  # noqa: F401

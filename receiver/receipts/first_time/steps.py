@@ -10,9 +10,9 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit.runtime.settings import SettingsError
-from receiver.dedup.direct_calls import is_direct_call
 from receiver.handler.origin import ORIGIN
 from receiver.receipts import values
+from receiver.receipts.first_time.direct_calls import is_direct_call
 from receiver.receipts.functions import identity_of_frame, line_of_frame
 from receiver.receipts.keyless import Choice, KeylessCalls
 from receiver.receipts.notes import Note, describe_key
@@ -20,7 +20,7 @@ from receiver.receipts.runs import Run, current_run, logged_error
 from receiver.records import receipts
 
 if TYPE_CHECKING:
-    from receiver.dedup.connections import Connection
+    from receiver.receipts.first_time.connections import Connection
 
 _NEEDS_SOURCE: Final = (
     "first_time needs source and key here, because only a task under `receiver work` has a history of its own; under"

@@ -15,7 +15,7 @@ from receiver.receipts.content import Conflict, differs, part_to_store
 from receiver.records import messages
 
 if TYPE_CHECKING:
-    from receiver.dedup.connections import Connection
+    from receiver.receipts.first_time.connections import Connection
 
 _ADVICE_IF_EMPTY: Final = {
     "source": 'name the sender, as in source="stripe"',

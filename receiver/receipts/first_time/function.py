@@ -6,9 +6,9 @@ import sys
 from collections.abc import Awaitable, Callable, Generator
 from typing import TYPE_CHECKING, Any, Final, NoReturn, overload
 
-from receiver.dedup import connections
-from receiver.dedup.messages import Message
 from receiver.receipts.content import digest_of
+from receiver.receipts.first_time import connections
+from receiver.receipts.first_time.messages import Message
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_session
@@ -49,7 +49,7 @@ def first_time(
     TypeError. A call without a transaction, and a failed statement, raise the errors of your framework.
     """
     if source is _NOT_GIVEN:
-        from receiver.dedup.steps import Step  # imported late, because it loads the code that runs tasks
+        from receiver.receipts.first_time.steps import Step  # imported late, because it loads the code that runs tasks
 
         caller = sys._getframe(1)  # noqa: SLF001 - documented
         record = Step(() if key is _NOT_GIVEN else (key,), digest_of(content), caller).record
