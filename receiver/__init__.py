@@ -9,7 +9,8 @@ commands/           what each command does
 dashboard/          the pages with the user's tasks and their buttons, for Django's admin and for --page
 consume/            takes deliveries from Orbit, and acknowledges or releases them
 observe/            metrics, problems, the state of each task, and the diagnostic pages
-repair/             reprocess, verify and prune
+retention/          deletes old data, for a worker's retention and for `receiver prune`
+repair/             reprocess and verify, and retries or discards of results that could not be stored
 restore/            detects that the database was restored from a backup, and replays the events that it has lost
 celery/             the transport and the result backend for Celery, whose tasks an App then runs
 receipts/           `once` and `first_time`, with which the application's own transaction commits once

@@ -28,7 +28,7 @@ EXPLAINED_IN = {
     "receiver.observe": "[a process hangs](../operations.md#a-process-hangs)",
     "receiver.outbox": "[the outbox](outbox.md), [outages](celery.md#during-an-outage)",
     "receiver.records.outbox": "[replays](../replay.md#tasks-with-other-arguments)",
-    "receiver.repair.prune": "[retention](stored-events.md#retention)",
+    "receiver.retention": "[retention](stored-events.md#retention)",
     "receiver.restore": "[restore and replay](../replay.md)",
     "receiver.setup": "[the receiver](receiver.md)",
     "orbit.server.services.schedules": "[OrbitSchedulesStuck](../operations.md#orbitschedulesstuck)",

@@ -31,8 +31,8 @@ from receiver.consume.subscription import find_subscription
 from receiver.django.installed import has_embedded_app
 from receiver.django.missing_app import describe_missing_app
 from receiver.embedded.child import EmbeddedFailed
-from receiver.repair.prune.messages import describe_ambiguous_period
-from receiver.repair.prune.requirements import find_unmet_requirements
+from receiver.retention.messages import describe_ambiguous_period
+from receiver.retention.requirements import find_unmet_requirements
 from receiver.settings import SETTINGS_ERRORS, find_wrong_settings, load_consume_settings, load_dsn
 from receiver.setup import advice
 from receiver.setup.subscribe import with_subscription

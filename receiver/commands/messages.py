@@ -11,7 +11,7 @@ from orbit.terminal.lines import word
 from orbit.terminal.printer import Printer
 from receiver.commands.run import EXIT_FAILURE, fail, print_stderr, read_settings, run_or_exit
 from receiver.observe.messages import Lookup, MessageSearch, parse_lookups, search_messages
-from receiver.repair.prune.one_message import remove_message
+from receiver.retention.one_message import remove_message
 from receiver.settings import DSN_VARIABLE, load_dsn, warn_of_weak_tls
 
 if TYPE_CHECKING:

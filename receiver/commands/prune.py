@@ -37,19 +37,19 @@ from receiver.records.access import RowReader
 from receiver.records.outbox.pruning import remove_entries
 from receiver.records.outbox.rows import CALL_TIMEOUT_S, Outbox
 from receiver.repair import RepairRefused
-from receiver.repair.prune.common import split_outbox_entries
-from receiver.repair.prune.databases import other_aliases, remove_messages_in
-from receiver.repair.prune.dependencies import Dependencies
-from receiver.repair.prune.expiry import remove_expired
-from receiver.repair.prune.horizon import read_horizon
-from receiver.repair.prune.joins import JoinCleanup
-from receiver.repair.prune.leftovers import LeftoverCleanup
-from receiver.repair.prune.messages import OldMessages
-from receiver.repair.prune.prune import PruneCounts, Pruner
-from receiver.repair.prune.receipts import ReceiptCleanup
-from receiver.repair.prune.removal import Cutoffs
 from receiver.repair.verify.reading import TableReader
 from receiver.restore.permanent_loss import PermanentLosses
+from receiver.retention.common import split_outbox_entries
+from receiver.retention.databases import other_aliases, remove_messages_in
+from receiver.retention.dependencies import Dependencies
+from receiver.retention.expiry import remove_expired
+from receiver.retention.horizon import read_horizon
+from receiver.retention.joins import JoinCleanup
+from receiver.retention.leftovers import LeftoverCleanup
+from receiver.retention.messages import OldMessages
+from receiver.retention.prune import PruneCounts, Pruner
+from receiver.retention.receipts import ReceiptCleanup
+from receiver.retention.removal import Cutoffs
 from receiver.settings import (
     DSN_VARIABLE,
     PRUNE_DSN_VARIABLE,
@@ -67,7 +67,7 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from orbit.mysql.dsn import DSN
-    from receiver.repair.prune.common import Commit
+    from receiver.retention.common import Commit
     from receiver.settings import Settings
 
 _ACCOUNT_ADVICE: Final = f"set {PRUNE_DSN_VARIABLE} to an account with"

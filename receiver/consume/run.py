@@ -137,7 +137,7 @@ async def _run_startup_checks(
     if settings.handler is not None:
         await check_handler_tables(probe.lane)
     if retention is not None:
-        from receiver.repair.prune.requirements import check_requirements  # `receiver consume` deletes nothing
+        from receiver.retention.requirements import check_requirements  # `receiver consume` deletes nothing
 
         await retry_while_unavailable(partial(check_requirements, client, probe.lane), has_answered=True)
     binding = await retry_while_unavailable(partial(bind, client, probe.lane, settings, subscription))

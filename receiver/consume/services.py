@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from orbit.runtime.shutdown import Shutdown
     from receiver.inbox.health import Health
-    from receiver.repair.prune.retention import RetentionJob
+    from receiver.retention.retention import RetentionJob
     from receiver.settings import ConsumeSettings
 
 
@@ -76,7 +76,7 @@ class Services:
         """Do what must precede the first delivery. Return False if a signal comes first."""
         if applies_retention:
             # `receiver consume` does not need this. A worker loads it now, before any task can run.
-            from receiver.repair.prune.retention import RetentionJob
+            from receiver.retention.retention import RetentionJob
 
             database = self._database
             self._retention = RetentionJob(

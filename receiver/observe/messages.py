@@ -11,7 +11,7 @@ from receiver.django.config import load_alias_dsn
 from receiver.records.access import RowReader
 from receiver.records.message_search import StoredMessage, read_messages
 from receiver.records.messages import KEY_CHARACTERS, SOURCE_CHARACTERS
-from receiver.repair.prune.databases import describe_database, other_aliases
+from receiver.retention.databases import describe_database, other_aliases
 from receiver.settings import SETTINGS_ERRORS
 
 if TYPE_CHECKING:

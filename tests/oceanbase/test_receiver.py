@@ -23,10 +23,10 @@ from receiver.inbox.store import Store
 from receiver.records import event_sql, view_sql
 from receiver.records.migrate import migrate
 from receiver.records.schema import ddl
-from receiver.repair.prune.prune import Pruner
 from receiver.repair.reprocess.index import SubjectIndex
 from receiver.repair.reprocess.run import ReprocessRun
 from receiver.restore.fence import Fence
+from receiver.retention.prune import Pruner
 from receiver.settings import load_consume_settings
 from receiver.setup.admission import Refusal
 from receiver.setup.startup import DatabaseRefused, check_at_start

@@ -28,8 +28,8 @@ from receiver.records.fence import is_paused
 from receiver.records.privileges import select_nothing
 from receiver.records.schema import FEATURES, receiver_outbox
 from receiver.records.state import CALL_TIMEOUT_S
-from receiver.repair.prune.requirements import advice_to_grant
 from receiver.restore.fence import NO_FENCE_ADVICE, NO_FENCE_EFFECT
+from receiver.retention.requirements import advice_to_grant
 from receiver.settings import DEFAULT_NAME, describe_weak_tls
 from receiver.setup import advice
 from receiver.setup.binding import NO_BINDING_EFFECT, BindingRefused, check_binding

@@ -21,7 +21,7 @@ from receiver.django.installed import is_django_app_ready
 from receiver.records.privileges import breaking_differences, insert_nothing
 from receiver.records.schema import receiver_messages
 from receiver.records.state import CALL_TIMEOUT_S
-from receiver.repair.prune.requirements import advice_to_grant
+from receiver.retention.requirements import advice_to_grant
 from receiver.settings import load_dsn
 from receiver.setup import advice
 from receiver.setup.startup import (

@@ -11,7 +11,7 @@ from receiver.records.access import RowReader
 from receiver.records.privileges import select_any
 from receiver.records.schema import receiver_messages
 from receiver.records.state import CALL_TIMEOUT_S
-from receiver.repair.prune.databases import has_own_receiver
+from receiver.retention.databases import has_own_receiver
 from receiver.settings import SETTINGS_ERRORS
 
 

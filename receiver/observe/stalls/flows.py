@@ -32,7 +32,7 @@ from receiver.records.joins.states import CHORD_PREFIX, Join, JoinState
 from receiver.records.outbox.rows import CALL_TIMEOUT_S, MAX_NAMED, MAX_ROWS, Outbox
 from receiver.records.outbox.states import NO_QUEUE, valid_time
 from receiver.records.results.rows import stored_id
-from receiver.repair.prune.chords import is_searchable
+from receiver.retention.chords import is_searchable
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence

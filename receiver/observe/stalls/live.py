@@ -10,7 +10,7 @@ move: Orbit, the deliveries, and last the outbox. A submitted row stays in the o
 tasks that were submitted during the scan. Thus a task that was live at the start is listed, or one of its successors
 is, or it has ended without any.
 
-`receiver.repair.prune.chords` says why the messages must be searched, and not the chord's own rows.
+`receiver.retention.chords` says why the messages must be searched, and not the chord's own rows.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ from receiver.records.access import LONG_AGO
 from receiver.records.outbox.blocked import LIVE_KEYS, REQUESTS
 from receiver.records.outbox.pruning import read_request_sizes
 from receiver.records.results.rows import stored_id
-from receiver.repair.prune.chords import MessageText, decode_for_search, read_message
-from receiver.repair.prune.removal import split_into_batches
+from receiver.retention.chords import MessageText, decode_for_search, read_message
+from receiver.retention.removal import split_into_batches
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence

@@ -1,6 +1,6 @@
 """The SQL with which `receiver prune` finds old joins, and deletes them with their members.
 
-The waiting task needs the members' results, so `receiver.repair.prune.joins` decides by that task's state whether an
+The waiting task needs the members' results, so `receiver.retention.joins` decides by that task's state whether an
 old join can go.
 
 Each receiver name (`$names`) can have a view of that task, so the one with the highest version counts.

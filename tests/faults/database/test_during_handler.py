@@ -11,8 +11,8 @@ from receiver.handler.call import Handler
 from receiver.inbox.outcome import InvalidEvent
 from receiver.inbox.store import Store
 from receiver.records import state
-from receiver.repair.prune.prune import Pruner
 from receiver.restore import fence
+from receiver.retention.prune import Pruner
 from receiver.settings import load_consume_settings
 from receiver.setup.admission import Admission, Refusal
 from receiver.setup.binding import HANDLER_NOTE

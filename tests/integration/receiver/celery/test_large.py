@@ -12,8 +12,8 @@ from orbit.protocol.limits import Limits
 from orbit.sdk import InvalidRequest, OrbitClient
 from receiver.celery import joining
 from receiver.config.retention import Retention
-from receiver.repair.prune.retention import RetentionJob
 from receiver.restore.fence import Fence
+from receiver.retention.retention import RetentionJob
 from receiver.settings import load_consume_settings
 from receiver.setup.subscribe import with_subscription
 from receiver.testing import run_tasks, submitted

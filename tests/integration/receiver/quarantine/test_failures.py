@@ -10,7 +10,7 @@ from receiver.inbox.outcome import HandlerFailed
 from receiver.quarantine import rows
 from receiver.quarantine.refusal import RefusedEvent
 from receiver.quarantine.rows import Quarantine
-from receiver.repair.prune.prune import Pruner
+from receiver.retention.prune import Pruner
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id
 

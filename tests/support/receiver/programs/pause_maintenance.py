@@ -17,7 +17,7 @@ from orbit.mysql.statement import Statement
 from orbit.runtime.logs import configure_logging, get_logger
 from receiver.records import migrate
 from receiver.records.migrate import STEPS, MigrationStep
-from receiver.repair.prune import prune, removal
+from receiver.retention import prune, removal
 from receiver.settings import load_dsn
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.wire.events import QUEUE

@@ -11,7 +11,7 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_any_time
 from receiver.records import event_sql, quarantine, view_sql
 from receiver.records.outbox import successors
-from receiver.repair.prune.removal import OldEvent, OldView, Removal, plan_removal
+from receiver.retention.removal import OldEvent, OldView, Removal, plan_removal
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping

@@ -16,7 +16,7 @@ from receiver.django.installed import django_settings, is_django_app_ready
 from receiver.records import old_messages
 from receiver.records.access import LONG_AGO, RowReader, execute_each
 from receiver.records.state import CALL_TIMEOUT_S
-from receiver.repair.prune.common import run_paced
+from receiver.retention.common import run_paced
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
-    from receiver.repair.prune.common import Commit
+    from receiver.retention.common import Commit
     from receiver.settings import ConsumeSettings
 
 BATCH_SIZE: Final = 200

@@ -24,10 +24,10 @@ from receiver.records.access import RowReader, retry_transient
 from receiver.records.body import BodyState, classify_body, without_result
 from receiver.records.queries import SIZES
 from receiver.repair import RepairRefused
-from receiver.repair.prune.dependencies import Dependencies
-from receiver.repair.prune.failures import remove_orphaned_failures
-from receiver.repair.prune.removal import split_into_batches
-from receiver.repair.prune.tasks import delete_rows, describe_events, lock_removable
+from receiver.retention.dependencies import Dependencies
+from receiver.retention.failures import remove_orphaned_failures
+from receiver.retention.removal import split_into_batches
+from receiver.retention.tasks import delete_rows, describe_events, lock_removable
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection

@@ -29,18 +29,18 @@ from receiver.records import state
 from receiver.records.access import RowReader, if_migrated
 from receiver.records.outbox import pruning as outbox
 from receiver.repair import RepairRefused
-from receiver.repair.prune.common import run_paced
-from receiver.repair.prune.databases import other_aliases, remove_messages_in
-from receiver.repair.prune.dependencies import Dependencies
-from receiver.repair.prune.expiry import remove_expired
-from receiver.repair.prune.joins import JoinCleanup
-from receiver.repair.prune.leftovers import LeftoverCleanup
-from receiver.repair.prune.messages import OldMessages, describe_ambiguous_period
-from receiver.repair.prune.receipts import ReceiptCleanup, may_write_receipts
-from receiver.repair.prune.removal import Cutoffs
-from receiver.repair.prune.requirements import advice_to_grant
-from receiver.repair.prune.sweep import Sweep
 from receiver.restore.loss import LossCheck
+from receiver.retention.common import run_paced
+from receiver.retention.databases import other_aliases, remove_messages_in
+from receiver.retention.dependencies import Dependencies
+from receiver.retention.expiry import remove_expired
+from receiver.retention.joins import JoinCleanup
+from receiver.retention.leftovers import LeftoverCleanup
+from receiver.retention.messages import OldMessages, describe_ambiguous_period
+from receiver.retention.receipts import ReceiptCleanup, may_write_receipts
+from receiver.retention.removal import Cutoffs
+from receiver.retention.requirements import advice_to_grant
+from receiver.retention.sweep import Sweep
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -60,7 +60,7 @@ THOROUGH_EVERY_S: Final = 3600.0
 
 T = TypeVar("T")
 
-_log: Final = get_logger(__name__)
+_log: Final = get_logger("receiver.repair.prune.retention")  # users' filters know this name
 
 
 async def _run_and_explain_failure(work: Awaitable[None]) -> str | None:

@@ -11,10 +11,10 @@ from orbit.mysql.pool import LanePool
 from orbit.sdk import OrbitClient
 from receiver.records import messages as first_time_sql
 from receiver.repair import RepairRefused
-from receiver.repair.prune import messages
-from receiver.repair.prune.messages import BATCH_SIZE, OldMessages
-from receiver.repair.prune.retention import RetentionJob
 from receiver.restore.fence import Fence
+from receiver.retention import messages
+from receiver.retention.messages import BATCH_SIZE, OldMessages
+from receiver.retention.retention import RetentionJob
 from receiver.settings import load_consume_settings
 from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database import admin

@@ -34,10 +34,10 @@ from receiver.records import histories, quarantine, view_sql
 from receiver.records.access import LONG_AGO, execute_each, if_migrated, keyset_pages
 from receiver.records.histories import PAGE_SIZE, ReceiptWriter
 from receiver.records.outbox.states import NO_QUEUE, RowState
-from receiver.repair.prune.common import Cleanup, can_still_run, run_paced
-from receiver.repair.prune.removal import split_into_batches
 from receiver.restore.deliveries import events_in_orbit
 from receiver.restore.permanent_loss import PermanentLosses
+from receiver.retention.common import Cleanup, can_still_run, run_paced
+from receiver.retention.removal import split_into_batches
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection, Iterable, Sequence
@@ -46,8 +46,8 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.sdk import OrbitClient
     from receiver.records.access import RowReader
-    from receiver.repair.prune.common import Commit
-    from receiver.repair.prune.removal import Cutoffs
+    from receiver.retention.common import Commit
+    from receiver.retention.removal import Cutoffs
 
 RELAYED_WITHIN: Final = timedelta(minutes=1)
 """A successor is usually submitted to Orbit this soon after the run before it has finished.

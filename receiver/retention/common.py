@@ -13,7 +13,7 @@ from orbit.sdk import TaskState
 from receiver.records.access import RowReader
 from receiver.records.outbox import pruning as outbox
 from receiver.records.outbox.rows import CALL_TIMEOUT_S, Outbox
-from receiver.repair.prune.removal import split_into_batches
+from receiver.retention.removal import split_into_batches
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence

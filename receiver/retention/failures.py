@@ -9,16 +9,16 @@ from orbit.mysql.errors import TABLE_DENIED, NotCommitted
 from orbit.runtime.logs import get_logger
 from receiver.records import failures
 from receiver.records.access import execute_each, keyset_pages
-from receiver.repair.prune.common import run_paced
-from receiver.repair.prune.removal import split_into_batches
+from receiver.retention.common import run_paced
+from receiver.retention.removal import split_into_batches
 
 if TYPE_CHECKING:
     from receiver.records.access import RowReader
-    from receiver.repair.prune.common import Commit
+    from receiver.retention.common import Commit
 
 PAGE_SIZE: Final = 500
 
-_log: Final = get_logger(__name__)
+_log: Final = get_logger("receiver.repair.prune.failures")  # users' filters know this name
 
 
 async def remove_orphaned_failures(rows: RowReader, commit: Commit) -> None:

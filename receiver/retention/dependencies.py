@@ -24,7 +24,7 @@ from receiver.records.joins import lookups
 from receiver.records.outbox import blocked
 from receiver.records.outbox.rows import CALL_TIMEOUT_S
 from receiver.records.outbox.states import NO_QUEUE
-from receiver.repair.prune.receipts import keys_with_receipts
+from receiver.retention.receipts import keys_with_receipts
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from receiver.records.outbox.rows import OutboxEntry
-    from receiver.repair.prune.tasks import EventInfo
+    from receiver.retention.tasks import EventInfo
 
 
 class Dependencies:

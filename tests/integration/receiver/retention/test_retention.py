@@ -15,11 +15,11 @@ from receiver.config.retention import Retention
 from receiver.records import event_sql
 from receiver.records.access import RowReader
 from receiver.repair import RepairRefused
-from receiver.repair.prune import horizon, removal, sweep
-from receiver.repair.prune.requirements import find_unmet_requirements
-from receiver.repair.prune.retention import RetentionJob
 from receiver.restore.fence import Fence
 from receiver.restore.loss import LossCheck
+from receiver.retention import horizon, removal, sweep
+from receiver.retention.requirements import find_unmet_requirements
+from receiver.retention.retention import RetentionJob
 from receiver.settings import load_consume_settings
 from receiver.setup.subscribe import with_subscription
 from tests.support.database import admin

@@ -28,14 +28,14 @@ from receiver.records.joins import lookups
 from receiver.records.outbox.rows import CALL_TIMEOUT_S
 from receiver.records.results import statements
 from receiver.records.results.rows import CHORD_COPY_PREFIX, GROUP_PART, TASK_PART, UNUSED_PIECES_S, referenced_parts
-from receiver.repair.prune.common import run_paced
-from receiver.repair.prune.removal import split_into_batches
+from receiver.retention.common import run_paced
+from receiver.retention.removal import split_into_batches
 
 if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import BoundStatement, Transaction
-    from receiver.repair.prune.common import Commit
+    from receiver.retention.common import Commit
 
 PAGE_SIZE: Final = 200
 CHORD_RECHECK_S: Final = 3600

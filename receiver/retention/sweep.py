@@ -26,16 +26,16 @@ from receiver.records.outbox import pruning as outbox
 from receiver.records.outbox.pruning import remove_entries
 from receiver.records.outbox.states import NO_QUEUE, RowState
 from receiver.records.quarantine import QuarantineState as EntryState
-from receiver.repair.prune import tasks
-from receiver.repair.prune.common import Cleanup, run_paced, split_outbox_entries
-from receiver.repair.prune.dependencies import Dependencies
-from receiver.repair.prune.failures import remove_orphaned_failures
-from receiver.repair.prune.horizon import settled_until
-from receiver.repair.prune.receipts import keys_with_receipts
-from receiver.repair.prune.removal import BATCH_SIZE, sort_originals_first, split_into_batches, with_their_retries
 from receiver.restore.deliveries import events_in_orbit
 from receiver.restore.lost_tasks import find_removed_tasks
 from receiver.restore.permanent_loss import PermanentLosses
+from receiver.retention import tasks
+from receiver.retention.common import Cleanup, run_paced, split_outbox_entries
+from receiver.retention.dependencies import Dependencies
+from receiver.retention.failures import remove_orphaned_failures
+from receiver.retention.horizon import settled_until
+from receiver.retention.receipts import keys_with_receipts
+from receiver.retention.removal import BATCH_SIZE, sort_originals_first, split_into_batches, with_their_retries
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -44,8 +44,8 @@ if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
     from orbit.sdk import OrbitClient
     from receiver.quarantine.rows import QuarantineEntry
-    from receiver.repair.prune.common import Commit
-    from receiver.repair.prune.removal import Cutoffs
+    from receiver.retention.common import Commit
+    from receiver.retention.removal import Cutoffs
     from receiver.settings import ConsumeSettings
 
 PAGE_SIZE: Final = 500

@@ -12,7 +12,7 @@ from receiver.records import old_messages
 from receiver.records.access import RowReader, execute_each
 from receiver.records.message_search import StoredMessage, read_messages
 from receiver.records.state import CALL_TIMEOUT_S
-from receiver.repair.prune.databases import describe_database, may_prune, other_aliases
+from receiver.retention.databases import describe_database, may_prune, other_aliases
 from receiver.settings import PRUNE_DSN_VARIABLE, SETTINGS_ERRORS
 
 if TYPE_CHECKING:

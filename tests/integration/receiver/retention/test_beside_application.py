@@ -7,9 +7,9 @@ import pytest
 from orbit.mysql.pool import LanePool
 from orbit.sdk import OrbitClient
 from receiver.config.retention import Retention
-from receiver.repair.prune.removal import BATCH_BYTES
-from receiver.repair.prune.retention import RetentionJob
 from receiver.restore.fence import Fence
+from receiver.retention.removal import BATCH_BYTES
+from receiver.retention.retention import RetentionJob
 from receiver.settings import load_consume_settings
 from receiver.setup.subscribe import with_subscription
 from tests.support.database import admin

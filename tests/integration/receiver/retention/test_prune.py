@@ -18,13 +18,13 @@ from receiver.quarantine.rows import Quarantine
 from receiver.records import event_sql
 from receiver.repair import RepairRefused
 from receiver.repair.discards import discard_events
-from receiver.repair.prune import prune as module
-from receiver.repair.prune import removal
-from receiver.repair.prune.prune import PruneCounts, Pruner
 from receiver.repair.verify.examine import find_faults
 from receiver.repair.verify.reading import TableReader
 from receiver.repair.verify.rebuild import rebuild_views
 from receiver.repair.verify.rules import Scope
+from receiver.retention import prune as module
+from receiver.retention import removal
+from receiver.retention.prune import PruneCounts, Pruner
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.database import NAME, PATIENT
 from tests.support.receiver.fixtures.process import ReceiverProcess, message

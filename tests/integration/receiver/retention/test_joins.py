@@ -7,9 +7,9 @@ import pytest
 from celery import chord
 
 from orbit.mysql.lane import Lane
-from receiver.repair.prune import joins, retention
-from receiver.repair.prune.dependencies import Dependencies
-from tests.integration.receiver.repair.prune.test_retention import (  # noqa: F401 - fixtures
+from receiver.retention import joins, retention
+from receiver.retention.dependencies import Dependencies
+from tests.integration.receiver.retention.test_retention import (  # noqa: F401 - fixtures
     NOTHING,
     ONLY_FAILED,
     everywhere,

@@ -10,9 +10,9 @@ from receiver import first_time
 from receiver.config.retention import Retention
 from receiver.records.histories import PAGE_SIZE
 from receiver.repair import RepairRefused
-from receiver.repair.prune import receipts
-from receiver.repair.prune.retention import RetentionJob
 from receiver.restore.fence import Fence
+from receiver.retention import receipts
+from receiver.retention.retention import RetentionJob
 from tests.integration.receiver.dashboard.test_cost import copy_row
 from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database.admin import sql

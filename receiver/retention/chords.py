@@ -23,8 +23,8 @@ from receiver.records.bodies.parts import READ_PARTS
 from receiver.records.outbox import pruning as outbox
 from receiver.records.outbox.blocked import REQUESTS
 from receiver.records.outbox.states import RowState
-from receiver.repair.prune.common import run_paced
-from receiver.repair.prune.removal import split_into_batches
+from receiver.retention.common import run_paced
+from receiver.retention.removal import split_into_batches
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence

@@ -20,8 +20,8 @@ from receiver.records.access import LONG_AGO, execute_each, if_migrated, keyset_
 from receiver.records.bodies import pruning as bodies
 from receiver.records.outbox.states import NO_QUEUE, RowState
 from receiver.records.revocations import statements as revocations
-from receiver.repair.prune.common import Cleanup, can_still_run, run_paced
-from receiver.repair.prune.removal import BATCH_SIZE, split_into_batches
+from receiver.retention.common import Cleanup, can_still_run, run_paced
+from receiver.retention.removal import BATCH_SIZE, split_into_batches
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

@@ -15,7 +15,7 @@ from receiver.records.privileges import select_any
 from receiver.records.schema import receiver_inbox
 from receiver.records.state import CALL_TIMEOUT_S
 from receiver.repair import RepairRefused
-from receiver.repair.prune.messages import OldMessages
+from receiver.retention.messages import OldMessages
 from receiver.settings import SETTINGS_ERRORS
 
 if TYPE_CHECKING:

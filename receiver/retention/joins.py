@@ -19,20 +19,20 @@ from receiver.records.joins import pruning
 from receiver.records.joins.states import CHORD_PREFIX, OPEN_JOIN_STATES, SUCCEEDED, JoinState
 from receiver.records.outbox.pruning import remove_entries
 from receiver.records.outbox.states import CHORDS_AHEAD_S, NO_QUEUE, RowState
-from receiver.repair.prune.chords import IncompleteChord, find_abandoned_chords
-from receiver.repair.prune.common import Cleanup, can_still_run, run_paced, split_outbox_entries
-from receiver.repair.prune.removal import BATCH_SIZE
+from receiver.retention.chords import IncompleteChord, find_abandoned_chords
+from receiver.retention.common import Cleanup, can_still_run, run_paced, split_outbox_entries
+from receiver.retention.removal import BATCH_SIZE
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Sequence
 
-    from receiver.repair.prune.removal import Cutoffs
+    from receiver.retention.removal import Cutoffs
 
 PAGE_SIZE: Final = 500
 MEMBERS_AT_ONCE: Final = 500
 
 
-_log: Final = get_logger(__name__)
+_log: Final = get_logger("receiver.repair.prune.joins")  # users' filters know this name
 
 
 class JoinCleanup(Cleanup):
