@@ -40,15 +40,16 @@ class _ReceiverAccess:
         is_complete = os.environ.get("ORBIT_URL") and any(map(os.environ.get, _CREDENTIALS))
         if is_complete or not self._is_configured():
             return os.environ
-        variables: Mapping[str, str] = load("receiver.commands.run:orbit_command_variables")(starts_node=starts_node)
+        read_variables = load("receiver.cli.commands.run:orbit_command_variables")
+        variables: Mapping[str, str] = read_variables(starts_node=starts_node)
         return variables
 
     async def find_resent(self, client: object, task_ids: Sequence[str]) -> object:
-        """Return the answer of `receiver.commands.resends`, or None without a receiver. Safe to cancel."""
+        """Return the answer of `receiver.cli.commands.resends`, or None without a receiver. Safe to cancel."""
         if not self._is_configured():
             return None
         try:
-            find = load("receiver.commands.resends:find_resent", "receiver")
+            find = load("receiver.cli.commands.resends:find_resent", "receiver")
         except MissingExtra as error:
             return set(), {f"the search for messages {error}"}
         return await find(client, task_ids)

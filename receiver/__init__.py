@@ -3,9 +3,10 @@
 Orbit is the task queue. It delivers each result as an event, at least once. The receiver stores the event in its inbox
 table, calls your handler in the same transaction, and acknowledges the delivery after the commit.
 
-cli/                the command `receiver`: options and help texts
+cli/                the command `receiver`: its options and help texts, and what each command does
 service, testing    the receiver as a library, and helpers for testing your handlers
-commands/           what each command does
+fatal_errors        which errors that end a command or a receiver are expected, and safe to print
+ignored_settings    warns of settings that have no effect, or that can be read in two ways
 dashboard/          the pages with the user's tasks and their buttons, for Django's admin and for --page
 consume/            takes deliveries from Orbit, and acknowledges or releases them
 observe/            metrics, problems, the state of each task, and the diagnostic pages

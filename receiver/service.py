@@ -25,12 +25,12 @@ from orbit.runtime.records import enable_loggers
 from orbit.runtime.shutdown import Shutdown
 from orbit.sdk import InvalidConfiguration
 from orbit.sdk.greenlets import separate_loops
-from receiver.commands.errors import describe_fatal_error, log_fatal_error
-from receiver.commands.ignored import warn_of_ignored_settings
 from receiver.consume.run import consume
 from receiver.consume.subscription import resolve_subscription
 from receiver.django.config import from_running_django
 from receiver.django.missing_app import warn_of_missing_app
+from receiver.fatal_errors import describe_fatal_error, log_fatal_error
+from receiver.ignored_settings import warn_of_ignored_settings
 from receiver.settings import SETTINGS_ERRORS, settings_from_arguments, warn_of_weak_tls
 from receiver.setup.patches import check_patches
 

@@ -15,7 +15,7 @@ EXPLAINED_IN = {
     "receiver.celery.control": "[remote control](remote-control.md)",
     "receiver.celery.running": "[encryption](../encryption.md#if-a-key-is-missing)",
     "receiver.celery.worker": "[the worker](celery.md#the-worker)",
-    "receiver.commands": "[waiting at startup](receiver.md#waiting-at-startup)",
+    "receiver.cli.commands": "[waiting at startup](receiver.md#waiting-at-startup)",
     "receiver.consume": (
         "[refused events](stored-events.md#refused-events), [a failing handler](handlers.md#when-it-fails),"
         " [a failing body](exactly-once.md#when-a-body-fails)"

@@ -1,7 +1,8 @@
-"""The command `receiver`: the options and help texts of its commands. `receiver.commands` implements them.
+"""The command `receiver`: the options and help texts of its commands, and their implementations.
 
-Help, completion and wrong options must be quick, so this package imports no database driver and nothing of the SDK.
+Help, completion and wrong options must be quick, so only `commands/` imports a database driver or the SDK.
 
+commands/            what each command does
 lazy                 imports a command's implementation only after its arguments were accepted
 sections             lists the commands under headings in the help
 options              the options that several commands have
@@ -28,7 +29,7 @@ from receiver.cli.sections import SectionedGroup
 
 __all__ = ["main", "run_consume", "run_demo"]
 __getattr__, __dir__ = lazy_exports(
-    __name__, {"receiver.commands.consume": "run_consume", "receiver.commands.demo": "run_demo"}
+    __name__, {"receiver.cli.commands.consume": "run_consume", "receiver.cli.commands.demo": "run_demo"}
 )
 
 

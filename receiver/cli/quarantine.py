@@ -31,14 +31,14 @@ def quarantine() -> None:
     """
 
 
-@quarantine.command("list", cls=LazyCommand, work="receiver.commands.quarantine:list_entries")
+@quarantine.command("list", cls=LazyCommand, work="receiver.cli.commands.quarantine:list_entries")
 @click.option("--all", "everything", is_flag=True, help="Also list events that were stored later or discarded.")
 @json_option
 def list_entries() -> None:
     """List refused events and their causes, newest first. At most 1,000 are kept; `receiver status` counts all."""
 
 
-@quarantine.command(cls=LazyCommand, work="receiver.commands.quarantine:show")
+@quarantine.command(cls=LazyCommand, work="receiver.cli.commands.quarantine:show")
 @click.argument("delivery_id", type=IdArgument())
 @click.option("--show-event", is_flag=True, help="Also print the event, with its result.")
 @click.option("--show-error", is_flag=True, help="Also print the message and traceback of your handler's exception.")
@@ -52,7 +52,7 @@ def show() -> None:
 
 @quarantine.command(
     cls=LazyCommand,
-    work="receiver.commands.quarantine:retry",
+    work="receiver.cli.commands.quarantine:retry",
     epilog=examples("receiver quarantine retry DELIVERY_ID", "receiver quarantine retry --all"),
 )
 @_delivery_ids_argument
@@ -72,7 +72,7 @@ def retry() -> None:
 
 @quarantine.command(
     cls=LazyCommand,
-    work="receiver.commands.quarantine:resubmit",
+    work="receiver.cli.commands.quarantine:resubmit",
     epilog=examples("receiver quarantine resubmit DELIVERY_ID", "receiver quarantine resubmit --all"),
 )
 @_delivery_ids_argument
@@ -92,7 +92,7 @@ def resubmit() -> None:
 
 @quarantine.command(
     cls=LazyCommand,
-    work="receiver.commands.quarantine:redeliver",
+    work="receiver.cli.commands.quarantine:redeliver",
     epilog=examples("receiver quarantine redeliver", "receiver quarantine redeliver --cause version_conflict"),
 )
 @_cause_option
@@ -107,7 +107,7 @@ def redeliver() -> None:
 
 @quarantine.command(
     cls=LazyCommand,
-    work="receiver.commands.quarantine:discard",
+    work="receiver.cli.commands.quarantine:discard",
     epilog=examples("receiver quarantine discard DELIVERY_ID", "receiver quarantine discard --cause invalid"),
 )
 @_delivery_ids_argument
@@ -121,7 +121,7 @@ def discard() -> None:
     """
 
 
-@quarantine.command(cls=LazyCommand, work="receiver.commands.quarantine:expired")
+@quarantine.command(cls=LazyCommand, work="receiver.cli.commands.quarantine:expired")
 @json_option
 def expired() -> None:
     """List deliveries that Orbit has given up, oldest first.
@@ -133,7 +133,7 @@ def expired() -> None:
 
 @quarantine.command(
     cls=LazyCommand,
-    work="receiver.commands.quarantine:grant",
+    work="receiver.cli.commands.quarantine:grant",
     epilog=examples(
         "receiver quarantine grant DELIVERY_ID --attempts 5", "receiver quarantine grant --all --attempts 5"
     ),

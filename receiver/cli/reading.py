@@ -31,7 +31,7 @@ def _parse_key_option(_: click.Context, __: click.Parameter, value: str | None) 
 
 @click.command(
     cls=LazyCommand,
-    work="receiver.commands.doctor:doctor",
+    work="receiver.cli.commands.doctor:doctor",
     epilog=examples("receiver doctor", "receiver doctor --json"),
 )
 @json_option
@@ -49,7 +49,9 @@ def doctor() -> None:
 
 
 @click.command(
-    cls=LazyCommand, work="receiver.commands.status:status", epilog=examples("receiver status --http 127.0.0.1:9464")
+    cls=LazyCommand,
+    work="receiver.cli.commands.status:status",
+    epilog=examples("receiver status --http 127.0.0.1:9464"),
 )
 @http_option(
     help="Also check the running receiver that was started with this --http address.",
@@ -90,7 +92,7 @@ def status() -> None:
 
 @click.command(
     cls=LazyCommand,
-    work="receiver.commands.tasks:tasks",
+    work="receiver.cli.commands.tasks:tasks",
     epilog=examples("receiver tasks", "receiver tasks --state waiting --queue mail"),
 )
 @click.option(
@@ -121,7 +123,7 @@ def show() -> None:
     """Show what is stored about a task, event or message."""
 
 
-@show.command("task", cls=LazyCommand, work="receiver.commands.show:show_task")
+@show.command("task", cls=LazyCommand, work="receiver.cli.commands.show:show_task")
 @click.argument("task_id", type=TaskIdArgument(), required=False)
 @click.option(
     "--key", callback=_parse_key_option, help="Instead of TASK_ID: the task with this operation key, or its last retry."
@@ -143,7 +145,7 @@ def show_task() -> None:
     """
 
 
-@show.command("event", cls=LazyCommand, work="receiver.commands.show:show_event")
+@show.command("event", cls=LazyCommand, work="receiver.cli.commands.show:show_event")
 @click.argument("event_id", type=IdArgument())
 @_show_result_option
 @json_option
@@ -159,7 +161,7 @@ def show_event() -> None:
 @show.command(
     "message",
     cls=LazyCommand,
-    work="receiver.commands.messages:show_message",
+    work="receiver.cli.commands.messages:show_message",
     epilog=examples("receiver show message evt_123", "receiver show message evt_123 --source stripe"),
 )
 @click.argument("key", callback=parse_message_part)
@@ -177,7 +179,7 @@ def show_message() -> None:
 
 @click.command(
     cls=LazyCommand,
-    work="receiver.commands.tail:tail",
+    work="receiver.cli.commands.tail:tail",
     epilog=examples("receiver tail", "receiver tail --lines 0 --json"),
 )
 @click.option(
@@ -195,7 +197,7 @@ def tail() -> None:
 @click.command(
     "verify",
     cls=LazyCommand,
-    work="receiver.commands.verify:verify",
+    work="receiver.cli.commands.verify:verify",
     epilog=examples("receiver verify", "receiver verify --platform --json"),
 )
 @click.option(

@@ -18,7 +18,7 @@ MIN_PRUNE_AGE: Final = timedelta(days=1)
 MAX_PRUNE_AGE: Final = timedelta(days=36500)
 
 
-@click.command(cls=LazyCommand, work="receiver.commands.bind:bind", epilog=examples("receiver bind"))
+@click.command(cls=LazyCommand, work="receiver.cli.commands.bind:bind", epilog=examples("receiver bind"))
 def bind() -> None:
     """Bind the subscription to this name, database and handler.
 
@@ -31,7 +31,7 @@ def bind() -> None:
     """
 
 
-@click.command(cls=LazyCommand, work="receiver.commands.dismiss:dismiss", epilog=examples("receiver dismiss"))
+@click.command(cls=LazyCommand, work="receiver.cli.commands.dismiss:dismiss", epilog=examples("receiver dismiss"))
 def dismiss() -> None:
     """Clear the reports of problems that you have dealt with.
 
@@ -47,7 +47,7 @@ def dismiss() -> None:
 
 @click.command(
     cls=LazyCommand,
-    work="receiver.commands.prune:prune",
+    work="receiver.cli.commands.prune:prune",
     epilog=examples(
         "receiver prune --older-than 90d --dry-run",
         "receiver prune --older-than 90d",
@@ -97,7 +97,7 @@ def prune() -> None:
 @click.command(
     "rebuild-view",
     cls=LazyCommand,
-    work="receiver.commands.rebuild_view:rebuild_view",
+    work="receiver.cli.commands.rebuild_view:rebuild_view",
     epilog=examples("receiver rebuild-view --dry-run", "receiver rebuild-view"),
 )
 @single_option("--task", "task_id", metavar="ID", type=TaskIdArgument(), help="Only rebuild the view of this task.")
@@ -123,7 +123,7 @@ def rebuild_view() -> None:
 
 @click.command(
     cls=LazyCommand,
-    work="receiver.commands.replay:replay",
+    work="receiver.cli.commands.replay:replay",
     epilog=examples("receiver replay --missing", "receiver replay --since 7d --dry-run"),
 )
 @click.option("--missing", is_flag=True, help="All results that were acknowledged and are not stored.")
@@ -145,7 +145,7 @@ def replay() -> None:
 
 @click.command(
     cls=LazyCommand,
-    work="receiver.commands.reprocess:reprocess",
+    work="receiver.cli.commands.reprocess:reprocess",
     epilog=examples("receiver reprocess --run fix-totals --handler shop:on_result"),
 )
 @click.option("--run", "name", metavar="NAME", required=True, help="The name under which the position is stored.")

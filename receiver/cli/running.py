@@ -50,7 +50,7 @@ _ADVICE_FOR_CELERY_OPTIONS: Final = {
 
 @click.command(
     cls=LazyCommand,
-    work="receiver.commands.init:init_command",
+    work="receiver.cli.commands.init:init_command",
     epilog=examples("receiver init --embedded", "receiver init --subscribe"),
 )
 @click.option(
@@ -80,7 +80,7 @@ def init() -> None:
 
 @click.command(
     cls=LazyCommand,
-    work="receiver.commands.migrate:migrate",
+    work="receiver.cli.commands.migrate:migrate",
     epilog=examples("receiver migrate --check", "receiver migrate"),
 )
 @click.option("--check", is_flag=True, help="Change nothing, and exit with 1 if there is something to do.")
@@ -96,7 +96,7 @@ def migrate() -> None:
     """
 
 
-@click.command(cls=LazyCommand, work="receiver.commands.demo:demo_command")
+@click.command(cls=LazyCommand, work="receiver.cli.commands.demo:demo_command")
 @log_level_option
 def demo() -> None:
     """Cancel a task and show how its result reaches the tables.
@@ -107,7 +107,7 @@ def demo() -> None:
 
 @click.command(
     cls=LazyCommand,
-    work="receiver.commands.consume:consume_command",
+    work="receiver.cli.commands.consume:consume_command",
     epilog=examples("RECEIVER_HANDLER=results:on_result receiver consume", "receiver consume --http 127.0.0.1:9464"),
 )
 @_wait_option
@@ -169,7 +169,7 @@ class WorkCommand(LazyCommand):
 
 @click.command(
     cls=WorkCommand,
-    work="receiver.commands.work:work",
+    work="receiver.cli.commands.work:work",
     epilog=examples("receiver work shop:app --processes", "python manage.py receiver work --reload"),
 )
 @click.argument("name", metavar="[MODULE:APP]", required=False)

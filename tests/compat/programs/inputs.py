@@ -47,7 +47,8 @@ def commands():
 
 def prepare_forks():
     """Import what commands only load when they run, which each fork would otherwise import again."""
-    work = [f"receiver.commands.{module.name}" for module in pkgutil.iter_modules(["receiver/commands"])]
+    packages = ("receiver.cli.commands", "receiver.commands")  # releases up to 0.10 have the second
+    work = [one.name for name in packages for one in pkgutil.iter_modules([name.replace(".", "/")], f"{name}.")]
     for name in ("anyio._backends._asyncio", "httpcore", *work):
         importlib.import_module(name)
     gc.freeze()  # or each command's first collection would copy all memory

@@ -12,8 +12,8 @@ from orbit.protocol.json.values import new_id
 from orbit.runtime import lease_clock
 from orbit.sandbox.mysql.server import admin_cursor
 from orbit.sdk import OrbitClient, ReplaySource
-from receiver.commands.status import collect_status
-from receiver.commands.tail import Tail
+from receiver.cli.commands.status import collect_status
+from receiver.cli.commands.tail import Tail
 from receiver.handler.call import Handler
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store

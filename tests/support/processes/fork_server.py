@@ -27,7 +27,7 @@ PRELOADED = (
     "orbit.server.run.admin",
     "orbit.server.run.serve",
     "receiver.cli",
-    *(f"receiver.commands.{one.name}" for one in pkgutil.iter_modules([ROOT / "receiver" / "commands"])),
+    *(f"receiver.cli.commands.{one.name}" for one in pkgutil.iter_modules([ROOT / "receiver/cli/commands"])),
 )
 """A module that is missing here only costs time. None may start a thread, or import Django."""
 

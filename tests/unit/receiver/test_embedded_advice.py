@@ -7,7 +7,7 @@ import pytest
 
 from orbit.runtime import advice
 from orbit.sdk import DeliveryState, HTTPError, InvalidResponse, TransportError
-from receiver.commands.errors import explain_error
+from receiver.fatal_errors import explain_error
 from receiver.observe.backlog import DISCARDED, Backlog
 from receiver.observe.problems import find_problems
 from receiver.observe.unanswered import Unanswered

@@ -7,7 +7,7 @@ from uuid import uuid4
 import pytest
 from celery import chord
 
-from receiver.commands.status import collect_status
+from receiver.cli.commands.status import collect_status
 from tests.support.processes.forked import python
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.celery_apps.failing_jobs import celery, charge, echo, mail, send_order, unlock

@@ -8,7 +8,7 @@ from celery import chord
 
 from orbit.sdk import HTTPError
 from orbit.server.records.tables import schedules
-from receiver.commands.status import collect_status
+from receiver.cli.commands.status import collect_status
 from receiver.dashboard import decisions
 from receiver.observe.tasks.state import DisplayState, Location
 from tests.support.database.admin import named_rows

@@ -8,7 +8,7 @@ import threading
 import pytest
 from celery import chord, group
 
-from receiver.commands.status import collect_status
+from receiver.cli.commands.status import collect_status
 from receiver.observe.stalls.flows import StallCheck, StallReport
 from tests.integration.receiver.dashboard.test_cost import copy_row
 from tests.integration.receiver.test_rows_examined import examined

@@ -3,7 +3,7 @@
 import httpx
 import pytest
 
-from receiver.commands.status import collect_status
+from receiver.cli.commands.status import collect_status
 from receiver.observe.beat import BeatStore
 from receiver.records.beat.lease import LEASE_S
 from tests.support.database.admin import sql

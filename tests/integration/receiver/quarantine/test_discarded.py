@@ -4,7 +4,7 @@ import pytest
 
 from orbit.protocol.json.values import new_id
 from orbit.sdk import DeliveryState, HTTPError, OrbitClient
-from receiver.commands.status import collect_status
+from receiver.cli.commands.status import collect_status
 from receiver.quarantine.rows import Quarantine
 from receiver.restore.deliveries import discarded_in_orbit
 from receiver.restore.exemptions import read_exemptions

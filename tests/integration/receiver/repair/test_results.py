@@ -12,7 +12,7 @@ from receiver.quarantine.rows import Quarantine
 from receiver.records.quarantine import QuarantineState
 from receiver.repair.results import discard_results, retry_results
 from receiver.settings import load_consume_settings
-from tests.integration.receiver.commands.test_failures import shop  # noqa: F401 - a fixture
+from tests.integration.receiver.cli.commands.test_failures import shop  # noqa: F401 - a fixture
 from tests.support.database.admin import named_rows
 from tests.support.database.dump import dump, restore
 from tests.support.processes.waiting import eventually

@@ -16,7 +16,7 @@ from orbit.sdk import OrbitClient
 from orbit.server.services.access import not_found
 from orbit.server.services.events import subscriptions
 from receiver import BindingRefused, Receiver
-from receiver.commands.doctor import diagnose
+from receiver.cli.commands.doctor import diagnose
 from receiver.settings import load_consume_settings
 from receiver.setup.binding import REBIND_ADVICE, bind
 from receiver.setup.install import init

@@ -21,7 +21,7 @@ def getuser():
 getpass.getuser = getuser
 sys.path.insert(0, sys.argv[1])
 import orbit.cli.main, orbit.sandbox.cli, orbit.sandbox.dev, orbit.server.run.admin, orbit.server.run.cli, receiver.cli
-import receiver.commands.consume
+import receiver.cli.commands.consume
 assert "LOGNAME" not in os.environ
 """
 

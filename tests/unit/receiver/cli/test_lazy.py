@@ -9,12 +9,12 @@ import pytest
 
 from orbit.runtime.extras import load
 from receiver.cli import main
+from receiver.cli.commands.tail import PAGE_SIZE
 from receiver.cli.lazy import LazyCommand
 from receiver.cli.reading import TAIL_MAX
-from receiver.commands.tail import PAGE_SIZE
 from tests.support.checkout import ROOT
 
-LARGE = {"sqlalchemy", "aiomysql", "httpx", "websockets", "prometheus_client", "orbit.sdk", "receiver.commands"}
+LARGE = {"sqlalchemy", "aiomysql", "httpx", "websockets", "prometheus_client", "orbit.sdk", "receiver.cli.commands"}
 
 # The launcher ends the process without running any hook, so each import is noted when it begins.
 PROGRAM = """
@@ -95,8 +95,8 @@ def test_init_imports_its_work_but_no_consumer_or_page(receiver):
     code, said, imported = receiver("init")
     assert code == 2
     assert "ORBIT_RECEIVER_DSN" in said
-    assert {"receiver.commands.init", "aiomysql"} <= imported
-    assert not imported & {"receiver.commands.status", "receiver.consume", "receiver.observe", "orbit.page"}
+    assert {"receiver.cli.commands.init", "aiomysql"} <= imported
+    assert not imported & {"receiver.cli.commands.status", "receiver.consume", "receiver.observe", "orbit.page"}
 
 
 @pytest.mark.long

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from orbit.runtime.settings import SettingsError
 from orbit.terminal.durations import spelled_out
-from receiver.commands.ignored import describe_ambiguous_retention
+from receiver.ignored_settings import describe_ambiguous_retention
 from receiver.settings import find_wrong_settings, load_consume_settings
 
 VARIABLES = {

@@ -1,0 +1,63 @@
+"""`receiver bind`: tie a subscription to the current receiver name, database and handler."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec import UNSET
+
+from orbit.runtime.logs import configure_logging
+from orbit.runtime.output import write_lines
+from receiver.cli.commands.run import connect_orbit_and_database, print_stderr, with_settings
+from receiver.consume.subscription import find_subscription
+from receiver.settings import load_consume_settings
+from receiver.setup.binding import NODE_CANNOT_BIND, rebind
+from receiver.setup.senders import read_other_senders
+from receiver.setup.startup import check_at_start
+
+if TYPE_CHECKING:
+    from orbit.sdk import Binding
+    from receiver.settings import ConsumeSettings
+
+
+@with_settings(load_consume_settings)
+async def bind(settings: ConsumeSettings) -> None:
+    """Bind the subscription, print the new binding, and warn of what the change means for the user's handler."""
+    configure_logging("WARNING")
+    async with connect_orbit_and_database(settings, "receiver-bind") as (client, lane):
+        subscription = await find_subscription(client, settings)
+        await check_at_start(lane)
+        other_senders = await read_other_senders(lane, settings)
+        updated = await rebind(client, lane, settings, subscription)
+    if other_senders:
+        print_stderr(
+            "from its next start, this receiver also submits the outbox's tasks; one that another application's"
+            f" receiver ({', '.join(other_senders)}) sends too can run twice"
+        )
+    if updated is None or updated.binding is UNSET:  # Orbit is too old to have bindings
+        print_stderr(f"{NODE_CANNOT_BIND}; the database has only recorded whether there is a handler")
+        return
+    old, new = subscription.binding, updated.binding
+    write_lines(_format_binding(new))
+    if old is not UNSET and old != new:
+        print_stderr(f"before: {_format_binding(old)}")
+        if old.handler and not new.handler:
+            print_stderr(
+                "results are now stored without your handler; to undo that, set RECEIVER_HANDLER and run this again"
+            )
+        if old.handler and old.name != new.name:
+            print_stderr(f"your handler does not get the results again that this database has stored as {old.name}")
+            # An older Orbit keeps no earlier names. Then only the database has the old one, and a backup lacks it.
+            if updated.earlier_names is UNSET:
+                print_stderr("this Orbit does not remember that name: do not restore a backup from before this command")
+        # After a mere rename, the events under the old name are still recognised, even if `database_id` is new. But an
+        # old name is only remembered if a handler has run under it.
+        keeps_stored_rows = old.name != new.name and old.location == new.location and old.handler
+        if old.database_id != new.database_id and not keeps_stored_rows:
+            print_stderr(
+                "this is another inbox: an event that is delivered again or replayed reaches your handler again"
+            )
+
+
+def _format_binding(binding: Binding) -> str:
+    return f"name={binding.name} database_id={binding.database_id} handler={str(binding.handler).lower()}"

@@ -1,0 +1,32 @@
+"""`receiver migrate`: upgrade the receiver's tables, and those of an embedded Orbit, to the installed release."""
+
+from __future__ import annotations
+
+import os
+
+from orbit.runtime.output import write_lines
+from receiver.cli.commands.run import EXIT_FAILURE, exit_on_error, print_stderr, read_settings, run_or_exit
+from receiver.embedded import install as embedded
+from receiver.records.migrate import STEPS
+from receiver.records.migrate import migrate as run_steps
+from receiver.settings import load_dsn, warn_of_weak_tls
+
+
+def migrate(*, check: bool) -> None:
+    """Run the missing migration steps. With `check`, only list them, and exit with 1 if there are any."""
+    dsn = read_settings(load_dsn)
+    warn_of_weak_tls(dsn)
+    steps = run_or_exit(run_steps(dsn, check=check))
+    for step in steps:
+        print_stderr(f"{'missing' if check else 'done'}: {step.effect}")
+    if not (check and steps):
+        with exit_on_error():
+            if embedded.read_embedded_queue_id(os.environ) is not None:
+                embedded.migrate(os.environ, check=check)
+                print_stderr("the tables of the embedded Orbit have its version")
+    if not steps:
+        print_stderr("nothing to do: the tables have the version of this receiver")
+    if check and steps:
+        write_lines(f"missing_steps={len(steps)}")
+        raise SystemExit(EXIT_FAILURE)
+    write_lines(f"version={STEPS[-1].version}")

@@ -1,0 +1,416 @@
+"""`receiver quarantine`: list refused events, and have them stored, delivered again or discarded.
+
+Orbit keeps sending the delivery of a refused event until it is EXPIRED. So most commands here change both the table and
+the delivery in Orbit.
+
+A delivery can also be discarded directly in Orbit, which the table only learns from a running receiver. So the commands
+ask Orbit, and treat such rows as DISCARDED.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from contextlib import suppress
+from datetime import datetime
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import click
+import msgspec
+
+from orbit.mysql.errors import DatabaseError
+from orbit.mysql.lane import Lane
+from orbit.protocol.json.values import format_time
+from orbit.runtime.advice import as_typed
+from orbit.runtime.logs import configure_logging
+from orbit.runtime.output import write_lines
+from orbit.sdk import (
+    DeliveryState,
+    HTTPError,
+    OrbitClient,
+    OrbitError,
+    Subscription,
+    TransportError,
+)
+from orbit.terminal.lines import members, printable, shown, word
+from orbit.terminal.printer import Printer
+from receiver.app.definition import App
+from receiver.cli.commands.inspection import (
+    apply_orbit_discards,
+    damage_field,
+    find_orbit_discards,
+    json_field,
+    open_tables,
+    try_orbit_request,
+)
+from receiver.cli.commands.run import EXIT_FAILURE, EXIT_USAGE, fail, print_stderr, with_settings
+from receiver.consume.subscription import UNAVAILABLE_STATUSES
+from receiver.fatal_errors import explain_error
+from receiver.inbox.outcome import EventRefused, HandlerFailed, Outcome, Undecided
+from receiver.inbox.store import Store
+from receiver.observe.backlog import delivery_cause
+from receiver.quarantine.failure import NOT_KEPT, Failure
+from receiver.quarantine.refusal import differing_members, explain_refusal
+from receiver.quarantine.retry import record_failure, retry_event
+from receiver.quarantine.rows import Quarantine
+from receiver.records.access import if_migrated
+from receiver.records.body import BodyState, classify_body
+from receiver.records.quarantine import QuarantineState
+from receiver.repair import resubmission, results
+from receiver.repair.discards import discard_events
+from receiver.restore.deliveries import fetch_events, list_deliveries_in_state, list_tried_deliveries
+from receiver.settings import load_consume_settings, load_settings
+from receiver.setup.binding import check_binding
+from receiver.setup.names import read_names
+from receiver.setup.startup import check_at_start, check_essentials
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Sequence
+
+    from orbit.sdk import DeliveryRecord
+    from orbit.terminal.lines import Members
+    from receiver.quarantine.rows import QuarantineEntry
+    from receiver.settings import ConsumeSettings, Settings
+
+_ROW_CHANGED: Final = "the stored row was changed after it arrived; run: receiver verify"
+_HOW_TO_FINISH_DISCARD: Final = (
+    "the receiver will not store what is marked here. To finish, with the permission events:manage, run:"
+    " receiver quarantine discard --cause discarded"
+)
+_DISCARD_RETRY_S: Final = 5
+"""For how many seconds a discard is retried, because Orbit cannot discard a delivery while a consumer has it."""
+
+
+@with_settings(load_settings)
+async def list_entries(settings: Settings, *, everything: bool, as_json: bool) -> None:
+    """Print the open rows, or all."""
+    printer = Printer(as_json, ("delivery_id", "key", "cause", "handler"))
+    async with open_tables(settings) as (_, quarantine):
+        entries = await apply_orbit_discards(await quarantine.list_entries())
+    with printer.table(nothing="there are no refused events"):
+        for entry in entries:
+            if everything or entry.state is QuarantineState.OPEN:
+                fields = _entry_fields(entry) | {"cause": word(entry.cause)}
+                if printer.for_people:
+                    del fields["reason"]  # the cause begins with it
+                printer.members(fields)
+
+
+@with_settings(load_settings)
+async def show(settings: Settings, delivery_id: str, *, show_event: bool, show_error: bool, as_json: bool) -> None:
+    """Print one row, with the names of the JSON members in which its event differs from the stored one."""
+    async with open_tables(settings) as (queries, quarantine):
+        if (row := await quarantine.read(delivery_id)) is None:
+            fail(_unknown_delivery_message(delivery_id), EXIT_FAILURE)
+        entry, text = row
+        failure = await quarantine.read_failure(delivery_id) if show_error else None
+        fields = _entry_fields(*await apply_orbit_discards([entry]))
+        if entry.recorded_event_id is not None:
+            stored = await queries.event(entry.recorded_event_id)
+            if stored is not None:
+                fields |= (
+                    damage_field("event", stored.event, is_object=True)
+                    or damage_field("refused event", text, is_object=True)
+                    or {"different_members": msgspec.Raw(msgspec.json.encode(differing_members(stored.event, text)))}
+                )
+                if classify_body(stored.event, stored.sha256) is BodyState.CHANGED:
+                    fields["detail"] = word(as_typed(_ROW_CHANGED))
+    # These come last, because scripts rely on the positions of the other fields.
+    trailing_fields = {name: fields.pop(name) for name in ("key", "handler") if name in fields}
+    fields |= (json_field("event", text) if show_event else {}) | trailing_fields
+    _print_with_failure(Printer(as_json), fields, failure)
+    if show_error and failure is None:
+        print_stderr(NOT_KEPT if entry.reason is Outcome.HANDLER_FAILED else "no handler has failed for this event")
+
+
+def _print_with_failure(printer: Printer, fields: Members, failure: Failure | None) -> None:
+    if failure is None:
+        printer.members(fields)
+    elif printer.for_people:
+        printer.members(fields | {"message": word(failure.message)})
+        write_lines("", *map(printable, failure.traceback.split("\n")))
+    else:
+        printer.members(fields | {"message": word(failure.message), "traceback": word(failure.traceback)})
+
+
+@with_settings(load_consume_settings)
+async def retry(
+    settings: ConsumeSettings, delivery_ids: Sequence[str], *, everything: bool, include_discarded: bool, as_json: bool
+) -> None:
+    """Store the chosen events, and have Orbit send them again to be acknowledged."""
+    _require_ids_or_option(delivery_ids, everything, "--all")
+    await _store_events(settings, delivery_ids, include_discarded=include_discarded, as_json=as_json)
+
+
+@with_settings(load_consume_settings)
+async def resubmit(settings: ConsumeSettings, delivery_ids: Sequence[str], *, everything: bool, as_json: bool) -> None:
+    """Store the chosen events of `exactly_once` tasks, and submit an ordinary task instead of running each function.
+
+    The function of such a task runs in the transaction that stores its result. If a deploy has removed the option
+    meanwhile, the result is refused, and the work is still to be done.
+    """
+    _require_ids_or_option(delivery_ids, everything, "--all")
+    if not isinstance(app := settings.handler, App):
+        fail("RECEIVER_HANDLER must name the App or the Celery app, as for `receiver work`", EXIT_USAGE)
+    if everything:
+        async with open_tables(settings) as (_, quarantine):
+            delivery_ids = await resubmission.find_ready_deliveries(app, quarantine)
+        if not delivery_ids:
+            print_stderr("no result waits for a task that has lost exactly_once; remove the option first")
+            return
+    resubmitting = dataclasses.replace(settings, handler=resubmission.make_handler(app))
+    await _store_events(resubmitting, delivery_ids, include_discarded=False, as_json=as_json)
+
+
+async def _store_events(
+    settings: ConsumeSettings, delivery_ids: Sequence[str], *, include_discarded: bool, as_json: bool
+) -> None:
+    """Store these events of the quarantine, or all open ones if none is named. Exit with 1 unless all are stored."""
+    configure_logging("ERROR")
+    printer = Printer(as_json, one_by_one=True)
+    stored_ids = set()
+    async with Lane(settings.dsn, name="receiver-retry") as lane:
+        await check_at_start(lane)
+        subscription = await _check_binding(lane, settings)
+        names = await read_names(lane, settings.scope, subscription)
+        quarantine = Quarantine(lane, **settings.scope)
+        store = Store(lane, **settings.store_arguments, earlier_names=lambda: names.others)
+        # The list has the newest first, but events are stored in their original order.
+        entries = [] if delivery_ids else reversed(await quarantine.list_entries())
+        states = await quarantine.read_states(delivery_ids) | {entry.delivery_id: entry.state for entry in entries}
+        discarded_in_orbit = await find_orbit_discards(_ids_in_state(QuarantineState.OPEN, states))
+        states |= dict.fromkeys(discarded_in_orbit, QuarantineState.DISCARDED)
+        chosen_ids = delivery_ids or _ids_in_state(QuarantineState.OPEN, states)
+        for delivery_id in chosen_ids:
+            if states.get(delivery_id) is QuarantineState.DISCARDED and not include_discarded:
+                result = {"outcome": "discarded", "reason": "to store it all the same, add --include-discarded"}
+            else:
+                result = await _try_to_store(store, quarantine, delivery_id)
+                if "reason" not in result:  # only a failure has a reason
+                    stored_ids.add(delivery_id)
+            printer.members({name: word(value) for name, value in ({"delivery_id": delivery_id} | result).items()})
+        # `receiver replay` can fetch events from before the subscription existed. They have no delivery, so the
+        # quarantine uses the event's id instead, and Orbit is told of them separately.
+        replayed_ids = [
+            entry.delivery_id
+            for entry in await quarantine.list_entries()
+            if entry.event_id == entry.delivery_id and entry.delivery_id in stored_ids
+        ]
+    # The deliveries of the stored events are still unacknowledged. Orbit sends them once more, so that the running
+    # receiver finds them to be duplicates, and acknowledges them.
+    if stored_ids:
+        failure_message = "Orbit may only learn of the stored events after `receiver quarantine redeliver`"
+        request = partial(_redeliver, attempts=1, is_selected=lambda delivery: delivery.delivery_id in stored_ids)
+        await try_orbit_request(request, failure_message)
+        if replayed_ids:
+            await try_orbit_request(
+                partial(results.note_replayed, stored=replayed_ids), "Orbit has not recorded the replayed events"
+            )
+    if stored_ids != set(chosen_ids):
+        raise SystemExit(EXIT_FAILURE)
+
+
+@with_settings(load_consume_settings)
+async def redeliver(settings: ConsumeSettings, cause: str | None, attempts: int) -> None:
+    """Have Orbit send the failed deliveries again, except the discarded ones."""
+    async with open_tables(settings) as (_, quarantine), OrbitClient(settings.url, settings.credentials) as client:
+        discarded = await quarantine.discarded_event_ids()
+        # Read before and after Orbit's list, so that an event that is refused or stored meanwhile is not counted.
+        open_ids = await if_migrated(quarantine.open_delivery_ids()) or set()
+        tried = await list_tried_deliveries(client, settings.subscription_id)
+        if left_ids := open_ids - {delivery.delivery_id for delivery in tried}:
+            left_ids &= await quarantine.open_delivery_ids()
+        chosen = [
+            delivery for delivery in tried if delivery.event_id not in discarded and cause in (None, delivery.cause)
+        ]
+        waiting, granted = await results.redeliver(client, settings.subscription_id, chosen, attempts)
+    if left_ids := left_ids.difference(await find_orbit_discards(sorted(left_ids))):
+        print_stderr(
+            f"refused results that have no failed delivery to repeat, as after a replay: {len(left_ids)};"
+            " to store them, run: receiver quarantine retry --all"
+        )
+    if cause is not None and not (waiting or granted):
+        print_stderr("no result with this cause waits for another attempt; `receiver status` has the causes")
+    write_lines(f"waiting={waiting} expired={granted}")
+
+
+@with_settings(load_settings)
+async def discard(settings: Settings, delivery_ids: Sequence[str], cause: str | None, *, strict: bool) -> None:
+    """Discard the chosen events, first in the quarantine and then in Orbit.
+
+    A discarded event is not stored, unless an operator runs `retry --include-discarded`. If only Orbit's part fails,
+    that is a warning, or with `strict` an exit code of 1.
+    """
+    _require_ids_or_option(delivery_ids, cause is not None, "--cause")
+    async with Lane(settings.dsn, name="receiver-quarantine") as lane:
+        await check_essentials(lane)
+        quarantine = Quarantine(lane, **settings.scope)
+        await discard_events(quarantine, *delivery_ids)  # first, so that it takes effect even if Orbit fails
+        known_ids = set(await quarantine.read_states(delivery_ids))
+        # Only Orbit can select by cause. It also knows the deliveries that have no row, as when the quarantine was
+        # full.
+        if cause is not None or known_ids != set(delivery_ids):
+            discard_failed = partial(
+                _discard_failed_deliveries, quarantine=quarantine, delivery_ids=delivery_ids, cause=cause
+            )
+            failed_ids = await try_orbit_request(discard_failed, "Orbit does not say which results have failed")
+            if failed_ids is None and cause:
+                raise SystemExit(EXIT_FAILURE)
+            known_ids.update(failed_ids or ())
+        orbit_problem = await _discard_in_orbit(settings, quarantine, sorted(known_ids))
+        states = await quarantine.read_states(known_ids)
+        if cause is not None and not known_ids and await quarantine.open_delivery_ids():
+            print_stderr(
+                "Orbit has no failure with this cause; for events that a replay has refused, give the ids of deliveries"
+            )
+    for delivery_id in _ids_in_state(QuarantineState.STORED, states):
+        print_stderr(f"the result of delivery {delivery_id} is already stored, and a discard does not undo that")
+    if cause is not None:
+        write_lines(f"discarded={len(known_ids)}")
+    elif not orbit_problem:
+        # This goes to stderr, because scripts rely on an empty stdout when ids are given.
+        for delivery_id in _ids_in_state(QuarantineState.DISCARDED, states):
+            print_stderr(f"the result of delivery {delivery_id} is discarded")
+    problems = [_unknown_delivery_message(delivery_id) for delivery_id in set(delivery_ids) - known_ids]
+    if orbit_problem and strict:
+        problems.append(orbit_problem)
+    elif orbit_problem:
+        print_stderr(orbit_problem)
+    if problems:
+        fail("; ".join(problems), EXIT_FAILURE)
+
+
+@with_settings(load_consume_settings)
+async def expired(settings: ConsumeSettings, *, as_json: bool) -> None:
+    """Print the expired deliveries, with what the quarantine knows of them."""
+    leading_fields = ("delivery_id", "attempts", "quarantine", "reason", "event_id", "updated_at")
+    printer = Printer(as_json, ("delivery_id", "key", "handler", *leading_fields))
+    async with open_tables(settings) as (_, quarantine), OrbitClient(settings.url, settings.credentials) as client:
+        deliveries = await list_deliveries_in_state(client, settings.subscription_id, DeliveryState.EXPIRED)
+        rows = await quarantine.list_entries() if deliveries else []
+        details_by_event = {
+            row.event_id: {"quarantine": row.state, "reason": row.reason, "key": row.key, "handler": row.handler}
+            for row in rows
+        }
+        unknown_event_ids = [delivery.event_id for delivery in deliveries if delivery.event_id not in details_by_event]
+        with suppress(HTTPError):  # an older Orbit cannot be asked for its events
+            async for event in fetch_events(client, settings.subscription_id, unknown_event_ids):
+                details_by_event[event.event_id] = {"key": event.key, "handler": event.handler}
+    with printer.table(nothing="there are no expired deliveries"):
+        for delivery in deliveries:
+            details = details_by_event.get(delivery.event_id, {})
+            fields = {name: word(value) for name, value in details.items() if value}
+            printer.members(shown(members(delivery) | fields, first=leading_fields))
+
+
+@with_settings(load_consume_settings)
+async def grant(settings: ConsumeSettings, delivery_ids: Sequence[str], attempts: int, *, everything: bool) -> None:
+    """Give expired deliveries more attempts."""
+    _require_ids_or_option(delivery_ids, everything, "--all")
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        if everything:
+            deliveries = await list_deliveries_in_state(client, settings.subscription_id, DeliveryState.EXPIRED)
+            delivery_ids = [delivery.delivery_id for delivery in deliveries]
+        granted = await results.grant_attempts(client, delivery_ids, attempts)
+    write_lines(f"granted={granted} already_acknowledged={len(delivery_ids) - granted}")
+
+
+async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Subscription | None:
+    """Check that the subscription is bound to this receiver, and return it. Return None if Orbit is unavailable.
+
+    The check keeps a command with other settings from storing the subscription's events.
+    """
+    try:
+        async with OrbitClient(settings.url, settings.credentials) as client:
+            await check_binding(client, lane, settings)
+            return await client.get_subscription(settings.subscription_id)
+    except (TransportError, HTTPError) as error:
+        if isinstance(error, HTTPError) and error.status not in UNAVAILABLE_STATUSES:
+            raise
+        # A repair must not wait for Orbit, so only the database's own records are checked. That is enough, because the
+        # events are in this receiver's quarantine, and so were delivered to this name and database.
+        await check_binding(None, lane, settings)
+        return None
+
+
+async def _redeliver(
+    client: OrbitClient, subscription_id: str, attempts: int, is_selected: Callable[[DeliveryRecord], bool]
+) -> tuple[int, int]:
+    """Have Orbit send the selected failed deliveries again. Return how many were waiting, and how many had expired."""
+    chosen = [delivery for delivery in await list_tried_deliveries(client, subscription_id) if is_selected(delivery)]
+    return await results.redeliver(client, subscription_id, chosen, attempts)
+
+
+async def _discard_failed_deliveries(
+    client: OrbitClient, subscription_id: str, quarantine: Quarantine, delivery_ids: Collection[str], cause: str | None
+) -> list[str]:
+    """Mark Orbit's failed deliveries as discarded in the quarantine, by id or by cause. Return their ids."""
+    discarded = await quarantine.discarded_event_ids()
+    chosen = {
+        delivery.delivery_id: delivery
+        for delivery in await list_tried_deliveries(client, subscription_id)
+        if delivery.delivery_id in delivery_ids or (cause is not None and delivery_cause(delivery, discarded) == cause)
+    }
+    await results.add_missing_rows(client, subscription_id, quarantine, chosen.values())
+    await discard_events(quarantine, *chosen)
+    return list(chosen)
+
+
+async def _discard_in_orbit(settings: Settings, quarantine: Quarantine, delivery_ids: Sequence[str]) -> str | None:
+    """Discard in Orbit what the quarantine has already discarded. If that fails, return a message for the user."""
+    try:
+        async with OrbitClient(settings.url, settings.credentials) as client:
+            for attempt in range(1 + _DISCARD_RETRY_S):
+                await asyncio.sleep(1 if attempt else 0)
+                if not (delivery_ids := await results.discard_in_orbit(client, quarantine, delivery_ids)):
+                    return None
+    except OrbitError as error:
+        return f"Orbit has not discarded all deliveries: {explain_error(error)}; {_HOW_TO_FINISH_DISCARD}"
+    return (
+        f"Orbit still sends {len(delivery_ids)} of the deliveries, such as {delivery_ids[0]}; {_HOW_TO_FINISH_DISCARD}"
+    )
+
+
+async def _try_to_store(store: Store, quarantine: Quarantine, delivery_id: str) -> dict[str, str]:
+    """Try to store a refused event. Return the outcome, with a reason if the event is not stored."""
+    try:
+        applied = await retry_event(store, quarantine, delivery_id)
+    except (EventRefused, Undecided) as error:
+        reason = explain_refusal(error if isinstance(error, EventRefused) else error.failure)
+        # The handler of `resubmit` also fails on purpose, to refuse a result. That is no bug to repair.
+        if isinstance(error, HandlerFailed) and not resubmission.is_refusal(error):
+            reason += "; repair the function"
+            try:
+                await record_failure(quarantine, delivery_id, error)
+            except DatabaseError as problem:
+                print_stderr(f"the new failure of delivery {delivery_id} may not be recorded: {problem}")
+        return {"outcome": error.outcome, "reason": reason}
+    if applied is None:
+        return {"outcome": "unknown", "reason": _unknown_delivery_message(delivery_id)}
+    return {"outcome": applied.outcome}
+
+
+def _ids_in_state(state: QuarantineState, states: dict[str, QuarantineState]) -> list[str]:
+    return [delivery_id for delivery_id, current_state in states.items() if current_state is state]
+
+
+def _require_ids_or_option(delivery_ids: Sequence[str], has_option: bool, option: str) -> None:
+    if bool(delivery_ids) is has_option:
+        raise click.UsageError(f"give either the ids of deliveries, or {option}")
+
+
+def _unknown_delivery_message(delivery_id: str) -> str:
+    return f"the quarantine has no event of delivery {delivery_id}; to list all, run: receiver quarantine list --all"
+
+
+def _entry_fields(entry: QuarantineEntry) -> Members:
+    """Return the fields that are printed for a row of the quarantine, leaving out those that are None.
+
+    The message of an exception is left out too, because it can have the user's data, as the event can.
+    """
+    return {
+        name: word(format_time(value) if isinstance(value, datetime) else str(value))
+        for name, value in entry._asdict().items()
+        if value is not None and name != "message"
+    }

@@ -1,0 +1,277 @@
+"""`receiver status`: report on one screen whether the receiver is healthy.
+
+The order of the fields is public, because scripts read them by position. Fields that a release has added therefore come
+after those of earlier releases.
+
+A *problem*, which includes an unanswered check, makes the command exit with 1. Warnings and notes are only printed.
+So is a check that was left out, because a credential with few permissions is no fault.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextlib import closing
+from dataclasses import replace
+from datetime import UTC, datetime
+from http.client import HTTPConnection
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from prometheus_client.parser import text_string_to_metric_families
+
+from orbit.mysql.errors import DatabaseError
+from orbit.mysql.pool import LanePool
+from orbit.protocol.json.values import format_time
+from orbit.runtime.advice import as_typed
+from orbit.runtime.logs import configure_logging
+from orbit.sdk import OrbitClient, OrbitError
+from orbit.terminal.lines import printable
+from orbit.terminal.printer import Printer
+from receiver.cli.commands.run import EXIT_FAILURE, print_stderr, with_settings
+from receiver.explanations import explain_error
+from receiver.inbox.outcome import Outcome
+from receiver.observe.problems import NO_QUARANTINE
+from receiver.observe.survey import CHECKS_KEY, Survey, result_or_unanswered, run_survey
+from receiver.observe.task_counts import is_queue_paused, read_causes, sum_reviews, sum_unstarted
+from receiver.observe.tasks.reader import TaskReader
+from receiver.observe.tasks.state import DisplayState, Location
+from receiver.observe.tasks.summary import decide_verdict, read_summary
+from receiver.observe.unanswered import Unanswered
+from receiver.settings import load_consume_settings
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from orbit.runtime.monitor import Address
+    from orbit.sdk import TaskCauses
+    from receiver.observe.tasks.summary import TasksOverview
+    from receiver.settings import ConsumeSettings
+
+QUERY_TIMEOUT_S: Final = 5.0
+_LATE_OUTBOX_FIELDS: Final = (
+    "outbox_changed_keys",
+    "outbox_lost_at_least",
+    "outbox_not_compared_until",
+    "outbox_lost_unknown",
+)
+"""This and the next three groups of fields are moved to the end of the report, in the order of their introduction."""
+_FLOW_FIELDS: Final = ("flows_waiting", "flows", "notes")
+_BEAT_FIELDS: Final = ("beat_in_charge", "beat_entries")
+_STALL_FIELDS: Final = ("flows_stalled", "flows_unchecked")
+MAX_BEAT_ENTRIES: Final = 20
+
+
+@with_settings(load_consume_settings)
+async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bool) -> None:
+    """Print the report, and exit with 1 if there are problems."""
+    configure_logging("WARNING")
+    report = await collect_status(settings, http)
+    if as_json:
+        Printer(as_json)(msgspec.Raw(msgspec.json.encode(report)))
+    else:
+        _print_as_text(report)
+    if report["problems"]:
+        raise SystemExit(EXIT_FAILURE)
+
+
+def _print_as_text(report: dict[str, Any]) -> None:
+    """Print the short fields on stdout, and then the problems, notes and advice as sentences on stderr."""
+    fields = dict(report)
+    notes = [*fields.pop("notes", []), *_describe_beat_entries(fields.pop("beat_entries", []))]
+    notes += [f"warning: {warning}" for warning in fields.pop("warnings", [])]
+    notes += fields.pop("left_out", [])
+    # The sentences below say what these long fields contain. Only --json prints the fields themselves.
+    for name in ("flows", "flows_stalled", "tasks_not_started_command", "outbox_changed_keys"):
+        fields.pop(name, None)
+    for name in fields.keys() & {"paused_queues", "unserved_queues", "missing_keys"}:
+        fields[name] = ", ".join(fields[name])
+    for name in ("events_last_15_min", "events_since_start", "failing_by_cause"):
+        if counts := fields.get(name):
+            fields[name] = ", ".join(f"{number} {label}" for label, number in counts.items())
+    fields["problems"] = len(report["problems"])
+    Printer(as_json=False)(msgspec.Raw(msgspec.json.encode(fields)))
+    for problem in report["problems"]:
+        print_stderr(f"problem: {printable(problem)}")
+    for note in notes:
+        print_stderr(printable(note))
+    _print_task_advice(report)
+
+
+def _print_task_advice(report: dict[str, Any]) -> None:
+    qualifier = "at least " if report.get("tasks_failed_capped") else ""
+    if results := report.get("results_failed", 0):
+        print_stderr(f"results that cannot be stored: {qualifier}{results}; see: receiver tasks")
+    if tasks := report.get("tasks_failed", 0) - results:
+        print_stderr(f"tasks that have failed: {qualifier}{tasks}; see: receiver tasks")
+    if report.get("tasks_needing_review"):
+        # The verdict is missing if Orbit is too old to list tasks for the dashboard. `receiver tasks` then fails too.
+        command = "receiver tasks" if "verdict" in report else "orbit task list"
+        print_stderr(f"tasks that need review: {_format_count(report, 'tasks_needing_review')}; see: {command}")
+    if retry_command := report.get("tasks_not_started_command"):
+        count = _format_count(report, "tasks_not_started")
+        print_stderr(f"tasks that failed without a start: {count}; to repeat them, run: {retry_command}")
+    if report.get("queue_paused"):
+        print_stderr("the queue is paused, so no task starts; to go on, run: orbit queue resume")
+
+
+def _format_count(report: dict[str, Any], name: str) -> str:
+    return f"at least {report[name]}" if report.get(f"{name}_capped") else str(report[name])
+
+
+def _describe_beat_entries(entries: list[dict[str, Any]]) -> Iterator[str]:
+    """Yield a line for each entry of Celery's beat schedule. Failing ones come first, so that the limit spares them."""
+    for entry in sorted(entries, key=lambda entry: entry["error"] is None)[:MAX_BEAT_ENTRIES]:
+        send_error = f"; it fails to send its task: {entry['error']}" if entry["error"] else ""
+        yield f"last run of {entry['name']}: {entry['last_run_at'] or 'never'}{send_error}"
+    if len(entries) > MAX_BEAT_ENTRIES:
+        yield "the schedule has more entries; see: receiver status --json"
+
+
+async def collect_status(settings: ConsumeSettings, http: Address | None) -> dict[str, Any]:
+    """Return the report. Its first field, `problems`, is a list of messages.
+
+    Adding fields alternates with `_move_to_end` only to give all of them their public order. If `causes` or
+    `task_overview` could not be read, their fields are absent.
+    """
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        survey, causes, is_paused, task_overview = await asyncio.gather(
+            survey_receiver(settings, http),
+            read_causes(client, QUERY_TIMEOUT_S),
+            is_queue_paused(client, QUERY_TIMEOUT_S),
+            _read_task_overview(settings, client),
+        )
+    report, problems = dict(survey.fields), list(survey.problems)
+    if causes is not None:
+        report |= _review_and_start_fields(causes)
+    _move_to_end(report, _LATE_OUTBOX_FIELDS)
+    if is_paused:  # not a problem, because an operator has done it on purpose
+        report["queue_paused"] = True
+    _move_to_end(report, _FLOW_FIELDS)
+    summary = None
+    if not isinstance(task_overview, Unanswered):
+        summary, reader = task_overview
+        if reader.queues.paused:
+            report["paused_queues"] = sorted(reader.queues.paused)
+        if failed_groups := [group for group in summary.groups if group.state is DisplayState.FAILED]:
+            report["tasks_failed"] = sum(group.count for group in failed_groups)
+        if any(group.is_capped for group in failed_groups):
+            report["tasks_failed_capped"] = True
+        report["verdict"] = state_verdict(survey, summary)
+    _move_to_end(report, _BEAT_FIELDS)
+    if summary is not None:  # not a problem, because a deploy or an autoscaler can be about to start the worker
+        lacking = {"unserved_queues": summary.unserved, "missing_keys": summary.missing_keys}
+        report |= {name: list(values) for name, values in lacking.items() if values}
+    _move_to_end(report, _STALL_FIELDS)
+    if survey.warnings:
+        report["warnings"] = [as_typed(f"{warning.title}. {warning.todo}") for warning in survey.warnings]
+    if summary is not None and not summary.has_counts:  # such a credential got these fields in a later release
+        _move_to_end(report, ("paused_queues", "tasks_failed", "tasks_failed_capped", "verdict"))
+    report |= _explain_task_counts(task_overview)
+    # None means that the quarantine is missing or unusable. If the database has not answered at all, the field is
+    # absent.
+    if report.get("quarantined", 0) is None:
+        problems.append(NO_QUARANTINE)
+    messages = survey.unanswered + [f"{problem.source}: {problem.title}. {problem.todo}" for problem in problems]
+    return {"problems": [as_typed(message) for message in messages]} | report
+
+
+def _review_and_start_fields(causes: TaskCauses) -> dict[str, Any]:
+    fields: dict[str, Any] = {}
+    reviews, unstarted = sum_reviews(causes), sum_unstarted(causes)
+    fields["tasks_needing_review"] = reviews.tasks
+    if reviews.is_capped:
+        fields["tasks_needing_review_capped"] = True
+    fields["tasks_not_started"] = unstarted.tasks
+    if unstarted.is_capped:
+        fields["tasks_not_started_capped"] = True
+    if unstarted.tasks:
+        fields["tasks_not_started_command"] = as_typed(unstarted.command)
+    return fields
+
+
+def _explain_task_counts(task_overview: tuple[TasksOverview, TaskReader] | Unanswered) -> dict[str, Any]:
+    """Return the fields that say how many of `tasks_failed` are results, and what was not looked at."""
+    if isinstance(task_overview, Unanswered):
+        return {"left_out": [f"The failed tasks and the verdict are left out: {task_overview.reason}"]}
+    summary, reader = task_overview
+    results = sum(group.count for group in summary.groups if group.place is Location.RESULT and group.is_urgent)
+    return {name: value for name, value in (("results_failed", results), ("left_out", reader.left_out)) if value}
+
+
+def state_verdict(survey: Survey, summary: TasksOverview) -> str:
+    """Return the verdict. If it counts problems, it includes those that the dashboard only shows as lists of tasks."""
+    problems = survey.all_problems
+    if decide_verdict(problems, summary).problems:
+        problems = [replace(problem, tasks=None) for problem in problems]
+    return decide_verdict(problems, summary, survey.warnings).sentence
+
+
+def _move_to_end(report: dict[str, Any], names: tuple[str, ...]) -> None:
+    for name in names:
+        if name in report:
+            report[name] = report.pop(name)
+
+
+async def survey_receiver(settings: ConsumeSettings, http: Address | None) -> Survey:
+    """Query the database, Orbit, and the running receiver at `http` if that is given."""
+    async with OrbitClient(settings.url, settings.credentials) as client, _open_pool(settings) as lanes:
+        return await run_survey(settings, client, lanes, await result_or_unanswered(query_running_receiver(http)))
+
+
+def _open_pool(settings: ConsumeSettings) -> LanePool:
+    return LanePool(settings.dsn, 2, name="receiver-status")
+
+
+async def _read_task_overview(
+    settings: ConsumeSettings, client: OrbitClient
+) -> tuple[TasksOverview, TaskReader] | Unanswered:
+    """Return the dashboard's task counts, and their reader."""
+    try:
+        async with asyncio.timeout(QUERY_TIMEOUT_S), _open_pool(settings) as lanes:
+            reader = await TaskReader.open(settings, client, lanes)
+            return await read_summary(reader), reader
+    except (OrbitError, DatabaseError) as error:
+        return Unanswered(explain_error(error))
+    except TimeoutError:
+        return Unanswered(f"no answer within {QUERY_TIMEOUT_S:.0f} s")
+
+
+async def query_running_receiver(http: Address | None) -> dict[str, Any] | Unanswered:
+    """Read a running receiver's /readyz and /metrics. Raises OSError and HTTPException.
+
+    Return the fields to print, with the readiness checks under CHECKS_KEY, or `Unanswered` if it is no receiver.
+    """
+    if http is None:
+        return {}
+    readyz, metrics = [await asyncio.to_thread(_http_get, http, path) for path in ("/readyz", "/metrics")]
+    try:
+        return _parse_monitoring_pages(readyz, metrics)
+    except (ValueError, KeyError):
+        return Unanswered(f"{http} is not the address of a receiver")
+
+
+def _parse_monitoring_pages(readyz: bytes, metrics: bytes) -> dict[str, Any]:
+    """Return the report's fields from the bodies of /readyz and /metrics. Raises ValueError and KeyError."""
+    health = json.loads(readyz)
+    samples = {
+        (sample.name, *sample.labels.values()): sample.value
+        for family in text_string_to_metric_families(metrics.decode())
+        for sample in family.samples
+    }
+    applied_at = samples["receiver_last_applied_timestamp_seconds",]
+    events = {outcome.value: int(samples["receiver_events_total", outcome.value]) for outcome in Outcome}
+    return {
+        CHECKS_KEY: {name: None if problem == "ok" else problem for name, problem in health["checks"].items()},
+        "receiver": health["status"],
+        "last_applied_at": format_time(datetime.fromtimestamp(applied_at, UTC)) if applied_at else None,
+        "unconfirmed_now": int(samples["receiver_unconfirmed_events",]),
+        "events_last_15_min": {name: int(samples["receiver_recent_events", name]) for name in ("stored", "not_stored")},
+        "events_since_start": {name: number for name, number in events.items() if number},
+    }
+
+
+def _http_get(http: Address, path: str) -> bytes:
+    with closing(HTTPConnection(*http, timeout=QUERY_TIMEOUT_S)) as connection:
+        connection.request("GET", path)
+        return connection.getresponse().read()

@@ -1,0 +1,16 @@
+"""The verdict of `receiver status`."""
+
+from types import SimpleNamespace
+
+from orbit.page.problem import Problem
+from receiver.cli.commands.status import state_verdict
+from receiver.observe.survey import Survey
+from receiver.observe.tasks.summary import Location, TasksOverview
+
+
+def test_the_verdict_counts_all_problems_or_none():
+    group = SimpleNamespace(is_urgent=True, is_capped=False, cause="KeyError", place=Location("result"), count=3)
+    summary = TasksOverview([group], [], [], None, [], [])
+    listed, other = Problem(title="refused", advice="", tasks="result"), Problem(title="paused", advice="")
+    assert state_verdict(Survey({}, [listed], []), summary).startswith("3 tasks need")
+    assert state_verdict(Survey({}, [listed, other], []), summary).startswith("There are 2 problems, and 3 tasks")
