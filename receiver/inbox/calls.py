@@ -31,12 +31,14 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 MIN_HANDLER_TIME_S: Final = 4.0
-"""A timeout only counts as the handler's failure if the call had at least this many seconds."""
+"""A timeout only counts as the handler's failure if the call had at least this many seconds. That leaves most of a
+second of the transaction's time for connecting, and for our own statements."""
 GROUP_LIMIT_S: Final = 1.0
 """The calls for a group are interrupted after this time, because other transactions wait only 2 s for their rows."""
 COMMIT_RESERVE_S: Final = 0.25
 """The end of the transaction's time that is kept for the COMMIT, and that the handler may not use."""
 KILL_TIMEOUT_S: Final = 2.0
+"""Enough to connect and send three statements. With the transaction before it, this fits into a drain of 10 s."""
 IDLE_SESSION_S: Final = 2
 """If a session was idle for so long while its client waited for an answer, the network has lost something."""
 
@@ -164,9 +166,9 @@ def unknown_type_failure(on_result: Dispatcher | None, event: Event) -> HandlerF
 class HandlerCalls:
     """Runs one transaction with calls of the handler, until `deadline` on the loop's clock.
 
-    In a short try (see `queue`), `short_s` gives the time that the handler has for an event. `handled_events` counts
-    what has succeeded, and `took_s` is the time for that. `current` has the events of the call that is running or has
-    failed, be it by a statement that it had queued.
+    In a short try (see `queue`), `short_s` gives the time that the handler has for an event. `took_s` is the time of
+    the calls that have succeeded. `current` has the events of the call that is running or has failed, be it by a
+    statement that it had queued.
     """
 
     def __init__(
@@ -187,12 +189,11 @@ class HandlerCalls:
         self._transaction: Transaction | None = None
         self._session = (0, "")
         """The id of the transaction's MySQL session, and the identity of its server."""
-        self.overrun: BaseException | None = None
+        self._overrun: BaseException | None = None
         """The exception that ended a call at its time limit, or None."""
         self._waiting: list[Any] = []
         self._undoable = False
         self.current: Sequence[Event] = ()
-        self.handled_events = 0
         self.took_s = 0.0
         self.spans: list[Span] = []
         """The work that has succeeded."""
@@ -237,7 +238,6 @@ class HandlerCalls:
                 if outcome is not None and outcome.committed:
                     # This counts too, so that slow callbacks make groups smaller, and do not pile up.
                     took_s = self._now() - started_at
-                    self.took_s += took_s
                     self.spans.append(Span([event for event, _ in self.durations], 0.0, unlocked_s=took_s))
         return value
 
@@ -251,7 +251,7 @@ class HandlerCalls:
         try:
             return await lane.run(work, budget_s=self._deadline - self._now())
         except Exception as error:
-            if self.overrun is None or not self.current:
+            if self._overrun is None or not self.current:
                 if isinstance(error, HandlerFailed):
                     # The handler itself may have cancelled one of its statements, which MySQL then still runs.
                     await self._kill_abandoned_session(lane)
@@ -262,12 +262,13 @@ class HandlerCalls:
         if self._allowed_s < MIN_HANDLER_TIME_S:
             raise NotCommitted(errno=None, kind=Kind.RETRY, stage=Stage.WORKING, reason=BUDGET_SPENT)
         reason = f"it did not end within {self._allowed_s:.1f} s"
-        raise HandlerFailed(self.current[0].event_id, "TimeoutError", line_of(self.overrun), None, reason, self.overrun)
+        raise HandlerFailed(
+            self.current[0].event_id, "TimeoutError", line_of(self._overrun), None, reason, self._overrun
+        )
 
     async def handle(self, transaction: Transaction, events: Sequence[Event]) -> None:
         """Call the handler for these events. Safe to cancel."""
         events_by_call = self._on_result.split(events)
-        self.handled_events += len(events) - sum(map(len, events_by_call))
         if not events_by_call:
             return
         statements = await self._on_result.statements_of(transaction)
@@ -321,17 +322,16 @@ class HandlerCalls:
         except BaseException as error:
             self.current = statements.suspects or events
             if limit.expired():
-                self.overrun = statements.locate_timeout(error)
+                self._overrun = statements.locate_timeout(error)
             raise
         finally:
             took_s = self._now() - started_at
             self.durations.append((events[0], took_s))
         # A handler can return too late if it has caught its cancellation, or has blocked the event loop.
         if limit.expired() or took_s > self._allowed_s:
-            self.overrun = TimeoutError()
-            raise self.overrun
+            self._overrun = TimeoutError()
+            raise self._overrun
         self.current = ()
-        self.handled_events += len(events)
         self.took_s += took_s
 
     def was_stuck(self, error: Exception) -> bool:
@@ -341,7 +341,7 @@ class HandlerCalls:
         """
         if not self.current or self._short_s is not None:
             return False
-        if self.overrun is not None:
+        if self._overrun is not None:
             return self._allowed_s > self.took_s  # it had more time than all earlier calls have taken together
         return isinstance(error, NotCommitted) and error.errno == LOCK_WAIT_TIMEOUT
 

@@ -25,13 +25,15 @@ from receiver.inbox.outcome import Applied, EventRefused, HandlerFailed, Outcome
 from receiver.inbox.store import STORE_TIMEOUT_S
 
 LARGEST_GROUP: Final = 256
+"""At this size, an event's share of the COMMIT no longer matters, and a failure would only undo more."""
 SHORTEST_TRY_S: Final = 0.5
-"""If less than this is left of its lease, an event is not tried again."""
+"""If less than this is left of its lease, an event is not tried again, because its ACK would come too late."""
 CONNECTION_TRIES: Final = 3
 """A lost connection only begins an outage once the event has had this many tries. One loss does not prove an outage."""
 LONGEST_DELAY_S: Final = 4 * 3600.0
 """The longest wait between two attempts. With it, the default of ten attempts lasts nine and a half hours."""
 LONGEST_LOCK_DELAY_S: Final = 16.0
+"""A blocked event is at most so late once its row is free. Each try before that takes a connection for 2 s."""
 
 _LOCK_NOWAIT: Final = 3572
 _BACKOFF_S: Final = {

@@ -30,12 +30,14 @@ if TYPE_CHECKING:
     from receiver.inbox.clock import LeaseClock
 
 DOUBTS: Final = 3
-"""So many unconfirmed COMMITs in a row begin an outage."""
+"""So many unconfirmed COMMITs in a row begin an outage. One or two can be broken connections."""
 IN_DOUBT_MAX: Final = 1000
+"""A bound is needed, because this process never learns of the events that another receiver settles."""
 IDLE_S: Final = 30.0
-"""If no event was stored for this long, the receiver pings the database."""
+"""If no event was stored for this long, the receiver pings the database. That is one query in the time of a lease."""
 FIRST_PROBE_S: Final = 2.0
 LONGEST_PROBE_S: Final = 30.0
+"""The waits between probes grow from about what a restart of MySQL takes to the time of a lease."""
 
 _log: Final = get_logger(__name__)
 

@@ -55,7 +55,7 @@ from receiver.inbox.decision import (
 )
 from receiver.inbox.health import Health
 from receiver.inbox.outcome import Applied, Discarded, EventRefused, Outcome, Undecided, failure_log_fields
-from receiver.inbox.sizing import Costs, DeadlockLimit, GroupSizer
+from receiver.inbox.sizing import GroupSizer
 from receiver.inbox.store import STORE_TIMEOUT_S
 
 if TYPE_CHECKING:
@@ -168,10 +168,7 @@ class InboxQueue:
         self._draining = draining or asyncio.Event()
         self._find_discarded = find_discarded
         self._batch_size = min(batch_size or LARGEST_GROUP, LARGEST_GROUP)
-        self._deadlock_limit = DeadlockLimit(self._batch_size)
-        # There is one sizer for each priority, so that failing events do not shrink the groups of new ones.
-        costs = Costs()
-        self._sizers = {is_low: GroupSizer(self._deadlock_limit, costs) for is_low in (False, True)}
+        self._sizer = GroupSizer(self._batch_size)
         self._waiting: deque[Entry] = deque()
         self._running: dict[asyncio.Task[list[Verdict]], list[Entry]] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -284,9 +281,9 @@ class InboxQueue:
 
     def _full_group(self, entry: Entry) -> int:
         """Return how many entries like this one fill a group. In a mixed group, each takes its share."""
-        if self._store.on_result is None:
+        if entry.function is None:  # it locks none of the user's rows
             return self._batch_size
-        return min(self._batch_size, self._sizers[entry.low_priority].largest_group(entry.event, entry.function))
+        return self._sizer.largest_group(entry.event)
 
     def _next_group(self, now: float) -> list[Entry]:
         """Take the oldest entry that can begin, and the next ones that can go with it."""
@@ -332,7 +329,7 @@ class InboxQueue:
     def _create_calls(self, group: list[Entry], deadline: float) -> HandlerCalls | None:
         if self._store.on_result is None:
             return None
-        short_s = self._sizers[False].short_try_s if all(entry.short_try for entry in group) else None
+        short_s = self._sizer.short_try_s if all(entry.short_try for entry in group) else None
         return HandlerCalls(self._store.on_result, deadline, grouped=len(group) > 1, short_s=short_s)
 
     @watched("inbox")
@@ -373,7 +370,7 @@ class InboxQueue:
         except Exception as failure:  # noqa: BLE001 - it belongs to the callers
             error = failure
         if calls is not None:
-            self._sizers[group[0].low_priority].update(calls, error)
+            self._sizer.update(calls, error)
             if self._observer is not None:
                 for event, took_s in calls.durations:
                     self._observer.called(event, took_s)
@@ -406,9 +403,9 @@ class InboxQueue:
         self._expire_waiting_entries()  # if an outage has begun, no other event is tried
 
     def _shrink_groups(self, victim: list[Entry]) -> None:
-        before = self._deadlock_limit.events
-        self._deadlock_limit.note_deadlock(sum(entry.function is not None for entry in victim) or len(victim))
-        if (after := self._deadlock_limit.events) < before:
+        before = self._sizer.deadlock_limit.events
+        self._sizer.deadlock_limit.note_deadlock(sum(entry.function is not None for entry in victim) or len(victim))
+        if (after := self._sizer.deadlock_limit.events) < before:
             _log.warning("smaller batches after a deadlock", batch_size=after, todo=_DEADLOCK_ADVICE)
 
     def _expire_waiting_entries(self) -> None:
@@ -445,10 +442,6 @@ class InboxQueue:
                 entry.schedule(conditions.now, decision.delay_s)
                 _log_retry(entry, failure, decision.delay_s)
             to_retry.append(entry)
-        if not self._in_order:
-            # These entries are of different tasks, so any order is right. Sorting keeps an entry that must run alone
-            # from splitting the group of the others.
-            to_retry.sort(key=lambda entry: entry.largest_group)
         self._waiting.extendleft(reversed(to_retry))
         for (caller, decision), decided in final.items():
             # Only an event with a lease may begin an outage, because the pause exists to save deliveries' attempts.

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit.protocol.events.event import Event
-    from receiver.inbox.calls import Function, HandlerCalls, Span
+    from receiver.inbox.calls import HandlerCalls, Span
 
 HOLD_TARGET_S: Final = 0.025
 """About what a web request takes, so a wait for a group does not stand out. The group's own waits for locks count, so
@@ -30,8 +30,11 @@ groups shrink when their rows are busy."""
 GROUP_TARGET_S: Final = GROUP_LIMIT_S / 4
 """Time without locks harms nobody. It only counts as much as keeps a group this far below its limit."""
 FIRST_GROUP: Final = 8
+"""The size for a type that is not measured yet. So many calls of a tenth of a second still end within GROUP_LIMIT_S."""
 SHORT_TRY_S: Final = 0.05
 """The least time for an event in a short try. Our timer enforces it, because MySQL's lock timeout is at least 1 s."""
+SHORT_TRY_FACTOR: Final = 4
+"""A call that shares its CPU or a row with the other three transactions can take so many times as long as the last."""
 COMMITS_TO_DOUBLE: Final = 256
 """The commits that make up for one deadlock. Where size causes deadlocks, they settle at one in so many groups."""
 
@@ -101,6 +104,11 @@ class _Cost:
         self.seconds = _DECAY * self.seconds + seconds
         self.last_s = self.base_s + sum(_total_s(span) * count / len(span.events) for span, count in spans) / events
 
+    def note_failure(self) -> None:
+        """Count the earlier events only half, which shrinks large groups: a failure undoes all calls before it."""
+        self.events /= 2
+        self.seconds /= 2
+
 
 def _weighted_s(span: Span) -> float:
     return span.locked_s + span.unlocked_s * HOLD_TARGET_S / GROUP_TARGET_S
@@ -113,16 +121,32 @@ def _total_s(span: Span) -> float:
 _UNMEASURED: Final = _Cost()
 
 
-class Costs:
-    """What an event costs, by type of task."""
+class GroupSizer:
+    """Measures how fast the handler is for each type of task, and says from that how much of a group an event fills."""
 
-    def __init__(self) -> None:
+    def __init__(self, largest: int) -> None:
+        self.deadlock_limit = DeadlockLimit(largest)
         self._by_type: defaultdict[str | None, _Cost] = defaultdict(_Cost)
 
-    def of(self, event: Event) -> _Cost:
+    def largest_group(self, event: Event) -> int:
+        """Return how many events like this one, which has a function, make a full group."""
+        return min(self.deadlock_limit.events, self._cost_of(event).largest_group)
+
+    def short_try_s(self, event: Event) -> float:
+        """Return the time after which the call for an event is unusually long."""
+        return max(SHORT_TRY_S, SHORT_TRY_FACTOR * self._cost_of(event).last_s)
+
+    def update(self, calls: HandlerCalls, error: Exception | None) -> None:
+        if error is None and calls.spans:
+            self._note(calls.spans)
+            self.deadlock_limit.note_commit()
+        for name in self._by_type.keys() & {event.handler for event in calls.current}:
+            self._by_type[name].note_failure()
+
+    def _cost_of(self, event: Event) -> _Cost:
         return self._by_type.get(event.handler, _UNMEASURED)
 
-    def note(self, spans: Sequence[Span]) -> None:
+    def _note(self, spans: Sequence[Span]) -> None:
         if len(self._by_type) > _MAX_TYPES:
             self._by_type.clear()
         spans_by_type: defaultdict[str | None, list[tuple[Span, int]]] = defaultdict(list)
@@ -132,45 +156,3 @@ class Costs:
         types = {event.event_id: event.handler for span in spans for event in span.events}
         for name, events in Counter(types.values()).items():
             self._by_type[name].note(events, spans_by_type[name])
-
-
-class GroupSizer:
-    """Measures how fast the handler is, and says from that how much of a group an event fills.
-
-    The sizers of a queue share `costs`, because a call that outlasts GROUP_LIMIT_S only returns when it is
-    repeated alone, at a low priority.
-    """
-
-    def __init__(self, deadlock_limit: DeadlockLimit, costs: Costs) -> None:
-        self._deadlock_limit = deadlock_limit
-        self._group_size = FIRST_GROUP
-        self._s_per_event = 0.0
-        self._costs = costs
-
-    def largest_group(self, event: Event, function: Function | None) -> int:
-        """Return how many events like this one make a full group. One without a `function` locks no user's row."""
-        if function is None:
-            return self._group_size
-        return min(self._group_size, self._deadlock_limit.events, self._costs.of(event).largest_group)
-
-    def short_try_s(self, event: Event) -> float:
-        """Return the time after which the call for an event is unusually long.
-
-        With the average alone, quick results of other tasks would make every call of a slow function look blocked.
-        """
-        return max(SHORT_TRY_S, 4 * max(self._s_per_event, self._costs.of(event).last_s))
-
-    def update(self, calls: HandlerCalls, error: Exception | None) -> None:
-        if error is None and calls.spans:
-            self._costs.note(calls.spans)
-            self._deadlock_limit.note_commit()
-        if calls.handled_events:
-            self._s_per_event = calls.took_s / calls.handled_events
-        if error is None and calls.handled_events:
-            self._group_size = min(LARGEST_GROUP, 2 * self._group_size)
-        elif calls.overrun is not None:
-            # Scale what the group managed within the limit down to the target.
-            self._group_size = int(calls.handled_events * GROUP_TARGET_S / GROUP_LIMIT_S)
-        elif calls.current:  # all calls before the failing one were in vain
-            self._group_size //= 2
-        self._group_size = max(1, self._group_size)

@@ -45,12 +45,12 @@ if TYPE_CHECKING:
     from receiver.inbox.calls import Dispatcher
 
 STORE_TIMEOUT_S: Final = 5.0
+"""The time for one try. Several fit into a lease. It must stay below the sessions' `wait_timeout`, or MySQL would close
+the connection during a slow call."""
 
 MAX_ROUNDS: Final = 3
-"""One call gives up after its transaction has failed this often with a duplicate key, or this often with NOT_NEWER."""
-
-LOOKAHEAD_GROUPS: Final = 16
-"""Duplicates and stale events come in runs. After finding one, up to this many groups check for them before writing."""
+"""One call gives up after its transaction has failed this often with a duplicate key, or this often with NOT_NEWER.
+The first failure is normal, and the second can be a race with another receiver."""
 
 _APPLIED: Final = Applied(applied=True, duplicate=False)
 _STALE: Final = Applied(applied=False, duplicate=False)
@@ -101,8 +101,8 @@ class Store:
         self._admit = admit
         self._earlier_names = earlier_names
         self.scope = {"consumer_name": consumer_name, "queue_id": queue_id}
-        # How many of the next groups begin with `lookup`, and how many with `compare`; see `_write_until_decided`.
-        self._groups_to_look_up = self._groups_to_compare = 0
+        self._expects_duplicates = False
+        """Whether the last lookup has found any. Duplicates come in runs, as after a crash or in a replay."""
 
     async def apply(self, event: Event, *, budget_s: float = STORE_TIMEOUT_S) -> Applied:
         """Store `event` and update its task's view, in one transaction of at most `budget_s` seconds.
@@ -156,11 +156,7 @@ class Store:
         with a `lookup` in the inbox. After NOT_NEWER, it must `compare` with the views, but needs no lookup, because
         the INSERT has just found no duplicate.
         """
-        lookup, compare = self._groups_to_look_up > 0, self._groups_to_compare > 0
-        if lookup:
-            self._groups_to_look_up -= 1
-        if compare:
-            self._groups_to_compare -= 1
+        lookup, compare = self._expects_duplicates, False
         verdicts: dict[str, Verdict] = {}
         duplicate_rounds = not_newer_rounds = 0
         while True:
@@ -209,9 +205,7 @@ class Store:
         rows = await self._lane.read(
             lambda tx: tx.fetch_last(SELECT_MANY, parameters), budget_s=self._seconds_left(deadline)
         )
-        if rows:
-            # Expect more duplicates.
-            self._groups_to_look_up = min(len(records), LOOKAHEAD_GROUPS)
+        self._expects_duplicates = bool(rows)
         return {
             event_id: _DUPLICATE[bool(applied)]
             if sha256 == digests[event_id]
@@ -243,9 +237,6 @@ class Store:
             not_newer, succeeded_tasks = await self._compare_with_views(
                 transaction, records, SELECT_VERSIONS, self.scope
             )
-        if not_newer or succeeded_tasks:
-            # Expect more such events, unless this group has only one.
-            self._groups_to_compare = max(self._groups_to_compare, min(len(records) - 1, LOOKAHEAD_GROUPS))
         newer = sorted((record for record in records if record.event_id not in not_newer), key=attrgetter("task_id"))
 
         handled_earlier: dict[str, Verdict] = {}

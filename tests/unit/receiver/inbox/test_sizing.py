@@ -37,9 +37,7 @@ class TimedStore:
             self.deadlocks -= 1
             raise NotCommitted(DEADLOCK, Kind.RETRY, Stage.WORKING)
         for first, *others in self.on_result.split(events):
-            calls.took_s += CALL_S[first.handler]
             calls.spans.append(Span([first, *others], CALL_S[first.handler], is_shared=first.handler == "batch"))
-        calls.handled_events = len(events)
         self.groups.append([event.handler for event in events])
         return [Applied(applied=True, duplicate=False)] * len(events)
 
@@ -69,6 +67,13 @@ async def drain(store):
 async def test_groups_follow_the_time_of_their_calls(drain, name, size):
     await drain([name] * 600)
     assert await drain([name] * 3000) == size
+
+
+async def test_groups_recover_when_round_trips_get_longer(drain, monkeypatch):
+    await drain(["batch"])
+    monkeypatch.setitem(CALL_S, "batch", 2 * CALL_S["batch"])
+    await drain(["batch"] * 3000)
+    assert await drain(["batch"] * 1000) > LARGEST_GROUP / 2
 
 
 async def test_a_quick_call_keeps_no_lock_during_a_slow_one(store, drain):

@@ -1,0 +1,88 @@
+"""For each special rule of the inbox's queue, an ordinary case that is clearly worse without it.
+
+All times are simulated, so the figures are the same on every machine.
+"""
+
+from random import Random
+
+import pytest
+
+from tests.support.simulation.history import percentile
+from tests.support.simulation.run import simulate
+from tests.support.simulation.scenario import Fault, Flaw, Function, Result, Scenario, Style, Trouble
+
+QUEUEING = Function("queueing", Style.QUEUEING)
+BATCH = Function("batch", Style.BATCH)
+SLOW = Function("slow", call_s=0.2)
+
+
+def run(results, faults=(), **options):
+    history = simulate(Scenario(results, faults, receivers=1, **options))
+    assert history.violation is None
+    assert set(history.fired) == {fault.trouble for fault in faults}
+    return history
+
+
+def longest_latency_s(results, *, beside_locked):
+    """In second 1, so many other results arrive, whose rows stay locked for a minute."""
+    rows = range(beside_locked)
+    locked = [Result(1000 + row, at=1, rows=[row]) for row in rows]
+    latencies_s = run(locked + results, [Fault(Trouble.LOCKED_ROWS, lasts_s=60, rows=rows)]).latencies_s
+    return max(latencies_s[result.event_id] for result in results)
+
+
+def test_short_tries_get_past_many_locked_rows():
+    assert longest_latency_s([Result(task, at=1) for task in range(100)], beside_locked=40) < 4
+
+
+def test_a_short_try_allows_for_a_slow_function():
+    results = [Result(0, SLOW), *(Result(task, SLOW, at=1) for task in range(1, 41))]
+    assert longest_latency_s(results, beside_locked=8) < 6
+
+
+def test_redeliveries_leave_transactions_for_new_results():
+    assert longest_latency_s([Result(task, at=10 + task / 4) for task in range(100)], beside_locked=40) < 0.5
+
+
+def test_a_slow_first_batch_is_not_taken_for_blocked():
+    history = run([Result(task, SLOW) for task in range(60)])
+    assert "releases" not in history.trace_text()
+
+
+def test_a_function_that_begins_to_fail_wastes_few_calls():
+    results = [Result(task, QUEUEING, flaw=Flaw.CALL_RAISES if task > 200 else None) for task in range(500)]
+    assert run(results).calls < 3 * len(results)
+
+
+@pytest.mark.parametrize("function", [QUEUEING, BATCH], ids=["queueing", "batch"])
+def test_a_distant_database_does_not_shrink_batches(function):
+    assert len(run([Result(task, function, rows=[task]) for task in range(1000)], round_trip_s=0.03).batches) < 50
+
+
+def test_time_without_locks_hardly_shrinks_batches():
+    function = Function("computing", Style.QUEUEING, call_s=0.002)
+    assert len(run([Result(task, function, rows=[task]) for task in range(600)], round_trip_s=0.02).batches) < 80
+
+
+def test_a_burst_after_one_result_holds_no_lock_for_long():
+    function = Function("batch", Style.BATCH, statement_s=0.001)
+    assert max(run([Result(task, function, at=min(task, 1), rows=[task]) for task in range(400)]).lock_holds_s) < 0.1
+
+
+def test_a_few_quick_calls_do_not_hide_the_slow_ones():
+    results = [Result(task, rows=[task], extra_s=0.03 * (Random(task).random() < 0.2)) for task in range(400)]
+    assert percentile(run(results).lock_holds_s, 99) < 0.12
+
+
+def test_deadlocks_between_batches_stay_rare():
+    assert 0 < run([Result(task, rows=[Random(task).randrange(20)]) for task in range(500)]).deadlocks < 10
+
+
+def test_a_steady_stream_shares_commits():
+    assert len(run([Result(task, QUEUEING, at=task / 500) for task in range(400)], round_trip_s=0.005).batches) < 70
+
+
+def test_a_run_of_duplicates_is_not_inserted_first():
+    results = [Result(task, None) for task in range(640)]
+    history = run(results, [Fault(Trouble.ACKNOWLEDGEMENT_LOST, lasts_s=9)], batch_size=16)
+    assert 0 < history.trace_text().count("DuplicateKey") <= history.scenario.transactions
