@@ -101,13 +101,16 @@ class RetryState:
     started: bool = False
     """Whether any try has reached the database."""
     in_doubt: bool = False
-    """Whether any COMMIT got no answer. Later failures do not change this, because that COMMIT may have succeeded."""
+    """Whether any COMMIT got no answer. It may have succeeded, unless a later try gets as far as the event's call."""
     largest_group: int = LARGEST_GROUP
     short_try: bool = False
     """Whether the handler's call for this event is interrupted as soon as it takes unusually long; see `queue`."""
 
     def count_failure(self, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
         """Count a try that ended with a database failure, and return the failure."""
+        if result.suspect:
+            # The call follows the event's INSERT, which only succeeds once an earlier transaction has rolled back.
+            self.in_doubt = False
         failure = result.verdict
         if not isinstance(failure, CommitUnconfirmed | NotCommitted):
             return None

@@ -455,11 +455,12 @@ class InboxQueue:
         failure = entry.count_failure(result)
         # Once an event is in doubt, each further failure of the database counts as an unconfirmed COMMIT, even if
         # `failure` is None: the earlier COMMIT may still be stalled, and hold the row locks for which this try has
-        # waited in vain.
-        if entry.in_doubt and entry.epoch and isinstance(result.verdict, CommitUnconfirmed | NotCommitted):
+        # waited in vain. But a try that has reached a call was past these locks.
+        may_be_stalled = entry.in_doubt and result.suspect is None
+        if may_be_stalled and entry.epoch and isinstance(result.verdict, CommitUnconfirmed | NotCommitted):
             self.health.record_unconfirmed(entry.event, result.verdict)
-        elif isinstance(result.verdict, EventRefused) and not result.is_group_failure:
-            # This event itself was refused, so its outcome is known.
+        elif result.suspect or (isinstance(result.verdict, EventRefused) and not result.is_group_failure):
+            # This event's call has failed, or the event was refused, so its outcome is known.
             self.health.record_settled([entry.event.event_id])
         return failure
 

@@ -16,6 +16,18 @@ def test_a_lock_that_outlasts_leases_is_no_outage():
     assert "pauses" not in history.trace_text()
 
 
+@pytest.mark.parametrize("count", [1, 6])
+def test_a_locked_row_after_a_lost_commit_is_no_outage(count):
+    results = [Result(task, at=1, rows=[task]) for task in range(count)]
+    lost = Fault(Trouble.COMMIT_LOST, at=1, lasts_s=0.03)
+    history = simulate(Scenario(results, [lost, Fault(Trouble.LOCKED_ROWS, lost.until, lasts_s=60, rows=range(count))]))
+    assert history.violation is None
+    assert history.fired[Trouble.COMMIT_LOST]
+    assert min(history.latencies_s.values()) > 60
+    assert not history.attempts_lost
+    assert "pauses" not in history.trace_text()
+
+
 def test_the_pause_keeps_a_result_from_expiring(monkeypatch):
     scenario = Scenario([Result(1, at=2)], [Fault(Trouble.DISK_FULL, at=1, lasts_s=600)])
     assert simulate(scenario).violation is None
