@@ -4,6 +4,19 @@
 starts a platform with its schema and credentials. This package needs the `sandbox` extra.
 
 Tests, demos and benchmarks import it. The receiver, the SDK and the server must not.
+
+stack                starts a complete Orbit
+mysql/               gets a MySQL server
+node                 prepares Orbit's database, and runs a node
+processes/           child processes that end with their parent
+cli                  the command `orbit-sandbox`
+supervise            runs a user's command in a sandbox
+sql                  runs a user's SQL in the receiver's database
+dev                  the command `orbit dev`
+app, sample_worker   what it runs: the user's app, or sample handlers
+data                 what `orbit dev --data` keeps between starts
+pytest_plugin        fixtures with a real Orbit
+errors               the exceptions
 """
 
 from __future__ import annotations

@@ -11,7 +11,21 @@
     client.dial_worker(registration)         # WorkerConnection: direct access to the worker protocol
 
 It needs no database driver and nothing from the server. docs/reference/sdk.md explains the guarantees.
-`orbit.sdk.testing` helps to test handlers.
+
+client, sync          the HTTP client, with and without asyncio
+handle                waits for a submitted task, or cancels it
+submission            builds a task from the arguments of `submit` and `schedule`
+schedules, timing     the client's methods for schedules, and the check of their times
+dashboard, task_ids   private queries for our pages and commands
+events/               `EventConsumer`
+runner/               `WorkerRunner`
+worker/               `WorkerConnection`
+session/              what both WebSocket protocols share
+http/                 URLs, credentials and HTTP connections
+usercode/             what users' functions may be, return and raise
+greenlets             runs event loops under gevent
+errors                all exceptions
+testing/              tools to test handlers and workers
 """
 
 from __future__ import annotations

@@ -6,6 +6,12 @@
 For tests with a real platform, use the pytest fixtures in `orbit.sandbox.pytest_plugin`.
 
 Tests import this package; the rest of the SDK must not. It must not use the network.
+
+kit               `run_handler`
+clock             a clock that only a test advances
+platform, tasks   `FakePlatform` and its tasks
+peer              a server's session in the test's process
+pipe              a connection in memory
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""If the docstring of a package lists its modules, the list has all of them, and no others."""
+"""The docstring of each package lists all its modules, and no others."""
 
 import ast
 import re
@@ -8,7 +8,14 @@ import pytest
 from tests.support.checkout import ROOT
 
 PACKAGES = sorted(one.parent for top in ("orbit", "receiver", "toxiproxy") for one in (ROOT / top).rglob("__init__.py"))
-LINE = re.compile(r"^(\w+/?(?:, \w+/?)*) {2,}\S", re.MULTILINE)
+FOUND_BY_A_FRAMEWORK = {
+    "orbit/server/records/migrations/versions",
+    "receiver/django/embedded/migrations",
+    "receiver/django/management",
+    "receiver/django/management/commands",
+    "receiver/django/migrations",
+}
+LINE = re.compile(r"^(?:  )?(\w+/?(?:, \w+/?)*) {2,}\S", re.MULTILINE)
 """A line of a list has one or more names, and then at least two blanks before what it says of them."""
 
 
@@ -22,10 +29,11 @@ def modules_of(package):
     return names - {"__init__", "__main__"}
 
 
-@pytest.mark.parametrize("package", list(filter(listed_in, PACKAGES)), ids=lambda one: str(one.relative_to(ROOT)))
+def needs_list(package):
+    path = package.relative_to(ROOT)
+    return listed_in(package) or (path.parts[0] != "toxiproxy" and path.as_posix() not in FOUND_BY_A_FRAMEWORK)
+
+
+@pytest.mark.parametrize("package", list(filter(needs_list, PACKAGES)), ids=lambda one: str(one.relative_to(ROOT)))
 def test_a_list_of_modules_is_whole(package):
     assert listed_in(package) == modules_of(package)
-
-
-def test_lists_are_recognized():
-    assert {"running", "outbox", "quarantine"} <= listed_in(ROOT / "receiver/cli")

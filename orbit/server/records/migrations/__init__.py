@@ -9,4 +9,8 @@ OceanBase begins with `oceanbase.sql`. Each later revision must run on both engi
 An embedded schema begins with `records.baseline`. So each revision after 0043 names its table with `layout.table_name`,
 does nothing if its change is already there, and adds no generated column.
 Only `records.migrate` runs the revisions.
+
+versions/   one module for each revision
+env         Alembic's entry point
+present     checks what exists already, so that a revision can run again
 """
