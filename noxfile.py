@@ -21,7 +21,8 @@ import nox
 OLDEST_PYTHON = "3.11"
 NEWEST_PYTHON = "3.14"
 DOCKER_PYTHON = "3.12"
-PYTHONS = [OLDEST_PYTHON, DOCKER_PYTHON, NEWEST_PYTHON]
+OTHER_PYTHONS = ["3.13"]
+PYTHONS = [OLDEST_PYTHON, DOCKER_PYTHON, *OTHER_PYTHONS, NEWEST_PYTHON]
 OLDEST_DJANGO = "Django==4.2.*"
 OLDEST_MYSQL = "8.0.28"
 
@@ -264,6 +265,13 @@ def newest_python(session: nox.Session) -> None:
     """Run the tests that are marked neither `medium` nor `long` with the newest Python."""
     install_locked(session)
     pytest(session, FOUR_PROCESSES, "-m", "not medium and not long")
+
+
+@nox.session(python=OTHER_PYTHONS, requires=["python({python})"], allow_parallel=True)
+def other_python(session: nox.Session) -> None:
+    """Run the inbox's tests with each supported Python that no other session uses."""
+    install_locked(session)
+    pytest(session, "--size=inbox")
 
 
 @nox.session(python=False, default=False, tags=["ci"])
