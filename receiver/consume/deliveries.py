@@ -17,12 +17,12 @@ from orbit.sdk import RetryLater, Unavailable
 from orbit.sdk.events.handling import NeverAtOnce
 from receiver.consume.reporting import FailureReporter, report_stored
 from receiver.inbox.decision import Acknowledge, Pause, Release, retry_delay
+from receiver.inbox.entry import Entry
 from receiver.inbox.outcome import (
     Discarded,
     HandlerFailed,
     Outcome,
 )
-from receiver.inbox.queue import Entry
 from receiver.observe.backlog import DISCARDED
 from receiver.records.schema import receiver_inbox
 
@@ -31,7 +31,8 @@ if TYPE_CHECKING:
 
     from orbit.sdk import Delivery, InvalidDelivery
     from orbit.sdk.events.handling import End
-    from receiver.inbox.queue import FinalDecision, InboxQueue
+    from receiver.inbox.decision import FinalDecision
+    from receiver.inbox.queue import InboxQueue
     from receiver.observe.tally import Tally
     from receiver.quarantine.keeper import KeepRefusedEvent
 

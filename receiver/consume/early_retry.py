@@ -39,8 +39,8 @@ from orbit.sdk.usercode.exceptions import class_name, line_of
 from receiver.consume.reporting import ExceptionFields, report_stored
 from receiver.inbox.attempts import RETRYING
 from receiver.inbox.decision import Acknowledge
+from receiver.inbox.entry import Entry as QueueEntry
 from receiver.inbox.outcome import EventRefused, HandlerFailed, NoRoute, Outcome, Undecided
-from receiver.inbox.queue import Entry as QueueEntry
 from receiver.observe.backlog import DISCARDED
 from receiver.quarantine.refusal import RefusedEvent, UnparsedEvent
 from receiver.quarantine.retry import RETRY_TIMEOUT_S, retry_in_queue
@@ -55,7 +55,8 @@ if TYPE_CHECKING:
     from typing import Never
 
     from orbit.sdk import OrbitClient
-    from receiver.inbox.queue import FinalDecision, InboxQueue
+    from receiver.inbox.decision import FinalDecision
+    from receiver.inbox.queue import InboxQueue
     from receiver.observe.tally import Tally
     from receiver.quarantine.rows import Quarantine, QuarantineEntry
     from receiver.setup.admission import Admission

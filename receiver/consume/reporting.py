@@ -12,6 +12,7 @@ from orbit.sdk.usercode.exceptions import class_name, details, line_of
 from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
 from receiver.handler.hand_backs import USE_ONCE_ADVICE, awaits_body
 from receiver.inbox.decision import Acknowledge, Pause, Release
+from receiver.inbox.entry import Entry
 from receiver.inbox.outcome import (
     FIX_HANDLER_ADVICE,
     Discarded,
@@ -21,7 +22,6 @@ from receiver.inbox.outcome import (
     Outcome,
     failure_log_fields,
 )
-from receiver.inbox.queue import Entry
 from receiver.quarantine.failure import stack_text
 from receiver.quarantine.refusal import UnparsedEvent
 

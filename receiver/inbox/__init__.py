@@ -7,7 +7,10 @@ no answer. Its *type* is the name of its task, which is in the field `event.hand
 store             the transaction, and what a duplicate key (error 1062) means in it
 statements        its SQL
 calls             the calls of the handler in it
-queue             forms groups of events, and repeats their transactions, also after an unconfirmed COMMIT
+queue             starts the transactions, and repeats them, also after an unconfirmed COMMIT
+entry             no I/O: an event in the queue
+waiting           no I/O: which of the waiting events form the next group
+discarded         which events an operator has discarded
 sizing            no I/O: how many events share a transaction
 decision          no I/O: what becomes of an event after a try
 health            whether the database works, and which COMMITs got no answer

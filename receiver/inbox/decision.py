@@ -166,7 +166,8 @@ class Pause(NamedTuple):
     uses_attempt: bool
 
 
-Decision = Acknowledge | TryAgain | Release | Pause
+FinalDecision = Acknowledge | Release | Pause
+Decision = FinalDecision | TryAgain
 
 
 def decide(state: RetryState, result: TryResult, conditions: Conditions) -> Decision:

@@ -2,15 +2,6 @@
 
 A try gives each event a *verdict*, `Applied` or an exception, which `decide` turns into a decision.
 
-The rules for groups are:
-
-1. Events that arrive during a transaction go together. With a handler, the size of groups follows its speed.
-2. The events of one task are stored one after the other, in the order in which they arrived.
-3. An event has a low priority if it was delivered before, must run alone, or has a type that the handler does not know.
-   Such events share no transaction with the others, and get at most half of the transactions.
-4. After a deadlock, all groups are smaller, and grow slowly; see `sizing`.
-5. A queue that is `in_order` runs one transaction at a time, and no event overtakes another that is still undecided.
-
 A handler can get stuck, as on a row that a batch job has locked. Its event is then *blocked*: when the lock's timeout
 ends the try, the event is released, so that it waits in Orbit and holds up nothing here. Other events may need locked
 rows too, and each would wait for that timeout. So those in the queue at that moment get a *short try*: their calls are
@@ -26,16 +17,13 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import aclosing
-from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice
 from typing import TYPE_CHECKING, Final, Protocol, Self
 
 from orbit.mysql.errors import DEADLOCK, CommitUnconfirmed, Kind, NotCommitted, Stage, unconfirmed_behind
-from orbit.mysql.group_commit import GroupLimits, GroupTally
+from orbit.mysql.group_commit import GroupTally
 from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger, log_each
 from orbit.runtime.progress import idle, watched
@@ -45,81 +33,32 @@ from receiver.inbox.decision import (
     LARGEST_GROUP,
     Acknowledge,
     Conditions,
+    FinalDecision,
     Pause,
     QueueTimeout,
-    Release,
-    RetryState,
     TryAgain,
     TryResult,
     decide,
 )
+from receiver.inbox.discarded import FindDiscarded, mark_discarded
+from receiver.inbox.entry import Caller, Entry
 from receiver.inbox.health import Health
 from receiver.inbox.outcome import Applied, Discarded, EventRefused, Outcome, Undecided, failure_log_fields
 from receiver.inbox.sizing import GroupSizer
 from receiver.inbox.store import STORE_TIMEOUT_S
+from receiver.inbox.waiting import LIMITS, WaitingEntries
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Sequence
 
     from orbit.protocol.events.event import Event
-    from receiver.inbox.calls import Function
     from receiver.inbox.clock import LeaseClock
     from receiver.inbox.store import Store, Verdict
 
-LIMITS: Final = GroupLimits(commands=LARGEST_GROUP)
-"""While a transaction runs, another one only begins once a full group, `enough` events or `enough_bytes` are waiting,
-or after `patience_s`.
-"""
-_FULL: Final = 1 + 1e-9
-"""The sum of the entries' shares in a full group, with room for rounding."""
 _DEADLOCK_ADVICE: Final = "if your application gets error 1213 on the handler's rows, set RECEIVER_BATCH_SIZE=1"
 
-FinalDecision = Acknowledge | Release | Pause
-FindDiscarded = Callable[[list[str]], Awaitable[set[str]]]
 
 _log: Final = get_logger(__name__)
-
-
-@dataclass(slots=True, eq=False)
-class _Caller:
-    """One call of `InboxQueue.put`, which waits for the decisions about its entries."""
-
-    decided: asyncio.Queue[tuple[FinalDecision, list[Entry]]] = field(default_factory=asyncio.Queue)
-    """This queue needs no limit, because it never holds more than the caller's own entries."""
-    has_left: bool = False
-
-
-@dataclass(slots=True, eq=False, kw_only=True)
-class Entry(RetryState):
-    """An event in the queue. The queue ignores `position`: the caller uses it to find the event's delivery."""
-
-    event: Event
-    position: int = 0
-    low_priority: bool = False
-    is_requested: bool = False
-    """Whether an operator has asked for this try, so that the event is stored even if it was discarded before."""
-    is_discarded: bool | None = None
-    """None until the queue has asked."""
-    function: Function | None = None
-    sent: bool = False
-    """Whether its transaction is running, or has committed."""
-    not_before: float = 0.0
-    start_by: float = 0.0
-    """The earliest and the latest time for its next try. After `start_by`, it leaves the queue with a QueueTimeout."""
-    caller: _Caller = field(init=False)
-
-    @property
-    def unconfirmed(self) -> bool:
-        """Whether the event may be committed. A caller needs this if it is cancelled before it gets the decision."""
-        return self.sent or self.in_doubt
-
-    def schedule(self, now: float, delay_s: float = 0.0) -> None:
-        """Set when the next try may begin, and by when it must, so that a transaction still fits into the lease."""
-        left_s = self.deadline - now - delay_s
-        self.not_before = now + delay_s
-        # Keep a whole transaction and a second in reserve. If the lease is too short for that, the event may still wait
-        # for a tenth of the remaining time.
-        self.start_by = self.not_before + max(left_s - STORE_TIMEOUT_S - 1, left_s / 10)
 
 
 class Observer(Protocol):
@@ -162,14 +101,15 @@ class InboxQueue:
         self._jitter = jitter
         self._store = store
         self._transactions = 1 if in_order else transactions
-        self._in_order = in_order
         self._observer = observer
         self._budget_s = budget_s
         self._draining = draining or asyncio.Event()
         self._find_discarded = find_discarded
-        self._batch_size = min(batch_size or LARGEST_GROUP, LARGEST_GROUP)
-        self._sizer = GroupSizer(self._batch_size)
-        self._waiting: deque[Entry] = deque()
+        batch_size = min(batch_size or LARGEST_GROUP, LARGEST_GROUP)
+        self._sizer = GroupSizer(batch_size)
+        self._waiting = WaitingEntries(
+            self._sizer, batch_size=batch_size, transactions=self._transactions, in_order=in_order
+        )
         self._running: dict[asyncio.Task[list[Verdict]], list[Entry]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
@@ -199,7 +139,7 @@ class InboxQueue:
         """
         if self._closed:
             raise RuntimeError("the queue is closed")
-        caller, undecided, now = _Caller(), len(entries), self.clock.now()
+        caller, undecided, now = Caller(), len(entries), self.clock.now()
         for entry in entries:
             entry.caller = caller
             entry.function = function_of(self._store.on_result, entry.event)
@@ -207,7 +147,7 @@ class InboxQueue:
             entry.schedule(now)
             if self._observer is not None and not entry.low_priority:
                 self._observer.arrived(entry.event)
-        self._waiting.extend(entries)
+        self._waiting.add(entries)
         asyncio.get_running_loop().call_soon(self._start_transactions)
         try:
             while undecided:
@@ -254,9 +194,9 @@ class InboxQueue:
         """Unless `overdue`, a small group waits while another transaction runs."""
         loop, now = asyncio.get_running_loop(), self.clock.now()
         while self._waiting and not self._closed and len(self._running) < self._transactions:
-            if self._running and not overdue and not self._has_enough_for_group():
+            if self._running and not overdue and not self._waiting.has_enough_for_group():
                 break
-            if not (group := self._next_group(now)):
+            if not (group := self._waiting.take_group(self._running.values(), now)):
                 break
             deadline = loop.time() + min(self._budget_s, min(entry.deadline for entry in group) - now)
             calls = self._create_calls(group, deadline)
@@ -272,60 +212,6 @@ class InboxQueue:
         self._expire_waiting_entries()
         self._start_transactions(overdue=True)
 
-    def _has_enough_for_group(self) -> bool:
-        first = self._waiting[0]
-        if len(self._waiting) >= min(first.largest_group, self._full_group(first), LIMITS.enough):
-            return True
-        # The size counts twice, as in `_next_group`.
-        return 2 * sum(len(entry.event.text) for entry in self._waiting) >= LIMITS.enough_bytes
-
-    def _full_group(self, entry: Entry) -> int:
-        """Return how many entries like this one fill a group. In a mixed group, each takes its share."""
-        if entry.function is None:  # it locks none of the user's rows
-            return self._batch_size
-        return self._sizer.largest_group(entry.event)
-
-    def _next_group(self, now: float) -> list[Entry]:
-        """Take the oldest entry that can begin, and the next ones that can go with it."""
-        running = self._running.values()
-        # No entry may begin while an earlier one has the same task or the same event.
-        busy_ids: set[str] = set()
-        for running_group in running:
-            for entry in running_group:
-                busy_ids.update((entry.event.task_id, entry.event.event_id))
-        low_priority_running = sum(running_group[0].low_priority for running_group in running)
-        is_low_priority_full = low_priority_running >= max(1, self._transactions // 2)
-
-        group: list[Entry] = []
-        skipped: list[Entry] = []
-        max_entries, size_bytes, shares = self._batch_size, 0, 0.0
-        while self._waiting and len(group) < max_entries:
-            entry = self._waiting.popleft()
-            if entry.caller.has_left:
-                continue
-            ids = entry.event.task_id, entry.event.event_id
-            if group:
-                priority_fits = entry.low_priority == group[0].low_priority
-            else:
-                priority_fits = not (entry.low_priority and is_low_priority_full)
-            if priority_fits and entry.not_before <= now and busy_ids.isdisjoint(ids):
-                # The size counts twice, because the result is written to the inbox and to the task's row in the views.
-                size_bytes += 2 * len(entry.event.text.encode())
-                shares += 1 / self._full_group(entry)
-                if group and (shares > _FULL or size_bytes > LIMITS.size_bytes or len(group) >= entry.largest_group):
-                    skipped.append(entry)
-                    break
-                max_entries = min(max_entries, entry.largest_group)
-                entry.sent = True
-                group.append(entry)
-            else:
-                skipped.append(entry)
-                if self._in_order:
-                    break
-            busy_ids.update(ids)  # also if it was skipped, so that later events of its task stay behind it
-        self._waiting.extendleft(reversed(skipped))
-        return group
-
     def _create_calls(self, group: list[Entry], deadline: float) -> HandlerCalls | None:
         if self._store.on_result is None:
             return None
@@ -336,29 +222,12 @@ class InboxQueue:
     async def _store_group(self, group: list[Entry], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
         # The context variable needs no reset, because this coroutine has an asyncio task of its own.
         ATTEMPTS.set({entry.event.event_id: entry.attempt for entry in group})
-        await self._mark_discarded(group)
+        if self._find_discarded is not None:
+            await mark_discarded(self._find_discarded, group, self._waiting, has_handler=self.has_handler)
         discarded = {entry for entry in group if entry.is_discarded}
         wanted = [entry.event for entry in group if entry not in discarded]
         verdicts = iter(await self._store.apply_group(wanted, deadline, calls))
         return [Discarded() if entry in discarded else next(verdicts) for entry in group]
-
-    async def _mark_discarded(self, group: list[Entry]) -> None:
-        """Set `is_discarded` for a group's entries. Safe to cancel."""
-        if self._find_discarded is None:
-            return
-        if group[0].low_priority:
-            # An operator can discard an event that has failed before at any moment, so each try asks again.
-            asked = [entry for entry in group if not entry.is_requested]
-        elif self.has_handler and any(entry.is_discarded is None for entry in group):
-            # Other events can only have been discarded before they arrived, so one query serves later groups too.
-            # Without a handler they need none, because storing them changes none of the user's rows.
-            upcoming = (*group, *islice(self._waiting, LARGEST_GROUP - len(group)))
-            asked = [entry for entry in upcoming if entry.is_discarded is None and not entry.low_priority]
-        else:
-            return
-        discarded = await self._find_discarded([entry.event.event_id for entry in asked])
-        for entry in asked:
-            entry.is_discarded = bool(entry.is_discarded) or entry.event.event_id in discarded
 
     def _on_transaction_done(self, calls: HandlerCalls | None, task: asyncio.Task[list[Verdict]]) -> None:
         group = self._running.pop(task)
@@ -409,11 +278,7 @@ class InboxQueue:
             _log.warning("smaller batches after a deadlock", batch_size=after, todo=_DEADLOCK_ADVICE)
 
     def _expire_waiting_entries(self) -> None:
-        conditions = self._conditions()
-        late = {entry for entry in self._waiting if conditions.now > entry.start_by or conditions.forbid_retry(entry)}
-        if late:
-            expired = [entry for entry in self._waiting if entry in late]
-            self._waiting = deque(entry for entry in self._waiting if entry not in late)
+        if expired := self._waiting.take_expired(self._conditions()):
             timeout = QueueTimeout(None, Kind.RETRY, Stage.OPENING, "it waited behind other events")
             self._decide(expired, [TryResult(timeout)] * len(expired))
 
@@ -424,7 +289,7 @@ class InboxQueue:
     def _decide(self, entries: list[Entry], results: list[TryResult]) -> None:
         conditions = self._conditions()
         to_retry: list[Entry] = []
-        final: dict[tuple[_Caller, FinalDecision], list[Entry]] = {}
+        final: dict[tuple[Caller, FinalDecision], list[Entry]] = {}
         for entry, result in zip(entries, results, strict=True):
             failure = None if isinstance(result.verdict, Applied) else self._record_failure(entry, result)
             decision = decide(entry, result, conditions)
@@ -442,7 +307,7 @@ class InboxQueue:
                 entry.schedule(conditions.now, decision.delay_s)
                 _log_retry(entry, failure, decision.delay_s)
             to_retry.append(entry)
-        self._waiting.extendleft(reversed(to_retry))
+        self._waiting.put_back(to_retry)
         for (caller, decision), decided in final.items():
             # Only an event with a lease may begin an outage, because the pause exists to save deliveries' attempts.
             if isinstance(decision, Pause) and decided[0].epoch:

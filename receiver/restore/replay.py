@@ -39,8 +39,9 @@ from orbit.sdk.http.waiting import patiently
 from receiver.handler.call import Handler
 from receiver.handler.origin import REPLAYED_TASK
 from receiver.inbox.decision import Acknowledge, QueueTimeout
+from receiver.inbox.entry import Entry
 from receiver.inbox.outcome import EventRefused, Outcome
-from receiver.inbox.queue import Entry, InboxQueue
+from receiver.inbox.queue import InboxQueue
 from receiver.inbox.store import Store
 from receiver.quarantine.refusal import RefusedEvent, UnparsedEvent
 from receiver.quarantine.rows import Quarantine, QuarantineFull

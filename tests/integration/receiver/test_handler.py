@@ -15,8 +15,8 @@ from orbit.runtime import lease_clock
 from orbit.runtime.settings import SettingsError
 from receiver import Receiver
 from receiver.handler.call import OnResult, load_handler
+from receiver.inbox.entry import Entry
 from receiver.inbox.outcome import Applied, HandlerFailed
-from receiver.inbox.queue import Entry
 from tests.support.receiver.fixtures.database import Queue, ReceiverDatabase
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,

@@ -7,6 +7,7 @@ from receiver.inbox import decision, queue
 from receiver.inbox.health import Health
 from receiver.inbox.outcome import Applied
 from receiver.inbox.store import Store
+from receiver.inbox.waiting import WaitingEntries
 
 
 def acknowledge_unconfirmed(monkeypatch):
@@ -30,14 +31,7 @@ def blame_named_member(monkeypatch):
 
 
 def retry_at_the_back(monkeypatch):
-    decide = queue.InboxQueue._decide
-
-    def decide_and_rotate(self, entries, results):
-        before = len(self._waiting)
-        decide(self, entries, results)
-        self._waiting.rotate(before - len(self._waiting))
-
-    monkeypatch.setattr(queue.InboxQueue, "_decide", decide_and_rotate)
+    monkeypatch.setattr(WaitingEntries, "put_back", WaitingEntries.add)
 
 
 def call_for_stale_events(monkeypatch):

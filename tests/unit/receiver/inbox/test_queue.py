@@ -8,8 +8,9 @@ from orbit.mysql.errors import unconfirmed_behind
 from orbit.runtime import lease_clock
 from receiver.handler.call import Handler
 from receiver.inbox.decision import Acknowledge, QueueTimeout
+from receiver.inbox.entry import Entry
 from receiver.inbox.outcome import Applied, Discarded, EventConflict, Outcome, Undecided
-from receiver.inbox.queue import Entry, InboxQueue
+from receiver.inbox.queue import InboxQueue
 from tests.support.processes.waiting import until
 from tests.support.receiver.stores.scripted_store import DENIED, DOUBT, LOCKED, REFUSED, TOO_LONG, Scripted
 from tests.support.suspension import suspend
