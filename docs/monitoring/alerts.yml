@@ -1,7 +1,7 @@
 # Alerting rules for Prometheus. docs/operations.md says for each alert what it means and what to do.
 # severity "page": somebody must act now. severity "ticket": somebody must act, but it can wait until the morning.
 # runbook_url is a path in this repository. Put the address of your copy in front of it, so that people can click on it.
-# If this Prometheus does not scrape any receiver, or any node of the platform, remove the group of the missing ones.
+# If this Prometheus does not scrape any receiver, or any Orbit node, remove the group of the missing ones.
 groups:
   - name: receiver
     rules:

@@ -70,7 +70,7 @@ class LazyGroup(AppGroup):
         "queue": LazyCommand("orbit.cli.queue:queue", "Show, pause, resume and limit queues."),
         "sub": LazyCommand("orbit.cli.sub:sub", "Manage subscriptions and their deliveries."),
         "worker": LazyCommand("orbit.cli.worker:worker", "Run the tasks of a WorkerRunner until SIGTERM or SIGINT."),
-        "serve": LazyCommand("orbit.server.run.cli:serve", "Run one platform node until SIGTERM or SIGINT.", "server"),
+        "serve": LazyCommand("orbit.server.run.cli:serve", "Run one Orbit node until SIGTERM or SIGINT.", "server"),
         "dev": LazyCommand(
             "orbit.sandbox.dev:dev", "Run a temporary Orbit with a sample worker until Ctrl-C.", "sandbox"
         ),
@@ -83,12 +83,12 @@ class LazyGroup(AppGroup):
 @click.version_option(package_name="result-inbox")
 @app_option
 def main(app: str | None) -> None:
-    """Use an Orbit platform, or run one.
+    """Use Orbit, or run it.
 
-    task, schedule, queue, sub and worker connect to the platform at ORBIT_URL with the credentials in
+    task, schedule, queue, sub and worker connect to Orbit at ORBIT_URL with the credentials in
     ORBIT_CREDENTIALS_FILE. ORBIT_TOKEN and ORBIT_QUEUE_ID override the values in this file. For an embedded Orbit,
     task, schedule, queue and sub only need -A or ORBIT_RECEIVER_DSN, or run as `manage.py orbit`.
 
     Commands print tables in a terminal, and otherwise one line for each object. Programs should use --json. The exit
-    code is 1 if the platform refuses or does not answer, and 2 for a wrong command or setting.
+    code is 1 if Orbit refuses or does not answer, and 2 for a wrong command or setting.
     """

@@ -1,4 +1,4 @@
-"""`orbit schedule`: tasks that the platform submits again and again."""
+"""`orbit schedule`: tasks that Orbit submits again and again."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from orbit.terminal.printer import Printer, json_option
 _FIRST: Final = ("name", "paused", "next_at", "last_error", "cron", "zone", "every_ms", "handler", "next_times")
 _TIMING: Final = tuple(name for name in DeclareSchedule.__struct_fields__ if name != "task")
 _MEMBER: Final = re.compile(r"(?:^|`\$\.)(?:task\.)?(\w+)[:`\[]")
-"""The member that an error is about: the platform puts it first, and msgspec last."""
+"""The member that an error is about: Orbit puts it first, and msgspec last."""
 _name = click.argument("name")
 
 

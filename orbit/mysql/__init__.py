@@ -14,6 +14,6 @@ connection/                        opening a connection to a server that accepts
 sampling/                          reading the session settings of the application's own connections
 checks/                            the server's settings and the tables' structure, checked before use
 
-The receiver and the platform commit only through `lane`, except in the platform's migrations. Of this project, the
+The receiver and Orbit commit only through `lane`, except in Orbit's migrations. Of this project, the
 package imports only `orbit.network` and `orbit.files`.
 """

@@ -73,7 +73,7 @@ class Limits:
     grant_max: int = 100
     subscriptions_per_namespace: int = 64
 
-    # One transaction of the platform, from connecting to the answer to COMMIT. Clients wait longer than this.
+    # One transaction in Orbit, from connecting to the answer to COMMIT. Clients wait longer than this.
     transaction_s: float = 5.0
 
     # Execution of tasks.

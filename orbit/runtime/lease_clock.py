@@ -1,4 +1,4 @@
-"""A clock for leases. It goes on while the machine is suspended, as the platform's clock does.
+"""A clock for leases. It goes on while the machine is suspended, as Orbit's clock does.
 
 On Linux, `time.monotonic()` and the timers of an event loop stand still meanwhile. So a worker on a laptop that has
 slept would continue with tasks that others have got long ago. Until the machine is suspended for the first time, this

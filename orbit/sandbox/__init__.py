@@ -1,7 +1,7 @@
 """A temporary, real MySQL and Orbit for demos, tests and benchmarks.
 
 `mysql_server()` gets a MySQL server in the first way that works, and reports which one. `open_sandbox()` also
-starts a platform with its schema and credentials. This package needs the `sandbox` extra.
+starts Orbit, with its schema and credentials. This package needs the `sandbox` extra.
 
 Tests, demos and benchmarks import it. The receiver, the SDK and the server must not.
 

@@ -132,7 +132,7 @@ def dev(*, file: Path | None, folder: Path | None = None, worker: bool, command:
 
 @dataclass(slots=True)
 class _Started:
-    """What runs beside the platform. `page` is that of the receiver."""
+    """What runs beside Orbit. `page` is that of the receiver."""
 
     processes: dict[str, subprocess.Popen[bytes]] = field(default_factory=dict)
     variables: dict[str, str] = field(default_factory=dict)
@@ -152,7 +152,7 @@ def _address(data: Data | None, name: str) -> str:
 
 
 def _start(sandbox: Sandbox, module: str | None, stack: ExitStack, data: Data | None, *, worker: bool) -> _Started:
-    """Start a worker, and for an app a receiver. They drain before the platform stops. Their output goes to stderr."""
+    """Start a worker, and for an app a receiver. They drain before Orbit stops. Their output goes to stderr."""
     # In this process too, because the user's module may read the variables when it is imported.
     environ = sandbox.environ(os.environ)
     os.environ.clear()

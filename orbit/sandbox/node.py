@@ -1,4 +1,4 @@
-"""One platform node: `orbit serve` as a process, and `orbit-admin` to prepare its database."""
+"""One Orbit node: `orbit serve` as a process, and `orbit-admin` to prepare its database."""
 
 from __future__ import annotations
 

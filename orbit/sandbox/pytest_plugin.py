@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture(scope="session")
 def orbit_sandbox() -> Iterator[Sandbox]:
-    """One Orbit for the whole test session: MySQL, a platform with its schema, and one node. Raises SandboxError."""
+    """One Orbit for the whole test session: MySQL, the schema, and one node. Raises SandboxError."""
     # Imported here, so that only tests that use it load the server's libraries.
     from orbit.sandbox.stack import open_sandbox  # see above
 

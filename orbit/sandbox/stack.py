@@ -1,4 +1,4 @@
-"""Start a complete Orbit: MySQL, a platform with its schema and credentials, and one node."""
+"""Start a complete Orbit: MySQL, the schema and credentials, and one node."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def open_sandbox(
     log_to_stderr: bool = False,
     data: Data | None = None,
 ) -> Iterator[Sandbox]:
-    """Start two databases with their accounts, a platform and its node. The end of the context removes everything.
+    """Start two databases with their accounts, and an Orbit node. The end of the context removes everything.
 
     With `data`, which is for `orbit dev --data`, the databases, accounts, credentials and ports stay for later starts.
     Synchronous. Raises SandboxError if something does not start.

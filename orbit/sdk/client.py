@@ -1,4 +1,4 @@
-"""The client for the platform's HTTP interface."""
+"""The client for Orbit's HTTP interface."""
 
 from __future__ import annotations
 
@@ -74,13 +74,13 @@ def new_operation_key() -> str:
 
 
 class OrbitClient(ScheduleMethods):
-    """A client for one platform and one queue. Use it in one event loop: `async with OrbitClient(url, credentials)`.
+    """A client for one Orbit and one queue. Use it in one event loop: `async with OrbitClient(url, credentials)`.
 
     Only `submit`, its TaskHandle and `schedule` repeat calls by themselves. Elsewhere, the caller decides: if
     `outcome_unknown` of a TransportError or HTTPError is true, the call may have been carried out. A call that changes
     something has an operation key as its first argument, or is safe to repeat without one. Create the key once for each
     operation, outside any retry loop, and store it with the arguments.
-    The platform answers a repeated key with the first outcome. With other arguments, the same key gives
+    Orbit answers a repeated key with the first outcome. With other arguments, the same key gives
     IDEMPOTENCY_CONFLICT.
 
     Calls of `submit_task` that come at the same time share requests, and so do calls of `get_task`. Each
@@ -177,8 +177,8 @@ class OrbitClient(ScheduleMethods):
 
         `payload` is a Pydantic model or whatever msgspec can write. `key` is the operation key, such as the id of an
         order. Safe to repeat with the same key and arguments, also from another process: this gives the same task.
-        Without a key, each call creates a task. `idempotent` says that it is safe to run the task twice, so the
-        platform retries it if its effect is unknown, up to `max_attempts`. `submit_task` has more options.
+        Without a key, each call creates a task. `idempotent` says that it is safe to run the task twice, so
+        Orbit retries it if its effect is unknown, up to `max_attempts`. `submit_task` has more options.
 
         The task's events carry the key and the `labels`: at most 8 names, each with a text of at most 128 characters.
         `delay_s` or `not_before` (with a time zone) lets the task start later. `timeout_s` counts from then. Each
@@ -188,7 +188,7 @@ class OrbitClient(ScheduleMethods):
         to half. `timeout_s` is by default an hour, or more if one attempt needs more. If you give a wait, it also grows
         to hold all attempts and waits. A time limit of None is the longest that Orbit allows.
 
-        If the platform does not answer, or refuses for the moment, this submits again with the same key, for at most
+        If Orbit does not answer, or refuses for the moment, this submits again with the same key, for at most
         `patience_s` seconds. Then, and for permanent refusals, it raises the exceptions of `submit_task`.
         """
         name = new_operation_key() if key is None else key

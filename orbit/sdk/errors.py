@@ -3,12 +3,12 @@
     OrbitError
     ├── InvalidConfiguration   a URL, a credentials file or a variable is wrong (also a ValueError)
     ├── InvalidRequest         an argument is wrong; nothing was sent (also a ValueError)
-    ├── Refused                the platform refused; has the public error code
+    ├── Refused                Orbit refused; has the public error code
     │   ├── HTTPError          ... to an HTTP request, or to the upgrade of a WebSocket
     │   └── SessionRefused     ... on an open WebSocket
     │       └── WorkerError         ... of a worker: its hello, one operation, or the whole session
     ├── TransportError         no answer to an HTTP request, or no connection
-    │   └── InvalidResponse    an answer that is not from the platform, or cannot be read
+    │   └── InvalidResponse    an answer that is not from Orbit, or cannot be read
     │       └── ProxyError          ... with a status that is no success (also an HTTPError, without a code)
     ├── Disconnected           an open WebSocket connection has ended
     │   ├── NoAnswer           ... because a request had no answer in time
@@ -28,7 +28,7 @@
 
 `str` only contains classes, codes, ids and fixed texts. It never contains a token, a secret, a body or a text from the
 other side. `temporary` is true if the same call may succeed later; only then does the SDK reconnect. Only a refusal by
-the platform itself is permanent.
+Orbit itself is permanent.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _TEMPORARY_STATUS: Final = frozenset({408, 425, 429})
 
 
 def _status_of(code: str) -> int:
-    """Return the HTTP status of a code. An unknown code comes from a newer platform, so nothing is known about it."""
+    """Return the HTTP status of a code. An unknown code comes from a newer Orbit, so nothing is known about it."""
     return HTTP_STATUS[ErrorCode(code)] if code in HTTP_STATUS else 500
 
 
@@ -67,15 +67,15 @@ class InvalidRequest(OrbitError, ValueError):
 
 
 class Refused(OrbitError):
-    """The platform refused a request. `code` is the public error code, or None if the answer had none."""
+    """Orbit refused a request. `code` is the public error code, or None if the answer had none."""
 
     code: str | None
 
 
 class HTTPError(Refused):
-    """The platform refused an HTTP request or the upgrade of a WebSocket.
+    """Orbit refused an HTTP request or the upgrade of a WebSocket.
 
-    `message` is the platform's explanation for people; it is not part of `str`. Give `request_id` to the platform's
+    `message` is Orbit's explanation for people; it is not part of `str`. Give `request_id` to Orbit's
     operators if you need help. `outcome_unknown` is true for 5xx, because the request may have been carried out.
     """
 
@@ -102,7 +102,7 @@ class HTTPError(Refused):
 
     @classmethod
     def of_code(cls, code: str, request_id: str | None, message: str | None) -> Self:
-        """Return the error for one entry of a batch request. An unknown code comes from a newer platform."""
+        """Return the error for one entry of a batch request. An unknown code comes from a newer Orbit."""
         return cls(_status_of(code), code, request_id, message)
 
     def __str__(self) -> str:
@@ -123,7 +123,7 @@ class HTTPError(Refused):
 
 
 class SessionRefused(Refused):
-    """The platform refused the hello or a request on an open WebSocket, or ended the session with an error."""
+    """Orbit refused the hello or a request on an open WebSocket, or ended the session with an error."""
 
     def __init__(self, code: str) -> None:
         super().__init__(code)
@@ -155,7 +155,7 @@ class TransportError(OrbitError):
 
 
 class InvalidResponse(TransportError):
-    """The answer is not from the platform: a page from a proxy, a redirect, or an error without the platform's error
+    """The answer is not from Orbit: a page from a proxy, a redirect, or an error without Orbit's error
     body.
 
     This is also raised for a success whose body is too large, compressed, not strict JSON, or without the expected
@@ -179,7 +179,7 @@ class InvalidResponse(TransportError):
 
 
 class ProxyError(InvalidResponse, HTTPError):
-    """An unsuccessful status without the platform's error body, such as a proxy's 503. It is always temporary."""
+    """An unsuccessful status without Orbit's error body, such as a proxy's 503. It is always temporary."""
 
     status: int
     code = None
@@ -282,7 +282,7 @@ class Unavailable(OrbitError):
 
 
 class WorkerError(SessionRefused):
-    """The platform refused a worker's hello or operation, or ended its session. `code` has the reason.
+    """Orbit refused a worker's hello or operation, or ended its session. `code` has the reason.
 
     After UNAVAILABLE and INTERNAL, the operation may have been carried out. Repeat it with the same id and content.
     """
@@ -319,7 +319,7 @@ class WorkerClosed(OrbitError):
 class WorkerBackpressure(OrbitError):
     """The SDK closed the worker's connection, because too many assignments or cancellations were not read.
 
-    The platform gives the tasks to other workers when their leases end. The outcome of operations in progress is
+    Orbit gives the tasks to other workers when their leases end. The outcome of operations in progress is
     unknown.
     """
 

@@ -20,7 +20,7 @@ class TaskHandle:
     """A task of this application. Get it from `OrbitClient.submit`, or from `OrbitClient.task` for a known id.
 
     `created` is false if the same key and task were submitted before, and None if this is not known. All methods are
-    safe to cancel and to repeat. They raise HTTPError if the platform refuses. Those that wait survive short outages.
+    safe to cancel and to repeat. They raise HTTPError if Orbit refuses. Those that wait survive short outages.
     """
 
     def __init__(

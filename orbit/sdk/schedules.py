@@ -63,7 +63,7 @@ class Occurrence:
 
 
 class ScheduleMethods:
-    """A part of OrbitClient. All methods need `schedules:manage`, and raise OrbitError if the platform is too old."""
+    """A part of OrbitClient. All methods need `schedules:manage`, and raise OrbitError if Orbit is too old."""
 
     limits: Limits
     _access: Access
@@ -96,7 +96,7 @@ class ScheduleMethods:
         delay_s: float | timedelta | None = 0,
         patience_s: float | timedelta = 30,
     ) -> Schedule:
-        """Have the platform submit a task at the times of `cron` in `zone` (by default UTC), or each `every_s` seconds.
+        """Have Orbit submit a task at the times of `cron` in `zone` (by default UTC), or each `every_s` seconds.
 
         Safe to repeat at each start of a program: the same arguments change nothing, others replace the definition, and
         a paused schedule stays paused. The arguments from `labels` on are those of `submit`.

@@ -1,4 +1,4 @@
-"""The platform: HTTP and WebSocket servers, the rules for tasks and deliveries, and their storage in MySQL.
+"""Orbit's server: HTTP and WebSocket interfaces, the rules for tasks and deliveries, and their storage in MySQL.
 
 run/        processes and commands: nodes, sweeper, administration
 web/        HTTP routes and WebSockets, with their answers and errors

@@ -1,4 +1,4 @@
-"""The common parts of one platform node: database, notifications and limits."""
+"""The common parts of one Orbit node: database, notifications and limits."""
 
 from __future__ import annotations
 

@@ -101,5 +101,5 @@ def in_words(duration: timedelta) -> str:
 
 
 def milliseconds(duration: timedelta) -> int:
-    """Return a duration as the platform's interfaces have it."""
+    """Return a duration as Orbit's interfaces have it."""
     return duration // timedelta(milliseconds=1)

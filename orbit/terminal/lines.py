@@ -24,7 +24,7 @@ _ANY_SIZE: Final = 1 << 31
 
 
 def members(value: msgspec.Struct | msgspec.Raw) -> Members:
-    """Return the members of an object as the platform sent them, each as JSON text."""
+    """Return the members of an object as Orbit sent them, each as JSON text."""
     return msgspec.json.decode(msgspec.json.encode(value), type=Members)
 
 

@@ -1,7 +1,7 @@
 """The kinds of servers, and the rules for the settings of each. No I/O.
 
 A confirmed COMMIT must survive a crash. So must a transaction that another session can see, because the receiver
-acknowledges an event that it finds in the inbox, and the platform answers a request that it finds done, without their
+acknowledges an event that it finds in the inbox, and Orbit answers a request that it finds done, without their
 own COMMIT. The needed values are MySQL's defaults.
 """
 

@@ -51,7 +51,7 @@ class Requirements:
     """The server closes a connection that uses more memory than this. It needs several copies of a large statement."""
     takes_writes: bool = True
     platform: bool = False
-    """The platform also needs named locks, and AUTO_INCREMENT numbers in order."""
+    """Orbit also needs named locks, and AUTO_INCREMENT numbers in order."""
 
 
 _RULES: Final = {rule.variable: rule for profile in PROFILES for rule in profile.rules}

@@ -1,6 +1,6 @@
 """`pulse.events.v1`: the event itself, parsed once, and the bodies of its frames.
 
-The receiver, the SDK's consumer and the platform use it. It must not import `orbit.protocol.worker`.
+The receiver, the SDK's consumer and Orbit use it. It must not import `orbit.protocol.worker`.
 
 event      an event's checked fields, canonical text and digest
 frames     the bodies of the frames

@@ -1,7 +1,7 @@
 """An event about a change of a task's state. It is parsed once into checked fields, its canonical text and its digest.
 
 The inbox row, the view and all comparisons use this object. Unknown members are allowed. They stay in the text and are
-part of the digest, so that events of a newer platform are stored completely. Two texts with the same meaning are the
+part of the digest, so that events of a newer Orbit are stored completely. Two texts with the same meaning are the
 same event, for example with a time in another time zone, or with an explicit `false` instead of an absent member.
 """
 
@@ -85,7 +85,7 @@ class Event:
     the node that detected the change, if it did not come from a report. The repr does not contain `text` or `result`.
 
     `key` is the producer's operation key, and `labels` are those of the submission. A manual retry keeps both, and has
-    the id of the task that it repeats in `retry_of`. These and `handler` are empty in the events of an older platform.
+    the id of the task that it repeats in `retry_of`. These and `handler` are empty in the events of an older Orbit.
     """
 
     event_id: str

@@ -63,7 +63,7 @@ class Held:
 class Hello:
     """The consumer and its subscription. `consumer_id` identifies a running consumer and stays the same on reconnect.
 
-    `held` lists all leases that the consumer has and that have no verdict yet. The platform takes back all other
+    `held` lists all leases that the consumer has and that have no verdict yet. Orbit takes back all other
     deliveries that it gave to this consumer. With None, it takes nothing back.
     """
 
@@ -97,7 +97,7 @@ class Hello:
 class Welcome:
     """The state of the session: the answer to the hello (without a confirmed capacity) and to every capacity.
 
-    `renewable_s` is the longest time for which one lease can last with all its renewals. Without it, the platform is
+    `renewable_s` is the longest time for which one lease can last with all its renewals. Without it, Orbit is
     too old for `event.renew`, and would end the connection. Without `sets`, it is too old for sets, and without
     `delays` for a release with a delay.
     """

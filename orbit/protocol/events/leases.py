@@ -141,7 +141,7 @@ class SetAck:
 
 
 def _read_event(event: Any, path: str) -> Any:
-    # In a received body, a Raw is a number. In a body to be sent, it is the platform's stored text of the event.
+    # In a received body, a Raw is a number. In a body to be sent, it is Orbit's stored text of the event.
     if isinstance(event, dict) or (isinstance(event, msgspec.Raw) and bytes(memoryview(event)[:1]) == b"{"):
         return event
     raise InvalidValue(path, "must be an object")

@@ -1,4 +1,4 @@
-"""The platform's answers to the proofs that a consumer sends with `event.ack`, `event.release` and `event.renew`."""
+"""Orbit's answers to the proofs that a consumer sends with `event.ack`, `event.release` and `event.renew`."""
 
 from __future__ import annotations
 

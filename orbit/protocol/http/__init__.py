@@ -1,6 +1,6 @@
 """The request and response bodies of the HTTP interface, as structs.
 
-The SDK's client and the platform's routes use it. It must not import the WebSocket protocols.
+The SDK's client and Orbit's routes use it. It must not import the WebSocket protocols.
 
 tasks                the basic requests and responses, and the conventions for all others
 batch                requests for many tasks at once

@@ -1,6 +1,6 @@
 """Requests for many tasks at once. The answer has one verdict for each task, in the order of the request.
 
-The structs describe a valid request. The platform checks each entry by itself, so that an invalid one is refused alone.
+The structs describe a valid request. Orbit checks each entry by itself, so that an invalid one is refused alone.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Requests and responses of the HTTP interface, as msgspec structs for the platform and the SDK.
+"""Requests and responses of the HTTP interface, as msgspec structs for Orbit and the SDK.
 
-Unknown members are refused in requests, but ignored in responses, because the platform may be newer than the SDK. The
+Unknown members are refused in requests, but ignored in responses, because Orbit may be newer than the SDK. The
 bytes are first checked with `json.strict` (duplicate keys, invalid UTF-8, depth). The structs then check types, and
 `orbit.server` checks some rules that structs cannot express. Times are text as written by `values.format_time`.
 Versions are decimal strings. Payloads and results keep their exact JSON text.

@@ -1,4 +1,4 @@
-"""Enums to which a newer platform can add values."""
+"""Enums to which a newer Orbit can add values."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class OpenEnum(StrEnum):
 
 
 def decode_response(data: bytes, kind: type[T]) -> T:
-    """Decode a response of the platform, keeping unknown values of open enums. Raises msgspec.DecodeError."""
+    """Decode a response from Orbit, keeping unknown values of open enums. Raises msgspec.DecodeError."""
     token = _IN_RESPONSE.set(True)
     try:
         return msgspec.json.decode(data, type=kind)

@@ -87,7 +87,7 @@ def parse_key(value: object, path: str) -> str:
 
 
 def parse_labels(value: object, path: str) -> dict[str, str]:
-    """Parse the labels of an accepted task. Their limits are not checked, because a newer platform may have others."""
+    """Parse the labels of an accepted task. Their limits are not checked, because a newer Orbit may have others."""
     if not isinstance(value, dict) or not all(isinstance(label, str) for label in value.values()):
         raise InvalidValue(path, "must be an object of strings")
     return dict(value)

@@ -1,6 +1,6 @@
 """Get a real MySQL server, in the first way that works.
 
-`orbit.sandbox` exports the public names. This package only knows servers and databases, not the platform.
+`orbit.sandbox` exports the public names. This package only knows servers and databases, not Orbit.
 
 obtain          tries the ways, and reports which one worked
 sources         decides which ways to try, and in which order (no I/O)

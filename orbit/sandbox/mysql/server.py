@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 STATEMENT_TIMEOUT_S = 60
 LOCK_WAIT_TIMEOUT_S = 20
 
-# The privileges that platform and receiver need in their databases. The platform uses one account to migrate its schema
+# The privileges that Orbit and the receiver need in their databases. Orbit uses one account to migrate its schema
 # and to serve. The receiver needs CREATE for `receiver init`, and the other three at run time. `receiver prune --tasks`
 # has an account of its own.
 PLATFORM_PRIVILEGES = ("SELECT", "INSERT", "UPDATE", "DELETE", "CREATE", "ALTER", "INDEX")

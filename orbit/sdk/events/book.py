@@ -70,7 +70,7 @@ class HeldDelivery:
 
 
 class Report(NamedTuple):
-    """A report to the platform about one lease: an ACK if `started` is None, otherwise a release."""
+    """A report to Orbit about one lease: an ACK if `started` is None, otherwise a release."""
 
     proof: Proof
     started: bool | None = None
@@ -83,7 +83,7 @@ class Report(NamedTuple):
 
     @property
     def gives_back(self) -> bool:
-        """Whether the delivery loses no attempt, so that the platform may deliver it again at once.
+        """Whether the delivery loses no attempt, so that Orbit may deliver it again at once.
 
         This also holds with a delay, because a node that knows no delays gets the release without it.
         """
@@ -100,7 +100,7 @@ class ConsumerCounts:
 
     received: int = 0
     acknowledged: int = 0
-    """The platform confirmed the ACK."""
+    """Orbit confirmed the ACK."""
     failed: int = 0
     """The handler raised or was cancelled."""
     invalid: int = 0
@@ -108,7 +108,7 @@ class ConsumerCounts:
     released: int = 0
     """Given back before it was started, so it lost no attempt."""
     refused: int = 0
-    """The platform refused the ACK. Another consumer has the delivery, or it will be delivered again."""
+    """Orbit refused the ACK. Another consumer has the delivery, or it will be delivered again."""
     superseded: int = 0
     """A newer lease of the same delivery arrived before this one had ended."""
     waiting: int = 0
@@ -149,7 +149,7 @@ class LeaseTable:
     def capacity(self) -> int:
         """The capacity to announce. It is 0 while the consumer takes nothing.
 
-        The platform only counts deliveries that it sent on this connection. So deliveries from earlier connections must
+        Orbit only counts deliveries that it sent on this connection. So deliveries from earlier connections must
         be subtracted here.
         """
         return max(0, self.concurrency + self.prefetch - self._carried) if self.taking else 0
@@ -290,7 +290,7 @@ class LeaseTable:
     def batch(self, size: int, *, give_back: bool, acks: int = 0) -> tuple[Report, ...]:
         """Return the next reports, oldest first: only ACKs or only releases, at most `size`, or else `acks` ACKs.
 
-        With `give_back` false, this leaves out reports after which the platform could deliver again at once.
+        With `give_back` false, this leaves out reports after which Orbit could deliver again at once.
         """
         ready = [report for report in self._unsent.values() if give_back or not report.gives_back]
         if acks and ready and ready[0].started is None:

@@ -33,7 +33,7 @@ from orbit.sdk.session.supervise import Timing, end, supervise, together
 from orbit.sdk.usercode.forks import separate_children
 
 REPORTS_IN_FLIGHT: Final = 4
-"""The maximum number of reports without a verdict, including those that the platform has refused for now."""
+"""The maximum number of reports without a verdict, including those that Orbit has refused for now."""
 
 PATIENCE_S: Final = 0.05
 """How long ACKs wait for the answer to an earlier report, so that they go together. Usually it takes a few ms."""
@@ -42,9 +42,9 @@ WINDOW_SHARE: Final = 1 / 16
 """ACKs that wait for their group hold at most this share of the subscription's window, which others need too."""
 
 DEFECTS_MAX: Final = 30
-"""How often a report is sent that the platform answers with INTERNAL. This takes about half a minute.
+"""How often a report is sent that Orbit answers with INTERNAL. This takes about half a minute.
 
-The consumer waits out an outage, however long. But the platform may never be able to record this report. Its deliveries
+The consumer waits out an outage, however long. But Orbit may never be able to record this report. Its deliveries
 are available again when their leases end.
 """
 
@@ -55,7 +55,7 @@ START_RESERVE_SHARE: Final = 0.2
 """For short leases, the limit is this share of the lease instead."""
 
 DRAIN_AFTER_FAILURE_S: Final = 5.0
-"""How long running handlers may continue after the platform has permanently refused this consumer."""
+"""How long running handlers may continue after Orbit has permanently refused this consumer."""
 
 VERDICTS_RESERVE_S: Final = 1.0
 """Time at the end of a drain for the last ACKs, at most a fifth of it. Before that, running handlers are cancelled."""
@@ -129,7 +129,7 @@ class EventConsumer:
         self._sessions = 0
         self._connected = False
         self._paused = False
-        self._confirmed: int | None = None  # the last capacity that the platform confirmed on this connection
+        self._confirmed: int | None = None  # the last capacity that Orbit confirmed on this connection
         self._under_way: set[Key] = set()  # reports that were sent a moment ago and have no answer yet
         self._drain_until: float | None = None  # on the lease clock
         self._running = False
@@ -187,7 +187,7 @@ class EventConsumer:
         """Consume until `stop()`. Can only be called once.
 
         Raise WrongQueue if the subscription does not belong to the credentials' queue. Raise HTTPError, SessionRefused
-        or ProtocolMismatch if the platform permanently refuses; before that, running handlers have five seconds to
+        or ProtocolMismatch if Orbit permanently refuses; before that, running handlers have five seconds to
         finish. After all other errors, such as an error page from a proxy, the consumer reconnects. Safe to cancel:
         this cancels the handlers and closes the connection. Only the task of a handler that ignores its cancellation
         can remain.
@@ -271,7 +271,7 @@ class EventConsumer:
             self._lease_table.reconnected()
         self._connected = True
         _log.info("subscription %s: connected", self._subscription_id)
-        # First send the reports from earlier connections, so that the platform does not deliver finished events again.
+        # First send the reports from earlier connections, so that Orbit does not deliver finished events again.
         while batch := self._lease_table.batch(BATCH_MAX, give_back=True):
             await self._report(connection, batch)
         parts = [self._keep_capacity(connection), self._keep_reporting(connection)]
@@ -336,7 +336,7 @@ class EventConsumer:
         return not self._lease_table.has_only_first_acks(fewer_than=self._ack_group)
 
     def _may_give_back(self) -> bool:
-        # Until the platform has confirmed capacity 0, it would deliver returned events again at once.
+        # Until Orbit has confirmed capacity 0, it would deliver returned events again at once.
         return self._lease_table.taking or self._confirmed == 0
 
     @watched("consumer")
@@ -417,7 +417,7 @@ class EventConsumer:
 
 
 def _given_up(report: Report) -> Verdict:
-    """Treat a report that the platform cannot record as refused."""
+    """Treat a report that Orbit cannot record as refused."""
     delivery_id, epoch = report.key
     return Verdict(delivery_id=delivery_id, epoch=epoch, disposition=Disposition.REFUSED, code=ErrorCode.INTERNAL)
 

@@ -40,7 +40,7 @@ class Delivery:
     delivery, also those that used no attempt.
 
     `deadline` is the end of the lease on `time.monotonic()`, counted from the receipt, less a safety margin. After it,
-    the platform may deliver the event to another consumer, unless the lease was renewed (see `EventConsumer`). Until it
+    Orbit may deliver the event to another consumer, unless the lease was renewed (see `EventConsumer`). Until it
     does, an acknowledgement still counts.
     """
 
@@ -270,7 +270,7 @@ def _retry_of(error: BaseException) -> tuple[bool, Delay | None] | None:
         return None
     try:
         started, longest = any(bool(member.started) for member in group), max(group, key=lambda member: member.delay_s)
-        # The attributes may have been changed, and the platform ends the connection after an invalid value.
+        # The attributes may have been changed, and Orbit ends the connection after an invalid value.
         checked = RetryLater(longest.delay_s, cause=longest.cause)
         delay = (NeededDelay if is_a(longest, NeverAtOnce) else Delay)(math.ceil(checked.delay_s * 1000), checked.cause)
     except BaseException:  # noqa: BLE001 - a subclass can lack the attributes, or have properties that raise

@@ -23,7 +23,7 @@ _log = logging.getLogger(__name__)
 async def keep_renewing(connection: EventConnection, table: LeaseTable, lease_s: float) -> None:
     """Renew on this connection until cancelled. `lease_s` is the usual length of a lease.
 
-    If the platform refuses for the moment, this tries again at the next look. Raises other errors of the connection.
+    If Orbit refuses for the moment, this tries again at the next look. Raises other errors of the connection.
     """
     while True:
         await lease_clock.sleep(lease_s / LOOKS)

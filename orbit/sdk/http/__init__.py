@@ -1,4 +1,4 @@
-"""HTTP connections to the platform: its URL, the credentials, requests and answers.
+"""HTTP connections to Orbit: its URL, the credentials, requests and answers.
 
 Only `transport` imports httpx. The client and both kinds of WebSocket connections use this package. It must import none
 of them.

@@ -23,7 +23,7 @@ Header: TypeAlias = Callable[[str], str | None]
 """Returns the value of a header, or None."""
 
 ERROR_BODY_BYTES: Final = 16 * 1024
-"""The maximum size of an error body. Those of the platform have a few hundred bytes."""
+"""The maximum size of an error body. Orbit's have a few hundred bytes."""
 
 _CODE: Final = re.compile(r"[A-Z][A-Z0-9_]{0,63}")
 _REQUEST_ID: Final = re.compile(r"[0-9A-Za-z._-]{1,64}")

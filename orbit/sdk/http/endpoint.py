@@ -1,4 +1,4 @@
-"""The base URL of a platform, and the addresses below it."""
+"""The base URL of Orbit, and the addresses below it."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ ADVICE: Final = MappingProxyType(
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """The base URL of a platform, without a slash at the end. Its scheme is http or https."""
+    """The base URL of Orbit, without a slash at the end. Its scheme is http or https."""
 
     base_url: str
 

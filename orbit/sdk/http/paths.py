@@ -6,7 +6,7 @@ from orbit.sdk.errors import InvalidRequest
 
 
 def checked_id(value: str, name: str) -> str:
-    """Return the id as the platform writes it. Raises InvalidRequest."""
+    """Return the id as Orbit writes it. Raises InvalidRequest."""
     try:
         return typed_id(value, name)
     except InvalidValue as error:

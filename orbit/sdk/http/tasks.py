@@ -3,7 +3,7 @@
 A single call has a request of its own, without any delay. While it is under way, further calls wait for each other and
 go together in the next request. Each gets its own answer or exception, as if it had been sent alone.
 
-A platform that does not know requests for many tasks gets one request for each task.
+An Orbit that does not know requests for many tasks gets one request for each task.
 """
 
 from __future__ import annotations
@@ -178,7 +178,7 @@ class TaskCalls:
             yield part
 
     async def _submit_some(self, entries: Sequence[_Entry]) -> Sequence[SubmitResult]:
-        """Submit these tasks, or the first few of them if the platform takes only single ones."""
+        """Submit these tasks, or the first few of them if Orbit takes only single ones."""
         try:
             answers = None if self._one_by_one else await self._submit_together(entries)
         except OrbitError as error:
@@ -218,7 +218,7 @@ class TaskCalls:
     async def _without_traces(
         self, entries: Sequence[_Entry], answers: Sequence[SubmitResult]
     ) -> Sequence[SubmitResult]:
-        """Submit invalid tasks again without their trace contexts, because an older platform refuses those."""
+        """Submit invalid tasks again without their trace contexts, because an older Orbit refuses those."""
         refused = [
             number
             for number, (entry, answer) in enumerate(zip(entries, answers, strict=True))
@@ -247,7 +247,7 @@ class TaskCalls:
     async def _batch(self, path: str, response: type[T], body: Struct | Raw) -> T | None:
         """Send a request for many tasks. Return None if they must be sent one by one: nothing was done then.
 
-        An older platform does not know the path, so it is not asked again. And a platform refuses the whole request if
+        An older Orbit does not know the path, so it is not asked again. And Orbit refuses the whole request if
         it is not strict JSON, which can be the fault of one payload.
         """
         try:

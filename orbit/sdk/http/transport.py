@@ -1,4 +1,4 @@
-"""Send HTTP requests to the platform. Only this module imports httpx, so that it is easy to replace.
+"""Send HTTP requests to Orbit. Only this module imports httpx, so that it is easy to replace.
 
 It does not follow redirects, use proxies or netrc, keep cookies, accept compression or retry. All times and sizes have
 limits. The token is sent in a header, and appears in no URL, error or log.
@@ -99,7 +99,7 @@ def to_application(application: Any) -> Transport:
 
 
 class HTTP:
-    """A pool of connections to one platform. Create it in the event loop that uses it."""
+    """A pool of connections to one Orbit. Create it in the event loop that uses it."""
 
     def __init__(
         self, access: Access, *, limits: Limits, transport: Transport | None = None, on_behalf_of: str | None = None
@@ -136,14 +136,14 @@ class HTTP:
     ) -> T:
         """Send one request once, and return its answer. A `batch` may have a larger body. `trace` is sent as headers.
 
-        `wait_s` is the time that the platform may wait for something before it answers.
+        `wait_s` is the time that Orbit may wait for something before it answers.
 
-        Raise InvalidRequest if the body is too large, HTTPError if the platform refuses, InvalidResponse for any other
+        Raise InvalidRequest if the body is too large, HTTPError if Orbit refuses, InvalidResponse for any other
         unsuccessful answer (including a redirect), and TransportError if there is no answer. The call takes at most
         `handshake_s` plus twice `control_s` of the limits, and `wait_s`. After a cancellation, the outcome is unknown,
         and no resources stay open.
 
-        If the platform refuses the token, and there is a new one, this sends the request once more.
+        If Orbit refuses the token, and there is a new one, this sends the request once more.
         """
         content = None if body is None else to_json(body)
         max_bytes = self._limits.batch_body_bytes if batch else self._limits.request_body_bytes
@@ -239,7 +239,7 @@ def _no_answer(error: Exception) -> str:
 
 
 async def _read(answer: httpx.Response) -> bytes:
-    """Return the body. The body of an error may be truncated at a size that the platform never sends."""
+    """Return the body. The body of an error may be truncated at a size that Orbit never sends."""
     success = answer.is_success
     if answer.headers.get("Content-Encoding", "identity") != "identity":
         # The client did not ask for compression, and a few bytes could expand to any size.

@@ -1,6 +1,6 @@
 """Wait until tasks are over.
 
-The platform answers some requests when the task is over. They occupy connections, so there are only a few of them at a
+Orbit answers some requests when the task is over. They occupy connections, so there are only a few of them at a
 time. Tasks beyond these are read again and again. `TaskCalls` reads them together.
 """
 
@@ -22,7 +22,7 @@ from orbit.sdk.http.transport import CONNECTIONS, HTTP
 T = TypeVar("T")
 
 HELD: Final = CONNECTIONS // 4
-"""The maximum number of requests that wait at the platform."""
+"""The maximum number of requests that wait in Orbit."""
 FIRST_PAUSE_S: Final = 0.1
 LAST_PAUSE_S: Final = 2.0
 
@@ -98,6 +98,6 @@ class TaskWaits:
                 raise
         finally:
             self._free += 1
-        # An older platform does not know the parameter.
+        # An older Orbit does not know the parameter.
         self._free = 0
         return await self._tasks.get(task_id)

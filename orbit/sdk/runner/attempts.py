@@ -171,7 +171,7 @@ class Attempts:
 
     @property
     def settled(self) -> bool:
-        """Whether the platform needs no more messages. Late handlers may still be running."""
+        """Whether Orbit needs no more messages. Late handlers may still be running."""
         return not self._submitting and all(live.settled for live in self._tasks.values())
 
     def has_leases(self) -> bool:
@@ -188,7 +188,7 @@ class Attempts:
         received_at = lease_clock.now()
         lease, attempt = assignment.lease, assignment.attempt
         if attempt.identity in self._live:
-            # The platform sends an assignment again if it may not have arrived.
+            # Orbit sends an assignment again if it may not have arrived.
             _log.info("attempt %s: assigned again", attempt.attempt_id)
             return
         self._tally.count(assigned=1)
@@ -260,7 +260,7 @@ class Attempts:
             live.stop(StopReason.SHUTDOWN)
 
     async def close(self) -> None:
-        """Cancel the remaining attempts. The platform notices when their leases end. Do not wait for late handlers."""
+        """Cancel the remaining attempts. Orbit notices when their leases end. Do not wait for late handlers."""
         self.drain()
         self.stop()
         tasks = [*self._tasks, *self._submitting]

@@ -21,17 +21,17 @@ class RunnerCounts:
     dropped: int = 0
     """Never started. The handler was not called, and the lease ends or was lost."""
     started: int = 0
-    """The platform confirmed the start."""
+    """Orbit confirmed the start."""
     calling: int = 0
     """The handler is running, and the attempt is not reported yet."""
     reporting: int = 0
-    """The outcome is known, but the platform has not confirmed the report yet."""
+    """The outcome is known, but Orbit has not confirmed the report yet."""
     confirmed: int = 0
-    """The platform answered the report."""
+    """Orbit answered the report."""
     refused: int = 0
-    """The platform refused the report permanently. This is a defect."""
+    """Orbit refused the report permanently. This is a defect."""
     abandoned: int = 0
-    """The runner ended before the platform answered the report. The platform notices when the lease ends."""
+    """The runner ended before Orbit answered the report. Orbit notices when the lease ends."""
     evidence_only: int = 0
     """How many of the confirmed reports were only stored as evidence, because the lease was already lost."""
     running: int = 0

@@ -48,7 +48,7 @@ class StopReason(StrEnum):
     DEADLINE = "DEADLINE"
     """The attempt's time is over."""
     LEASE_LOST = "LEASE_LOST"
-    """The platform may have given the task to another worker."""
+    """Orbit may have given the task to another worker."""
     SHUTDOWN = "SHUTDOWN"
     """The worker is stopping."""
 
@@ -159,11 +159,11 @@ class Cancelled:
 class TaskContext:
     """Information about the task and the attempt, for the handler.
 
-    - `deadline`: the end of the attempt's time on `time.monotonic()`, less a safety margin. If the platform cannot be
+    - `deadline`: the end of the attempt's time on `time.monotonic()`, less a safety margin. If Orbit cannot be
       reached, the lease can be lost earlier; `cancelled` tells the handler.
     - `attempt_number`: counts from 1.
     - `task_id`: the same for all attempts. Use it to recognise work that was already done.
-    - `key`, `labels`: the producer's operation key and labels, also after a manual retry. An older platform sends none.
+    - `key`, `labels`: the producer's operation key and labels, also after a manual retry. An older Orbit sends none.
     - `effect_uncertain`: an earlier attempt may have had an effect that nobody has checked.
     - `concurrency_token`: grows each time the `concurrency_key` is given to an attempt. Pass it to the other system, so
       that it can refuse an older attempt.

@@ -54,7 +54,7 @@ class HealthTracker:
         self._acknowledged_at = self._clock()
 
     def acknowledged(self) -> None:
-        """The platform answered a heartbeat, and the tasks of this session are running."""
+        """Orbit answered a heartbeat, and the tasks of this session are running."""
         self._acknowledged_at = self._clock()
         self._deaf = None
 

@@ -52,7 +52,7 @@ class ResumableAttempt(Protocol):
         """Called with the current lease."""
 
     def lost(self) -> None:
-        """Called if the platform does not know the attempt any more."""
+        """Called if Orbit does not know the attempt any more."""
 
 
 class Holder(Protocol):
@@ -67,7 +67,7 @@ class Holder(Protocol):
         """Whether the worker wants no more tasks."""
 
     def has_leases(self) -> bool:
-        """Return whether an attempt has a lease that is lost unless the platform answers in time."""
+        """Return whether an attempt has a lease that is lost unless Orbit answers in time."""
 
     def known(self) -> Sequence[ResumableAttempt]:
         """Return the attempts that are not over."""
@@ -80,7 +80,7 @@ class Holder(Protocol):
 
 
 class PermanentRefusal(Exception):
-    """An operation was permanently refused. `then` says whether the platform may accept another report."""
+    """An operation was permanently refused. `then` says whether Orbit may accept another report."""
 
     def __init__(self, then: NextStep, code: str) -> None:
         super().__init__(then, code)
@@ -137,7 +137,7 @@ class Link:
 
     @property
     def drained(self) -> bool:
-        """Whether the platform has confirmed the drain on this connection, or has never had a reason to send a task."""
+        """Whether Orbit has confirmed the drain on this connection, or has never had a reason to send a task."""
         return not self._offered or (self._announced is not None and self._announced[1])
 
     async def run(self) -> None:
@@ -304,7 +304,7 @@ class Link:
                 known.granted(lease)
                 return
             if then is NextStep.GIVE_UP:
-                # If the platform cannot answer, the last known lease is valid until it ends.
+                # If Orbit cannot answer, the last known lease is valid until it ends.
                 if defects < DEFECTS_MAX:
                     known.lost()
                 return
@@ -339,7 +339,7 @@ class Link:
                     message_id, sequence=sequence, capacity=now[0], drain=now[1], groups=groups, description=description
                 )
             except WorkerError as error:
-                # If the platform cannot reach its database, the session and the running handlers continue.
+                # If Orbit cannot reach its database, the session and the running handlers continue.
                 if after(RequestType.RENEW, error) is not NextStep.UNSURE:
                     raise
             else:

@@ -44,13 +44,13 @@ class LiveAttempt:
         self.asked = False
         """Whether somebody asked to cancel the task."""
         self.over = False
-        """Whether the platform said that the attempt has no lease any more."""
+        """Whether Orbit said that the attempt has no lease any more."""
         self.stopped: StopReason | None = None
         """Why the handler must stop. Requests to cancel are not stored here."""
         self.judged = False
         """Whether the report is decided. The handler may still be running."""
         self.settled = False
-        """Whether the platform needs no more messages about this attempt."""
+        """Whether Orbit needs no more messages about this attempt."""
         self.call: AnyCall | None = None
         self.time_limit = math.inf
         """The end of the attempt's time, once the handler was called."""
@@ -104,7 +104,7 @@ class LiveAttempt:
             self.notify()
 
     def granted(self, lease: WorkerLease) -> None:
-        """Store a new lease from the platform. This does not restart a handler that was stopped."""
+        """Store a new lease from Orbit. This does not restart a handler that was stopped."""
         if lease.cancel_requested_at is not None:
             self.cancel()
         if not lease.active:
@@ -118,7 +118,7 @@ class LiveAttempt:
             self.notify()
 
     def lost(self) -> None:
-        """Record that the attempt has no lease any more, according to the platform."""
+        """Record that the attempt has no lease any more, according to Orbit."""
         self.over = True
         if self.call is not None:
             self.stop(StopReason.LEASE_LOST)
@@ -140,7 +140,7 @@ class LiveAttempt:
             self.renewing.cancel()
 
     def settle(self) -> None:
-        """Record that the platform needs no more messages."""
+        """Record that Orbit needs no more messages."""
         self.settled = True
         self.notify()
 
@@ -159,7 +159,7 @@ class Execution:
     started: WorkerResult | None = None
     """The answer to the start, if the report of the task before, or the task's submission, has asked for it."""
     start_asked_at: float = 0.0
-    """When the request began that the platform answered with the start. The first lease counts from then."""
+    """When the request began that Orbit answered with the start. The first lease counts from then."""
     deadline: float | None = None
     """The end of the attempt's time on the lease clock. Known after the start."""
     report: Report | None = None

@@ -1,7 +1,7 @@
 """The steps of one attempt: wait for a free slot, ask to start, call the handler, report, and wait for a late handler.
 
 Each step takes an Execution and returns the next one. If it is over, the other steps are skipped. `rules` decides what
-an answer from the platform means, and `outcome` what the end of a handler means.
+an answer from Orbit means, and `outcome` what the end of a handler means.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ class Pipeline:
         self._limits = limits
 
     async def run(self, execution: Execution) -> Execution:
-        """Run all steps for an assigned attempt. If this is cancelled, the platform decides about the attempt."""
+        """Run all steps for an assigned attempt. If this is cancelled, Orbit decides about the attempt."""
         live = execution.live
         inside = False
         try:
@@ -150,7 +150,7 @@ class Pipeline:
 
         def give_up(unsure: bool) -> bool:
             late = lease_clock.now() >= execution.start_by
-            # A drain allows one try. The platform may have refused it because of the queue's limit.
+            # A drain allows one try. Orbit may have refused it because of the queue's limit.
             closed = self._slots.closed or (self._slots.draining and called_at > 0)
             return not unsure and (late or closed or live.over or live.asked)
 

@@ -27,7 +27,7 @@ _log = logging.getLogger(__name__)
 
 
 class Reporter:
-    """Sends the reports of a worker. If a step is cancelled, the platform decides about the attempt."""
+    """Sends the reports of a worker. If a step is cancelled, Orbit decides about the attempt."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class Reporter:
         self._take_started = take_started
 
     async def confirm(self, execution: Execution) -> Execution:
-        """Report until the platform has answered, always with the same message id."""
+        """Report until Orbit has answered, always with the same message id."""
         if execution.stage is not Stage.REPORTING:
             return execution
         try:
@@ -107,7 +107,7 @@ class Reporter:
 
 
 def _replacement(execution: Execution, refused: PermanentRefusal) -> Report | None:
-    """Return another report instead of a refused one, or None if the platform would refuse that too."""
+    """Return another report instead of a refused one, or None if Orbit would refuse that too."""
     report = execution.report
     assert report is not None, "made before this stage"
     then = refused.then if refused.then is NextStep.REPLACE else after_report(report.outcome, refused.code)

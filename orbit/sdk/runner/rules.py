@@ -71,7 +71,7 @@ LAPSE_TOLERANCE_S: Final = 0.5
 """If a handler is stopped so close to the attempt's deadline, the reason is the deadline, not a lost lease."""
 
 DEFECTS_MAX: Final = 30
-"""How often to try an operation that the platform answers with INTERNAL. This takes about half a minute.
+"""How often to try an operation that Orbit answers with INTERNAL. This takes about half a minute.
 
 The runner waits for the end of an outage without a limit. But after INTERNAL, the operation may never succeed."""
 
@@ -113,7 +113,7 @@ class NextStep(StrEnum):
     UNSURE = "unsure"  # it may have been carried out: wait, and send the same message again
     RECONNECT = "reconnect"  # it may have been carried out: reconnect, resume, and send the same message again
     GIVE_UP = "give up"  # it was permanently refused
-    REPLACE = "replace"  # this report was refused, but the platform may accept another one
+    REPLACE = "replace"  # this report was refused, but Orbit may accept another one
 
 
 _ALWAYS: Final[Mapping[str, NextStep]] = MappingProxyType(
@@ -126,7 +126,7 @@ _ALWAYS: Final[Mapping[str, NextStep]] = MappingProxyType(
 )
 _OF_FINISH: Final[Mapping[str, NextStep]] = MappingProxyType(
     {
-        # A newer platform can have smaller limits for numbers than this version of the SDK.
+        # A newer Orbit can have smaller limits for numbers than this version of the SDK.
         ErrorCode.INVALID_ARGUMENT: NextStep.REPLACE,
         ErrorCode.PAYLOAD_TOO_LARGE: NextStep.REPLACE,
     }
@@ -140,7 +140,7 @@ _BOUNDED: Final[Mapping[RequestType, NextStep]] = MappingProxyType(
 
 
 def is_defect(error: OrbitError) -> bool:
-    """Whether the platform failed with an internal error. This operation may be the cause."""
+    """Whether Orbit failed with an internal error. This operation may be the cause."""
     return isinstance(error, WorkerError) and error.code == ErrorCode.INTERNAL
 
 
@@ -150,7 +150,7 @@ def after(request_type: RequestType, error: OrbitError, defects: int = 0) -> Nex
         return _BOUNDED[request_type]
     if isinstance(error, WorkerError):
         special = _OF_FINISH.get(error.code) if request_type is RequestType.FINISH else None
-        # An unknown code from a newer platform counts as a refusal, because a handler must not run on a guess.
+        # An unknown code from a newer Orbit counts as a refusal, because a handler must not run on a guess.
         return special or _ALWAYS.get(error.code, NextStep.GIVE_UP)
     if isinstance(error, NotSent):
         return NextStep.AGAIN

@@ -43,7 +43,7 @@ class WorkerRunner:
 
     Async handlers run in the event loop and must not block it. Sync handlers run in threads, or with `processes` in
     child processes, which are killed if they do not stop. For each attempt, the handler is called at most once, after
-    the platform has confirmed the start. It is told to stop when its time or its lease is over. Call all methods except
+    Orbit has confirmed the start. It is told to stop when its time or its lease is over. Call all methods except
     `health` and `healthy` in the event loop that runs `run()`.
     """
 
@@ -135,8 +135,8 @@ class WorkerRunner:
     async def run(self, client: OrbitClient) -> RunnerCounts:
         """Work until `stop()` or `halt()`, and return the final counts. Can only be called once.
 
-        Raises InvalidConfiguration if there is no handler. Raises HTTPError, WorkerError or WorkerProtocolError if the
-        platform permanently refuses; before that, running handlers have five seconds to finish. After all other errors,
+        Raises InvalidConfiguration if there is no handler. Raises HTTPError, WorkerError or WorkerProtocolError if
+        Orbit permanently refuses; before that, running handlers have five seconds to finish. After all other errors,
         the worker reconnects. Safe to cancel: handlers are told to stop, and nothing more is reported. Only the task of
         a handler that ignores its cancellation can remain.
         """

@@ -78,7 +78,7 @@ class Submissions:
 
         It is not sent again, because an operator may have given the task up by then.
 
-        If this is cancelled, the platform decides about the attempt.
+        If this is cancelled, Orbit decides about the attempt.
         """
         message_id = new_id()
 

@@ -48,7 +48,7 @@ EMPTY_DRAIN_S: Final = 25.0
 """The longest drain of a worker that has no attempt."""
 
 DRAIN_AFTER_FAILURE_S: Final = 5.0
-"""How long running handlers may continue after the platform has permanently refused this worker."""
+"""How long running handlers may continue after Orbit has permanently refused this worker."""
 
 
 class Worker:
@@ -225,7 +225,7 @@ class Worker:
                 reserve_s += FORCE[StopReason.SHUTDOWN].kill_s
             return drain_until() - reserve_s
 
-        # Until the platform has confirmed the drain, there may be more assignments.
+        # Until Orbit has confirmed the drain, there may be more assignments.
         await attempts.changes.until(lambda: talking.done() or (attempts.over and link.drained), handlers_until)
         if talking.done():
             attempts.start_no_more()

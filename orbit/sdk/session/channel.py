@@ -1,4 +1,4 @@
-"""One WebSocket connection to the platform. Only this module imports websockets.
+"""One WebSocket connection to Orbit. Only this module imports websockets.
 
 It only uses text frames, without compression, proxies or redirects. All times and sizes have limits. It sends and
 receives bytes; `conversation` interprets them.
@@ -74,7 +74,7 @@ class Channel:
     ) -> Self:
         """Connect and upgrade within `limits.handshake_s`, including name lookup, TCP, TLS and HTTP.
 
-        Raise HTTPError if the platform refuses the upgrade, InvalidResponse if something else answers, and
+        Raise HTTPError if Orbit refuses the upgrade, InvalidResponse if something else answers, and
         TransportError if there is no connection. Safe to cancel: no connection stays open.
         """
         # The library's exceptions contain the token in their frames. So the SDK's exception is raised outside of the

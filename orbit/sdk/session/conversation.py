@@ -110,7 +110,7 @@ class Conversation:
                     await self._channel.close(PROTOCOL_ERROR)
                     raise reason from None
                 # Several messages may have arrived at once. Read all of them before the tasks that wait for them run.
-                # Then the requests that follow are also sent together, and the platform can commit them together.
+                # Then the requests that follow are also sent together, and Orbit can commit them together.
                 if taken >= MESSAGES_AT_ONCE or pushes >= self._pushes_at_once:
                     taken = pushes = 0
                     await asyncio.sleep(0)
@@ -144,7 +144,7 @@ class Conversation:
             return True
         if isinstance(event, Ended):
             if event.code == ErrorCode.INVALID_ARGUMENT and not greeting:
-                # Like `_broken`, but the platform has noticed it.
+                # Like `_broken`, but Orbit has noticed it.
                 raise Disconnected("a message violates the protocol, the platform says", PROTOCOL_ERROR)
             raise SessionRefused(event.code)
         message_id = self._hello_id if isinstance(event, Welcomed) else event.message_id

@@ -1,8 +1,8 @@
-"""Keep a session with the platform open, and reconnect when it ends.
+"""Keep a session with Orbit open, and reconnect when it ends.
 
 The wait before a new connection grows with each failure. It becomes short again only after a session that was welcomed
 and lasted for some time, because a server may accept sessions and drop them at once. A worker with leases never waits
-long, because it would lose its running tasks although the platform is back.
+long, because it would lose its running tasks although Orbit is back.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Tools to test workers: run a handler without a platform, a fake clock, and a platform in memory.
+"""Tools to test workers: run a handler without Orbit, a fake clock, and an in-memory Orbit.
 
     report = await run_handler(normalize, {"text": " a "})
     assert (report.outcome, report.result) == (Outcome.SUCCEEDED, {"text": "A"})
 
-For tests with a real platform, use the pytest fixtures in `orbit.sandbox.pytest_plugin`.
+For tests with a real Orbit, use the pytest fixtures in `orbit.sandbox.pytest_plugin`.
 
 Tests import this package; the rest of the SDK must not. It must not use the network.
 

@@ -1,4 +1,4 @@
-"""Run one handler as a worker does, but without a platform."""
+"""Run one handler as a worker does, but without Orbit."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ from orbit.sdk.testing.clock import FakeClock
 from orbit.sdk.usercode.results import written
 
 DEADLINE_S: Final = 300.0
-"""The default time limit of an attempt, the same as that of the platform."""
+"""The default time limit of an attempt, the same as Orbit's."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HandlerReport:
-    """The report that the platform would get.
+    """The report that Orbit would get.
 
     `result` is the parsed JSON of the task's result, or the evidence if the outcome is UNKNOWN.
     """
@@ -80,7 +80,7 @@ async def run_handler(
     during: Callable[[Running], Any] | None = None,
     limits: Limits | None = None,
 ) -> HandlerReport:
-    """Call a handler with a payload and return the report that the platform would get.
+    """Call a handler with a payload and return the report that Orbit would get.
 
     A sync handler runs in a thread. The payload is converted to JSON and back, as in production. While the handler
     runs, `during(running)` is called, and awaited if it is async. It can cancel or stop the handler, or advance the

@@ -1,4 +1,4 @@
-"""A platform in memory that assigns tasks to workers, with the real protocol but without a network.
+"""An in-memory Orbit that assigns tasks to workers, with the real protocol but without a network.
 
     async with FakePlatform() as platform, platform.client() as client:
         task_id = platform.submit("text.normalize", {"text": " a "})
@@ -48,7 +48,7 @@ from orbit.sdk.testing.tasks import FakeAttempt, FakeTask
 from orbit.sdk.usercode.results import written
 
 EPOCH: Final = datetime(2026, 1, 1, tzinfo=UTC)
-"""The time at which the platform's clock starts. A worker may only use differences of times."""
+"""The time at which Orbit's clock starts. A worker may only use differences of times."""
 
 DAY: Final = timedelta(days=1)
 
@@ -62,7 +62,7 @@ class FakeInstance:
 
 
 class FakePlatform(Peer):
-    """A platform with one queue. The end of `async with` closes its connections."""
+    """An Orbit with one queue. The end of `async with` closes its connections."""
 
     def __init__(self, *, limits: Limits | None = None, clock: Callable[[], float] = time.monotonic) -> None:
         super().__init__(VOCABULARY, limits)
@@ -88,15 +88,15 @@ class FakePlatform(Peer):
 
     @property
     def now(self) -> datetime:
-        """Return the time of the platform's clock."""
+        """Return the time of Orbit's clock."""
         return EPOCH + timedelta(seconds=self._clock() - self._began)
 
     def client(self) -> OrbitClient:
-        """Return a client for this platform. Its HTTP calls always fail."""
+        """Return a client for this Orbit. Its HTTP calls always fail."""
         return _PipedClient(self)
 
     def open_channel(self) -> Channel:
-        """Connect a client. Raises TransportError while the platform is down."""
+        """Connect a client. Raises TransportError while Orbit is down."""
         if self.down:
             raise TransportError("cannot connect", outcome_unknown=False)
         pipe = Pipe()
@@ -369,7 +369,7 @@ class FakeConnection(PeerConnection):
 
 
 class _PipedClient(OrbitClient):
-    """A client that connects to the platform in memory."""
+    """A client that connects to the in-memory Orbit."""
 
     def __init__(self, platform: FakePlatform) -> None:
         super().__init__("http://127.0.0.1:9", platform.credentials, limits=platform.limits)

@@ -1,4 +1,4 @@
-"""The tasks of a platform in memory: how the end of an attempt changes its task, as far as a worker can see it.
+"""The tasks of an in-memory Orbit: how the end of an attempt changes its task, as far as a worker can see it.
 
 The rules are those of `orbit.server.decide.attempt`, without waits between attempts.
 """

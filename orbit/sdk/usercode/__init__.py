@@ -1,6 +1,6 @@
 """The functions that users write, for workers and for events: what they may be, return and raise.
 
-Their code can do anything, so nothing here trusts it. This package must not know the connections to the platform.
+Their code can do anything, so nothing here trusts it. This package must not know the connections to Orbit.
 
 named         finds an object by `package.module:name`
 functions     inspects a function and what it returns

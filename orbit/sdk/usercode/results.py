@@ -90,7 +90,7 @@ def _encoded(value: object) -> bytes:
 
 def _checked(data: bytes, limits: Limits) -> str:
     text = result_text(data)
-    # The platform would refuse the whole report because of a number that is too long.
+    # Orbit would refuse the whole report because of a number that is too long.
     check_numbers(text, limits)
     return text
 

@@ -87,7 +87,7 @@ class WorkerConnection:
     The operations `capacity`, `start`, `renew`, `finish` and `resume` have a message id as their first argument. Each
     takes at most ten seconds, including the wait for its turn. They raise:
 
-    - WorkerError: the platform refused the operation; `code` gives the reason. With UNAVAILABLE and INTERNAL, the
+    - WorkerError: Orbit refused the operation; `code` gives the reason. With UNAVAILABLE and INTERNAL, the
       outcome is unknown.
     - InvalidRequest, WorkerBusy or DuplicateMessage: the operation was not sent, and the connection is still usable.
     - WorkerTimeout (after ten seconds), WorkerDisconnected, WorkerProtocolError, WorkerBackpressure or WorkerClosed:
@@ -152,7 +152,7 @@ class WorkerConnection:
 
     @property
     def welcome(self) -> Welcome:
-        """The platform's answer to the hello. It does not change later."""
+        """Orbit's answer to the hello. It does not change later."""
         assert self._welcome is not None, "dial only returns connections that have it"
         return self._welcome
 
@@ -160,7 +160,7 @@ class WorkerConnection:
     def error(self) -> OrbitError | None:
         """Why the connection has ended, or None while it is open.
 
-        This is WorkerClosed after `close`, WorkerError if the platform ended the session (for example with
+        This is WorkerClosed after `close`, WorkerError if Orbit ended the session (for example with
         SESSION_FENCED), or WorkerBackpressure, WorkerProtocolError or WorkerDisconnected.
         """
         over = self._conversation.over
@@ -174,7 +174,7 @@ class WorkerConnection:
     async def close(self) -> None:
         """End the connection at once, within one second. Safe to repeat. Cancelling aborts the connection.
 
-        This is not a drain. Operations in progress fail with WorkerClosed, and their outcomes are unknown. The platform
+        This is not a drain. Operations in progress fail with WorkerClosed, and their outcomes are unknown. Orbit
         gives assigned tasks to other workers when their leases end.
         """
         self._end(WorkerClosed("closed by this side"))
@@ -210,8 +210,8 @@ class WorkerConnection:
     async def next_assignment(self) -> Assignment:
         """Wait for the next task. It is only reserved: its handler may run after `start` returns an execution deadline.
 
-        Call this continuously: the ninth unread assignment ends the connection with WorkerBackpressure, and the
-        platform gives the tasks to other workers. After the connection has ended, this raises `error`, even if there
+        Call this continuously: the ninth unread assignment ends the connection with WorkerBackpressure, and
+        Orbit gives the tasks to other workers. After the connection has ended, this raises `error`, even if there
         are unread assignments. Safe to cancel: no assignment is lost.
         """
         return await self._assignments.next()

@@ -50,7 +50,7 @@ def worker_error(error: OrbitError) -> OrbitError:
 def lost(error: OrbitError) -> OrbitError:
     """Return the exception for a request without an answer, after its connection has ended with `error`.
 
-    If the platform ended the session, this is not a refusal of the request, which may have been carried out.
+    If Orbit ended the session, this is not a refusal of the request, which may have been carried out.
     """
     if isinstance(error, SessionRefused):
         return WorkerDisconnected(f"the platform ended the session: {error.code}")

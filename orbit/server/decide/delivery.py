@@ -18,7 +18,7 @@ as started has lost its attempt. If two releases contradict each other, the firs
 A release with a delay leaves the delivery LEASED until it is due, although no consumer has it. So the sweeper of any
 node, also of one that knows no delays, makes it PENDING at the right time. `Spent` and `Phase` show the difference.
 
-When a consumer reconnects, it lists its deliveries. Other deliveries that the platform sent to it, and that it has not
+When a consumer reconnects, it lists its deliveries. Other deliveries that Orbit sent to it, and that it has not
 released, never arrived. They are given back too, so that a broken connection uses up no attempts.
 
 If a consumer disappears, all its deliveries lose an attempt, because nobody knows which of them it had started. So an

@@ -1,4 +1,4 @@
-"""Decide what a person may do with a task that the platform cannot finish. No SQL, no clock.
+"""Decide what a person may do with a task that Orbit cannot finish. No SQL, no clock.
 
 | state                    | resolve                          | retry                    |
 | ------------------------ | -------------------------------- | ------------------------ |

@@ -1,4 +1,4 @@
-"""The kinds of columns, and the options, that the platform's tables share."""
+"""The kinds of columns, and the options, that Orbit's tables share."""
 
 from __future__ import annotations
 

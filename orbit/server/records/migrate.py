@@ -1,4 +1,4 @@
-"""Update a platform database to the schema of this version, and refuse to use an incompatible schema.
+"""Update Orbit's database to the schema of this version, and refuse to use an incompatible schema.
 
 A migration holds a named lock of MySQL (manual, 14.14 "Locking Functions") on the same connection that runs the DDL. So
 two migrations never run at the same time, and the lock is released if the process dies. Each revision is one DDL

@@ -1,4 +1,4 @@
-"""The platform's tables in SQLAlchemy Core, which the queries use. `migrations/` creates the tables.
+"""Orbit's tables in SQLAlchemy Core, which the queries use. `migrations/` creates the tables.
 
 Identifiers are 32 hexadecimal digits in columns with a binary collation. Times are DATETIME(6) in UTC from the
 database's clock. Documents are MEDIUMTEXT with their exact text. There are no foreign keys, because their automatic

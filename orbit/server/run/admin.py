@@ -1,4 +1,4 @@
-"""`orbit-admin`: prepare and update the platform's database, and manage names and credentials."""
+"""`orbit-admin`: prepare and update Orbit's database, and manage names and credentials."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(package_name="result-inbox")
 def main() -> None:
-    """Administer an Orbit platform.
+    """Administer Orbit.
 
     Set ORBIT_MYSQL_DSN to its database, or ORBIT_MYSQL_DSN_FILE to a file with the DSN.
     """

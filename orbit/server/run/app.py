@@ -1,4 +1,4 @@
-"""One platform node as an ASGI application: HTTP routes, WebSockets, health checks, and the sweeper."""
+"""One Orbit node as an ASGI application: HTTP routes, WebSockets, health checks, and the sweeper."""
 
 from __future__ import annotations
 

@@ -98,7 +98,7 @@ def file_of(credential: Credential, token: Secret) -> dict[str, Any]:
 
 
 async def administer(dsn: DSN, work: Callable[[Transaction], Awaitable[T]]) -> T:
-    """Run one transaction on the platform's database, after a check of its schema.
+    """Run one transaction on Orbit's database, after a check of its schema.
 
     Raises migrate.UnknownSchema, the exceptions of `work` and the errors of `LanePool.run`.
     """

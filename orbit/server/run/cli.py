@@ -1,4 +1,4 @@
-"""`orbit serve`: run one platform node. `orbit.cli` finds it here."""
+"""`orbit serve`: run one Orbit node. `orbit.cli` finds it here."""
 
 from __future__ import annotations
 
@@ -133,7 +133,7 @@ def serve(
     max_head_lines: int,
     log_level: str,
 ) -> None:
-    """Run one platform node until SIGTERM or SIGINT.
+    """Run one Orbit node until SIGTERM or SIGINT.
 
     It prints orbit_listening=URL when it is ready. Set ORBIT_MYSQL_DSN to its database, or ORBIT_MYSQL_DSN_FILE to a
     file with the DSN. The database must have the schema of this version (orbit-admin migrate). The node does not

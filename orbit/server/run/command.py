@@ -75,7 +75,7 @@ _EXPECTED: Final = (
 
 
 def database() -> DSN:
-    """Read the platform's DSN. Ends the command with 2 if it is missing or wrong."""
+    """Read Orbit's DSN. Ends the command with 2 if it is missing or wrong."""
     try:
         environment, name = Environment(os.environ), "ORBIT_MYSQL_DSN"
         return DSN.parse(environment.secret(name), source=name, again=environment.again(name))

@@ -2,7 +2,7 @@
 
 uvicorn's protocol classes have no limits for the size of a request's head or for the time that it takes. Their parser
 keeps an incomplete header line in memory, so a client without a token could fill the memory. They also send their own
-errors in plain text. The classes here are based on them, but have limits, and answer with the platform's error body.
+errors in plain text. The classes here are based on them, but have limits, and answer with Orbit's error body.
 `places` limits the number of connections.
 
 A refused client gets its answer even if it continues to send. Its data is discarded for a short time, because closing
@@ -220,7 +220,7 @@ class HttpConnection(HttpToolsProtocol):
 
 
 class WebSocketConnection(WebSocketsSansIOProtocol):
-    """A WebSocket connection. Refused handshakes get the platform's error body."""
+    """A WebSocket connection. Refused handshakes get Orbit's error body."""
 
     def __init__(self, *arguments: Any, slots: ConnectionSlots, **named: Any) -> None:
         super().__init__(*arguments, **named)

@@ -64,7 +64,7 @@ def credentials() -> None:
 def list_credentials(*, everything: bool, as_json: bool) -> None:
     """List the credentials, the oldest first.
 
-    Their tokens are not shown, because the platform does not know them. valid_until is the time at which a rotated
+    Their tokens are not shown, because Orbit does not know them. valid_until is the time at which a rotated
     credential ends, and revoked_at the time at which one has ended.
     """
 

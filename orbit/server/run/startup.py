@@ -1,4 +1,4 @@
-"""Refuse a MySQL server that can lose confirmed transactions, or unfit tables, before the platform uses them."""
+"""Refuse a MySQL server that can lose confirmed transactions, or unfit tables, before Orbit uses them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The HTTP and WebSocket interfaces of the platform: authentication, requests, answers and errors.
+"""The HTTP and WebSocket interfaces of Orbit: authentication, requests, answers and errors.
 
 `run` imports it. It must not contain SQL or rules about tasks. These belong to `services` and `decide`.
 

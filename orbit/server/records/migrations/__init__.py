@@ -1,4 +1,4 @@
-"""The revisions of the platform's schema, in order.
+"""The revisions of Orbit's schema, in order.
 
 MySQL commits each DDL statement separately. So a revision has exactly one statement, which can be repeated: after a
 crash between the statement and the update of `alembic_version`, the next run repeats it. Never change an existing

@@ -1,4 +1,4 @@
-"""Decide what is wrong with the platform, the worst first, and what to do about it. No I/O."""
+"""Decide what is wrong with Orbit, the worst first, and what to do about it. No I/O."""
 
 from __future__ import annotations
 
