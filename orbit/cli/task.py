@@ -21,7 +21,7 @@ from orbit.cli.submit import submit
 from orbit.cli.task_ids import task_named
 from orbit.cli.task_list import list_tasks
 from orbit.cli.watch import EVENT_FIRST, TASK_FIRST, show_result_option, watch
-from orbit.protocol import celery
+from orbit.protocol import celery, marker
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import (
@@ -144,7 +144,7 @@ async def _ending(client: OrbitClient, current: Task) -> Members:
     result = "" if current.result is UNSET else bytes(current.result).decode()
     if continuation := celery.continuation_in(result):
         return {"cause": word(continuation)}
-    has_body = result.startswith(celery.HANDED_BACK) and not celery.has_end(result)
+    has_body = marker.awaits_body(current.task_id, result)
     if not (has_cause or has_body):
         return {}
     since = parse_time(current.updated_at, "updated_at")

@@ -14,6 +14,7 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import replace
 
+from orbit.protocol import marker
 from orbit.protocol.celery_names import CARRIERS
 from orbit.protocol.encrypted import ENCRYPTED
 from orbit.protocol.errors import InvalidValue
@@ -25,18 +26,14 @@ ID_LABEL: Final = "id"
 ID_LENGTH: Final = 128
 ANNOUNCEMENTS: Final = frozenset({"celery.announce", "celery.announce-large"})
 """These handlers tell Celery how a task has ended. Their tasks have its id, but are no runs of it."""
-HANDED_BACK: Final = '{"$exactly_once":"'
-"""The result of an `exactly_once` task begins with this and the task's id. The rest is its payload."""
-WITH_END: Final = ' celery-end"'
-"""But if this follows the id, the task is an ordinary one, and the rest is its end for our result backend."""
 CONTINUED: Final = {"CELERY_RETRY": "RETRIED", "CELERY_REQUEUED": "REQUEUED", "CELERY_RATE_LIMITED": "RATE_LIMITED"}
 """The error codes after which the same id runs again, each with the word for people."""
 
 _CANCELLED: Final = CONTINUED | {"CELERY_IGNORED": "IGNORED", "REVOKED": "REVOKED"}
 _UNCOMMITTED: Final[dict[object, str]] = {Uncommitted.PENDING: "NOT_COMMITTED", Uncommitted.DISCARDED: "BODY_FAILED"}
-_MESSAGE_IN_RESULT: Final = re.compile(rf'"\$exactly_once":\s*"[0-9a-f]{{32}} {PAYLOAD_VERSION}')
-_END_MARK: Final = re.compile(rf"{re.escape(HANDED_BACK)}[0-9a-f]{{32}}{WITH_END}")
-_OF_END: Final = frozenset({"$exactly_once", "end", "continued", "continued_as"})
+_MESSAGE_IN_RESULT: Final = re.compile(rf'"{re.escape(marker.KEY)}":\s*"[0-9a-f]{{32}} {PAYLOAD_VERSION}')
+_END_MARK: Final = re.compile(rf"{re.escape(marker.BEFORE_ID)}[0-9a-f]{{32}}{marker.END_AFTER_ID}")
+_OF_END: Final = frozenset({marker.KEY, "end", "continued", "continued_as"})
 _UUID: Final = re.compile(r"[0-9A-Fa-f]{8}(-?[0-9A-Fa-f]{4}){3}-?[0-9A-Fa-f]{12}")
 _HASHED_NAME: Final = re.compile(r"(.+-)?[0-9a-f]{8}")
 _REVEALED: Final = re.compile(r"(Can't retry [^\n]{1,500}?\]) args:[(\[].*", re.DOTALL)

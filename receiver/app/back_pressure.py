@@ -27,7 +27,7 @@ import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.celery_names import CARRIERS, TASK_LABEL
-from receiver.handler.hand_backs import awaits_body
+from orbit.protocol.marker import awaits_body
 from receiver.inbox.sizing import GROUP_TARGET_S
 
 if TYPE_CHECKING:

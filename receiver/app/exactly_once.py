@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from orbit.protocol import marker
 from orbit.protocol.encrypted import key_id_in
 from orbit.protocol.json.decoding import Decoder
 from orbit.protocol.limits import Limits
@@ -23,7 +24,7 @@ from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app import encrypted
 from receiver.handler.encryption_scope import note_decrypted
 from receiver.handler.function import UserFunction
-from receiver.handler.hand_backs import MARKER_KEY, handed_back_payload
+from receiver.handler.hand_backs import handed_back_payload
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -43,18 +44,14 @@ _LIMITS: Final = Limits()
 
 
 def hand_back(task_id: str, versions: str, payload: object, *, quiet: bool = False) -> dict[str, object]:
-    """Return the worker's result for a payload. It has the task's id, so that no other task's data can look like it.
+    """Return the worker's result for a payload.
 
     `quiet` says that the body's success needs no announcement, which is an extra task that runs Celery's signals and
     callbacks. The flag is left out if the payload leaves no room for it.
     """
-    result = {MARKER_KEY: f"{task_id} {versions}", "payload": payload}
+    result = marker.build(task_id, versions) | {"payload": payload}
     marked = result | {"quiet": True}
     return marked if quiet and _fits_in_result(marked) else result
-
-
-def is_hand_back_value(task_id: str, value: object) -> bool:
-    return isinstance(value, dict) and str(value.get(MARKER_KEY)).startswith(task_id)
 
 
 def check_payload_fits(name: str, versions: str, payload: object) -> None:

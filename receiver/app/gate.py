@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from orbit.protocol import marker
 from orbit.sdk.runner.outcome import Withdrew
 from orbit.sdk.runner.service import registry_of
 from receiver.flows.outcome import has_only_states
-from receiver.handler import hand_backs
 from receiver.outbox.revoked import RevocationLookup
 from receiver.records.revocations.rows import REVOKED, make_target
 
@@ -64,7 +64,7 @@ class AppGate:
 
     def try_report(self, task: AssignedTask, result: str | None) -> bool:
         """Whether a success can be reported to Orbit now. Back pressure only delays one whose body has yet to run."""
-        if self.back_pressure is None or not hand_backs.awaits_body(task.task_id, result):
+        if self.back_pressure is None or not marker.awaits_body(task.task_id, result):
             return True
         return self.back_pressure.try_send(task)
 
@@ -82,7 +82,7 @@ class AppGate:
     def _is_only_stored(self, name: str, task: AssignedTask, result: str | None) -> bool:
         if self._app.has_function_for_success(name):
             return False
-        if result is None or not hand_backs.is_handed_back(task.task_id, result):
+        if result is None or marker.tag_of(task.task_id, result) is None:
             return True
         # The result has the marker of a hand-back. Our Celery result backend uses the same marker for what it wants
         # written when the result is stored. Nothing waits if that is only Celery's task states, such as SUCCESS: there

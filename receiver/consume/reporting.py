@@ -6,11 +6,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, Kind, NotCommitted
 from orbit.protocol.celery_names import CARRIERS, DJANGO_TASK_HANDLER, TASK_LABEL
+from orbit.protocol.marker import awaits_body
 from orbit.runtime.logs import get_logger, log_each
 from orbit.runtime.task_logs import escaped, id_label
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
 from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
-from receiver.handler.hand_backs import USE_ONCE_ADVICE, awaits_body
+from receiver.handler.hand_backs import USE_ONCE_ADVICE
 from receiver.inbox.decision import Acknowledge, Pause, Release
 from receiver.inbox.entry import Entry
 from receiver.inbox.outcome import (

@@ -5,11 +5,10 @@ canvas, and reports to chords. The worker only collects it, and puts it into the
 transaction that stores the result writes it; see `commit_hook`. Until then, none of it has happened. Its tasks already
 have their idempotency keys, so a replay writes the same tasks, whatever code it runs.
 
-A result with an outcome is `{"$exactly_once": "TASK_ID celery-end", "end": {...}, ...}`. Its first field, the *marker*,
-is borrowed from `receiver.handler.hand_backs`, although the task need not have the option `exactly_once`. The reason is
-older receivers: every release that knows Celery refuses a marked result whose format it does not know. So a receiver
-that cannot write an outcome never acknowledges it. For the same reason, unknown fields are refused. Stored results have
-this format, so it may only get further fields.
+A result with an outcome begins with the marker of `orbit.protocol.marker`, and has its END_TAG. The reason is older
+receivers: every release that knows Celery refuses a marked result whose format it does not know. So a receiver that
+cannot write an outcome never acknowledges it. For the same reason, unknown fields are refused. Stored results have this
+format, so it may only get further fields.
 """
 
 from __future__ import annotations
@@ -21,15 +20,13 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import msgspec
 from msgspec import Meta, Raw, Struct, field
 
+from orbit.protocol import marker
 from receiver.encryption.cipher import decrypt
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit.protocol.events.event import Event
-
-VERSIONS: Final = "celery-end"
-_MARK: Final = "$exactly_once"
 
 Id = Annotated[str, Meta(pattern=r"\A[ -~]{1,128}\Z")]
 Count = Annotated[int, Meta(ge=0, lt=2**31)]
@@ -132,11 +129,11 @@ def step_from_row(row: Mapping[str, Any]) -> OutboxStep:
 
 def build_result(outcome: TaskOutcome, task_id: str, **fields: object) -> dict[str, object]:
     """Return the worker's result. A failure's details stay at its top level, where Orbit's dashboard reads them."""
-    return {_MARK: f"{task_id} {VERSIONS}", "end": msgspec.to_builtins(outcome), **fields}
+    return marker.build(task_id, marker.END_TAG) | {"end": msgspec.to_builtins(outcome), **fields}
 
 
 def has_outcome(event: Event) -> bool:
-    return event.result is not None and event.result.startswith(f'{{"{_MARK}":"{event.task_id} {VERSIONS}"')
+    return marker.tag_of(event.task_id, event.result) == marker.END_TAG
 
 
 def parse_result(event: Event) -> ResultWithOutcome:
@@ -167,5 +164,5 @@ def strip_outcome(event: Event) -> Event:
     if event.state == "SUCCEEDED":
         return dataclasses.replace(event, result=bytes(result.value).decode() or None)
     fields = msgspec.json.decode(event.result or "", type=dict[str, Raw])
-    details = {name: value for name, value in fields.items() if name not in {_MARK, "end"}}
+    details = {name: value for name, value in fields.items() if name not in {marker.KEY, "end"}}
     return dataclasses.replace(event, result=msgspec.json.encode(details).decode() if details else None)

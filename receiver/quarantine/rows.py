@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 
 from orbit.mysql.errors import DENIED, NO_SUCH_TABLE, NotCommitted
+from orbit.protocol import marker
 from orbit.protocol.errors import InvalidJSON, InvalidValue
 from orbit.protocol.events.event import Event
-from receiver.handler import hand_backs
 from receiver.inbox.outcome import Outcome
 from receiver.quarantine.failure import Failure
 from receiver.quarantine.refusal import GIVEN_UP_SUFFIX, delivery_cause, read_identifiers, split_detail
@@ -39,7 +39,7 @@ CALL_S: Final = 5.0
 DENIED_PAUSE_S: Final = 10.0
 """How long no exception is written after MySQL has denied that, because each denial costs the lane its connection."""
 
-_BODY_MARK: Final = f'"{hand_backs.MARKER_KEY}":'
+_BODY_MARK: Final = f'"{marker.KEY}":'
 """A text that occurs in the result event of each `exactly_once` task. Other events can have it too."""
 
 
@@ -229,7 +229,7 @@ class Quarantine:
 
     async def read_abridged_events(self, delivery_ids: Sequence[str]) -> dict[str, str]:
         """Map these deliveries to the texts of their events. A large event lacks its result or its arguments."""
-        rows = await self._fetch(quarantine.OUTLINES, ids=list(delivery_ids), mark=hand_backs.MARKER_KEY)
+        rows = await self._fetch(quarantine.OUTLINES, ids=list(delivery_ids), mark=marker.KEY)
         return {delivery_id: event.decode(errors="replace") for delivery_id, event in rows}
 
     async def read(self, delivery_id: str) -> tuple[QuarantineEntry, str] | None:

@@ -10,6 +10,7 @@ layout, choice          whether a process uses a separate or an embedded Orbit's
 baseline, adopt         create an embedded schema, and turn a copy into a separate one
 fence                   the tables that show that a dump is being loaded
 hints                   hints for MySQL's optimizer
+marker_sql              conditions for the marker at the beginning of a result
 ledger                  writes tasks' states, events and new deliveries
 task_reads, history     read tasks and their past
 keys                    tasks' operation keys and labels

@@ -12,12 +12,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from orbit.mysql.statement import Statement
-from orbit.protocol.celery import HANDED_BACK, WITH_END, continuation_in
+from orbit.protocol.celery import continuation_in
 from orbit.protocol.celery_names import CARRIERS, DJANGO_TASK_HANDLER, TASK_LABEL, name_of
 from orbit.protocol.http.causes import TaskCause, TaskCauses
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import format_time
 from orbit.server.decide.cause import cause_of
+from orbit.server.records import marker_sql
 from orbit.server.records.hints import no_skip_scan
 from orbit.server.records.tables import applications, attempts, audit, queues, tasks
 
@@ -40,13 +41,13 @@ _LAST_ATTEMPT: Final = (
     f"LEFT JOIN {attempts} AS a FORCE INDEX (uq_attempts_epoch)"
     " ON a.task_id = t.task_id AND a.epoch = t.attempt_count AND a.error_code = t.error_code"
 )
-_HAS_END: Final = f"SUBSTRING({{}}.result, {len(HANDED_BACK) + 33}, {len(WITH_END)}) = '{WITH_END}'"
 _RESULT: Final = (
-    f"IF((OCTET_LENGTH(a.result) < 65536 OR {_HAS_END.format('a')}) AND JSON_VALID(a.result), a.result, NULL)"
+    f"IF((OCTET_LENGTH(a.result) < 65536 OR {marker_sql.has_end_tag('a.result')})"
+    " AND JSON_VALID(a.result), a.result, NULL)"
 )
 # Only an earlier attempt can make a worker report a retry as a success, so few results are read.
 _MAY_CONTINUE: Final = (
-    f"IF(t.state = 'SUCCEEDED' AND t.attempt_count > 1 AND {_HAS_END.format('t')}"
+    f"IF(t.state = 'SUCCEEDED' AND t.attempt_count > 1 AND {marker_sql.has_end_tag('t.result')}"
     """ AND LOCATE('"continued":true', t.result), t.result, NULL)"""
 )
 _SAID: Final = "a.outcome, " + ", ".join(

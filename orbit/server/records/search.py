@@ -14,10 +14,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 
 from orbit.mysql.statement import with_names
-from orbit.protocol.celery import ANNOUNCEMENTS, CONTINUED, HANDED_BACK, PAYLOAD_VERSION, WITH_END
+from orbit.protocol import marker
+from orbit.protocol.celery import ANNOUNCEMENTS, CONTINUED, PAYLOAD_VERSION
 from orbit.server.decide.delivery import Phase
 from orbit.server.decide.dispatch import PRIORITY_MAX
-from orbit.server.records import figures
+from orbit.server.records import figures, marker_sql
 from orbit.server.records.tables import audit, deliveries, events, subscriptions, tasks
 
 if TYPE_CHECKING:
@@ -99,8 +100,8 @@ UNSTORED: Final = with_names(
         JOIN {tasks} AS t FORCE INDEX (PRIMARY) ON t.task_id = e.task_id AND t.version = e.task_version
     WHERE COALESCE(d.cause = $only_cause, TRUE) AND (
         d.cause IS NOT NULL OR d.phase = {Phase.EXPIRED} OR (
-            LEFT(t.result, {len(HANDED_BACK) + 32}) = CONCAT($handed_back, t.task_id)
-            AND (SUBSTRING(t.result, {len(HANDED_BACK) + 33}, {len(WITH_END)}) <> '{WITH_END}' OR {_HOLDS_NEXT_RUN})
+            {marker_sql.is_marked("t.result", "t.task_id", "$handed_back")}
+            AND (NOT {marker_sql.has_end_tag("t.result")} OR {_HOLDS_NEXT_RUN})
         )
     )
     """
@@ -150,7 +151,7 @@ async def among(tx: Transaction, task_ids: Sequence[str], values: Mapping[str, A
 
 async def unstored(tx: Transaction, values: Mapping[str, Any]) -> Found:
     """Return the wanted tasks whose result failed or has a body or a next run, among the newest unacknowledged ones."""
-    rows = await _fetch(tx, UNSTORED, values, handed_back=HANDED_BACK)
+    rows = await _fetch(tx, UNSTORED, values, handed_back=marker.BEFORE_ID)
     return await among(tx, [task_id for (task_id,) in rows], values, any_run=True)
 
 

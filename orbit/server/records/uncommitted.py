@@ -10,8 +10,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.statement import Statement
-from orbit.protocol.celery import HANDED_BACK, WITH_END
+from orbit.protocol import marker
 from orbit.protocol.http.tasks import DeliveryState, Uncommitted
+from orbit.server.records import marker_sql
 from orbit.server.records.tables import deliveries, events, subscriptions, tasks
 
 if TYPE_CHECKING:
@@ -34,8 +35,8 @@ _DELIVERIES: Final = Statement(
 _HANDED_BACK: Final = Statement(
     f"""
     SELECT task_id FROM {tasks} FORCE INDEX (PRIMARY)
-    WHERE task_id IN (%s) AND LEFT(result, {len(HANDED_BACK) + 32}) = CONCAT(%s, task_id)
-        AND SUBSTRING(result, {len(HANDED_BACK) + 33}, {len(WITH_END)}) <> '{WITH_END}'
+    WHERE task_id IN (%s) AND {marker_sql.is_marked("result", "task_id", "%s")}
+        AND NOT {marker_sql.has_end_tag("result")}
     """,
     ("task_ids", "start"),
 )
@@ -55,5 +56,5 @@ async def of_tasks(tx: Transaction, succeeded: Sequence[str]) -> dict[str, Uncom
         return {}
     return {
         task_id: Uncommitted.DISCARDED if DeliveryState.DISCARDED in states[task_id] else Uncommitted.PENDING
-        for (task_id,) in await tx.fetch(_HANDED_BACK, {"task_ids": doubtful, "start": HANDED_BACK})
+        for (task_id,) in await tx.fetch(_HANDED_BACK, {"task_ids": doubtful, "start": marker.BEFORE_ID})
     }

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from orbit.protocol import marker
 from orbit.sdk.runner.handlers import TaskContext, Withdrawn
 from receiver.app.encrypted import encrypt_result, encrypting_failures
-from receiver.app.exactly_once import is_hand_back_value
 from receiver.celery.messages import encrypted
 from receiver.celery.tracer import receipts
 from receiver.celery.tracer.run import NON_FINAL_CODES, continuation_fields
@@ -37,4 +37,4 @@ def run_without_collecting(work: Callable[[], object], context: TaskContext) -> 
 def _run_encrypted(work: Callable[[], object], task_id: str) -> object:
     with encrypting_failures(task_id):
         value = work()
-    return value if is_hand_back_value(task_id, value) else encrypt_result(value, task_id)
+    return value if marker.is_in_value(task_id, value) else encrypt_result(value, task_id)

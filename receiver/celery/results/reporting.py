@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from msgspec import Raw
 
+from orbit.protocol import marker
 from orbit.protocol.limits import Limits
 from orbit.sdk.runner.handlers import WorkerCancelled, WorkerFailure
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app.encrypted import encrypt_failure_details, encrypt_to_members
-from receiver.app.exactly_once import is_hand_back_value
 from receiver.celery.messages import encrypted, large
 from receiver.celery.results import packing
 from receiver.celery.sending import collecting, writing
@@ -61,7 +61,7 @@ def run_and_attach_outcome(
         if encrypted.is_encrypted_run() or not collector.is_empty:
             _attach_to_failure(stop, collector, headers, context)
         raise
-    if collector.is_empty and (is_hand_back_value(context.task_id, value) or not encrypted.is_encrypted_run()):
+    if collector.is_empty and (marker.is_in_value(context.task_id, value) or not encrypted.is_encrypted_run()):
         return value
     # The value will be nested one level deeper in the result, so it is checked against Orbit's limits inside a list.
     try:

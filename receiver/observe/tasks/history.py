@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from orbit.protocol.celery import HANDED_BACK, ID_LABEL, ID_LENGTH, failure_in_result, has_end, spellings_of
+from orbit.protocol import marker
+from orbit.protocol.celery import ID_LABEL, ID_LENGTH, failure_in_result, spellings_of
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.celery import CeleryFailure
 from orbit.protocol.http.permissions import Permission
@@ -377,11 +378,8 @@ async def _read_result_timeline(reader: TaskReader, task: Task) -> tuple[list[Ti
     view = await reader.inbox.view(run.task.task_id) if run is not None and run.task.state in OVER else None
     result = (view and view.result) or ""
     # Until its result is acknowledged, Orbit marks an `exactly_once` run as `uncommitted`. Afterwards, only the stored
-    # result tells: it begins with HANDED_BACK and the task's id. With our result backend, an ordinary Celery task's
-    # result borrows that beginning for another format, which `has_end` recognises.
-    is_exactly_once = run is not None and bool(
-        run.task.uncommitted or (result.startswith(f"{HANDED_BACK}{run.task.task_id}") and not has_end(result))
-    )
+    # result tells.
+    is_exactly_once = run is not None and bool(run.task.uncommitted or marker.awaits_body(run.task.task_id, result))
     # `facts.refusal` is None once the result is stored. The quarantine's entry may still tell of earlier, failed tries.
     if refusal is None and run is not None and run.delivery:
         refusal, _ = await if_migrated(reader.quarantine.read(run.delivery.delivery_id)) or (None, "")

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from orbit.protocol import marker
 from orbit.protocol.json import strict
 from receiver.app.back_pressure import BackPressure
 from receiver.app.exactly_once import hand_back
-from receiver.flows import outcome
 
 
 class Rig:
@@ -58,7 +58,7 @@ def test_bodies_that_never_arrive_count_for_two_rounds(rig):
     assert len(rig.fill()) == 8
 
 
-@pytest.mark.parametrize(("versions", "sent"), [("v1 v1", 1), (outcome.VERSIONS, 200)])
+@pytest.mark.parametrize(("versions", "sent"), [("v1 v1", 1), (marker.END_TAG, 200)])
 def test_overdue_bodies_of_any_worker_slow_this_one_down_but_never_stop_it(rig, versions, sent):
     rig.learn(0.001)
     for _ in range(8):
