@@ -4,8 +4,6 @@ As a `WorkerRunner`, an App runs the tasks. Each function is registered as a *ha
 name and its two *versions*, which are the options `version` and `payload_version`. Orbit only gives a task to a worker
 that has declared all three, so a new version keeps a changed task away from old workers.
 
-Every Celery message has the payload version `hand_backs.CELERY`, even if its task is not `exactly_once`.
-
 Methods that say "Not for applications" have public names only because other modules of the receiver call them.
 """
 
@@ -17,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 import msgspec
 
+from orbit.protocol.celery import PAYLOAD_VERSION as CELERY_PAYLOAD_VERSION
 from orbit.protocol.worker.frames import CAPABILITIES_MAX
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.errors import InvalidConfiguration
@@ -177,7 +176,7 @@ class App(Router, WorkerRunner):
         For all other tasks, `queue_name` only says which workers take them.
         """
         has_body = (capability.handler, exactly_once.versions_of(self._registry.handlers[capability])) in self._bodies
-        takes_turns = has_body or capability.payload_version == hand_backs.CELERY
+        takes_turns = has_body or capability.payload_version == CELERY_PAYLOAD_VERSION
         return self._queue_by_capability.get(capability) if takes_turns else None
 
     @property
@@ -245,7 +244,7 @@ class App(Router, WorkerRunner):
         self._registry.add(handler)
         self._queue_by_capability[handler.capability] = queue_name
         self._declare_type(name)  # so that its results are stored even if it has no result function
-        if handler.capability.payload_version == hand_backs.CELERY:
+        if handler.capability.payload_version == CELERY_PAYLOAD_VERSION:
             self._celery_names.add(name)
 
     def note_task(self, name: str, queue_name: str) -> None:

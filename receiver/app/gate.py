@@ -7,7 +7,7 @@ body in the replay, and its rows would be lost.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from orbit.protocol import marker
 from orbit.sdk.runner.outcome import Withdrew
@@ -23,10 +23,19 @@ if TYPE_CHECKING:
     from orbit.protocol.worker.assignment import AssignedTask
     from orbit.sdk.runner.call import AnyCall
     from orbit.sdk.runner.outcome import HandlerOutcome
-    from receiver.app.back_pressure import BackPressure
     from receiver.app.definition import App
     from receiver.outbox.revoked import RevocationReader
     from receiver.records.revocations.rows import Revocation
+
+
+class ReportLimit(Protocol):
+    """Delays a worker's reports while they would give the receiver too much work."""
+
+    def try_send(self, task: AssignedTask) -> bool:
+        """Count a task as reported and return True, unless it must wait."""
+
+    async def wait_to_send(self, task: AssignedTask) -> None:
+        """Wait until there is room, and count the task as reported. Safe to cancel."""
 
 
 class AppGate:
@@ -41,7 +50,7 @@ class AppGate:
         """
         self.revoked: RevocationReader | None = None
         """Reads revocations from the application's database. None in a worker that has no such database."""
-        self.back_pressure: BackPressure | None = None
+        self.back_pressure: ReportLimit | None = None
         """None unless the receiver of this process runs `exactly_once` bodies."""
 
     def lookup_for(self, key: str | None, _payload_version: str, _payload: Value) -> RevocationLookup | None:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
 
 CELERY: Final = "celery"
-"""The payload version of every Celery message. It is also the usual tag in the marker when one is handed back."""
+"""The usual tag for a Celery message."""
 CELERY_WITH_END: Final = "celery-body"
 """The tag if the task's *end* must commit together with its body: its state for Celery's result backend, and the next
 tasks of its chain or chord. A receiver of release 0.6.0 cannot do that. It does not know this tag, and so refuses the

@@ -25,6 +25,7 @@ from logging import getLogger
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.dsn import DSN
+from orbit.protocol.celery import PAYLOAD_VERSION as CELERY_PAYLOAD_VERSION
 from orbit.protocol.json import strict
 from orbit.runtime.settings import Environment
 from orbit.sdk.runner.current import ATTEMPT, RUNNING, CancelledOnRequest, GaveWay, Stopped
@@ -32,7 +33,6 @@ from orbit.sdk.runner.handlers import StopReason, WorkerInterrupted
 from orbit.sdk.runner.review import NeedsReview
 from receiver.config.names import DSN_VARIABLE
 from receiver.django.own_pool import get_pool
-from receiver.handler.hand_backs import CELERY
 from receiver.handler.origin import ORIGIN
 from receiver.receipts.content import Conflict, differs
 from receiver.receipts.receipt_cache import ReceiptCache
@@ -208,7 +208,7 @@ def current_run(used_by: str = "once") -> Run | None:
     if Run not in attempt.state:
         # A Celery task has its Run before its function is called. So a Celery message without one is an internal task
         # that only runs the hooks of a task that has ended.
-        if attempt.handler.capability.payload_version == CELERY:
+        if attempt.handler.capability.payload_version == CELERY_PAYLOAD_VERSION:
             raise logged_error(IN_HOOK_MESSAGE.format(used_by))
         attempt.state.setdefault(Run, Run(attempt))
     run: Run = attempt.state[Run]

@@ -14,6 +14,7 @@ import msgspec
 from orbit.mysql.dsn import DSN
 from orbit.mysql.lane import Lane
 from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
+from orbit.protocol.celery import PAYLOAD_VERSION as CELERY_PAYLOAD_VERSION
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, RULES, Event, Presence
 from orbit.protocol.json.values import new_id
 from orbit.sdk.greenlets import separate_loops
@@ -22,7 +23,6 @@ from receiver.app.encrypted import decrypt_payload
 from receiver.django.config import get_test_dsn, get_test_dsn_async, query_test_database
 from receiver.encryption.messages import decrypt_message
 from receiver.handler.call import Handler
-from receiver.handler.hand_backs import CELERY
 from receiver.inbox.outcome import HandlerFailed, Outcome
 from receiver.inbox.store import STORE_TIMEOUT_S, Store
 from receiver.outbox.request import decode_request
@@ -165,6 +165,6 @@ def submitted_sync(*, dsn: str | None = None) -> list[Submitted]:
 def _submitted_from_row(key: str, request: str, queue_id: str) -> Submitted:
     task = decode_request(request, queue_id)
     payload = bytes(task.payload)
-    if task.payload_version == CELERY:
+    if task.payload_version == CELERY_PAYLOAD_VERSION:
         return Submitted(key, task.handler, decrypt_message(msgspec.json.decode(payload)), task)
     return Submitted(key, task.handler, msgspec.json.decode(decrypt_payload(task.handler_version, payload)), task)

@@ -31,6 +31,7 @@ from kombu.message import Message as KombuMessage
 from kombu.utils import json
 from msgspec import Raw
 
+from orbit.protocol.celery import PAYLOAD_VERSION as CELERY_PAYLOAD_VERSION
 from orbit.protocol.celery_names import OTHER_QUEUE_HANDLER, TASK_LABEL, name_of
 from orbit.protocol.encrypted import ENCRYPTED, key_id_in, version_with
 from orbit.protocol.limits import Limits
@@ -47,7 +48,9 @@ from receiver.outbox.keys import DerivedKey, derive_key, generate_key
 from receiver.outbox.request import Options
 from receiver.records.outbox.inserts import DIGEST_LABEL
 
-PAYLOAD_VERSION: Final = hand_backs.CELERY
+PAYLOAD_VERSION: Final = CELERY_PAYLOAD_VERSION
+INTERNAL_OPTIONS: Final[Options] = {"idempotent": True, "max_attempts": 100, "priority": 9}
+"""An announcement or a notice is safe to repeat, and urgent."""
 ANNOUNCE_HANDLER: Final = "celery.announce"
 LARGE_ANNOUNCE_HANDLER: Final = "celery.announce-large"
 REFERENCE_FIELD: Final = "stored"
@@ -318,7 +321,7 @@ def _build_announcement(message: Message, end: Mapping[str, object], key: str) -
     again, and its whole payload may be compared with that of the first one.
     """
     name = LARGE_ANNOUNCE_HANDLER if REFERENCE_FIELD in message else ANNOUNCE_HANDLER
-    return _to_submission(name, message | {"end": end}, exactly_once.DEFAULT_OPTIONS | {"priority": 9}, key)
+    return _to_submission(name, message | {"end": end}, INTERNAL_OPTIONS.copy(), key)
 
 
 def backend_version_of(queue: str) -> str:

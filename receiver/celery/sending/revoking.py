@@ -22,8 +22,7 @@ from msgspec import Raw
 from msgspec.json import decode, encode
 
 from orbit.protocol.json.values import new_id
-from receiver.app import exactly_once
-from receiver.celery.messages.conversion import ANNOUNCE_HANDLER, PAYLOAD_VERSION, Submission
+from receiver.celery.messages.conversion import ANNOUNCE_HANDLER, INTERNAL_OPTIONS, PAYLOAD_VERSION, Submission
 from receiver.celery.sending import collecting, writing
 from receiver.outbox.request import Options
 from receiver.records.revocations.rows import INSERT, Target, TargetKind, insert_parameters, make_target
@@ -36,12 +35,9 @@ ask for it.
 """
 NOTICE_IDS_FIELD: Final = "revoked"
 
-# A notice is no `exactly_once` task. It only borrows these defaults, which declare a task safe to repeat, and give it
-# many attempts.
-_NOTICE_OPTIONS: Final[Options] = exactly_once.DEFAULT_OPTIONS | {
+_NOTICE_OPTIONS: Final[Options] = INTERNAL_OPTIONS | {
     "version": NOTICE_VERSION,
     "payload_version": PAYLOAD_VERSION,
-    "priority": 9,
     "timeout_s": None,
 }
 _MAX_TARGETS_PER_NOTICE: Final = 500
