@@ -13,6 +13,7 @@ observe/            metrics, problems, the state of each task, and the diagnosti
 retention/          deletes old data, for a worker's retention and for `receiver prune`
 repair/             reprocess and verify, and retries or discards of results that could not be stored
 restore/            detects that the database was restored from a backup, and replays the events that it has lost
+exactly_once/       back-pressure, retries and repairs for tasks with that option
 celery/             the transport and the result backend for Celery, whose tasks an App then runs
 receipts/           `once` and `first_time`, with which the application's own transaction commits once
 explanations        error messages for operators, which name the setting to check

@@ -17,12 +17,12 @@ EXPLAINED_IN = {
     "receiver.celery.worker": "[the worker](celery.md#the-worker)",
     "receiver.cli.commands": "[waiting at startup](receiver.md#waiting-at-startup)",
     "receiver.consume": (
-        "[refused events](stored-events.md#refused-events), [a failing handler](handlers.md#when-it-fails),"
-        " [a failing body](exactly-once.md#when-a-body-fails)"
+        "[refused events](stored-events.md#refused-events), [a failing handler](handlers.md#when-it-fails)"
     ),
     "receiver.dashboard": "[the dashboard](../dashboard.md)",
     "receiver.django": "[Django](django.md#what-the-orm-does-in-a-handler)",
     "receiver.embedded": "[an embedded Orbit](receiver.md#an-embedded-orbit)",
+    "receiver.exactly_once": "[a failing body](exactly-once.md#when-a-body-fails)",
     "receiver.handler": "[listeners](handlers.md#listeners-and-plugins)",
     "receiver.inbox": "[the lost COMMIT](../inbox.md#the-lost-commit), [outages](../operations.md#receivercannotstore)",
     "receiver.observe": "[a process hangs](../operations.md#a-process-hangs)",

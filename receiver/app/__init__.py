@@ -11,7 +11,6 @@ passes their results to functions, and Orbit's schedules.
   retries          the option `retry_on`
   signatures       a task's type annotations, and whether a value would survive the trip through JSON
   exactly_once     a task whose function runs in the transaction that stores its result
-  back_pressure    keeps a backlog of such tasks in Orbit's queue
   once             recognises a task whose whole function is inside `once`
   encrypted        encrypts the payload and the result of a task
   extension        how Celery and `django.tasks` add their tasks

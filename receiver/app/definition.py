@@ -171,7 +171,7 @@ class App(Router, WorkerRunner):
         """Return the group of a handler. When tasks of several groups wait, the groups get free slots in turn.
 
         The queues of `exactly_once` tasks are groups like Celery's, because such a task can wait in its slot (see
-        `back_pressure`).
+        `receiver.exactly_once.back_pressure`).
 
         For all other tasks, `queue_name` only says which workers take them.
         """

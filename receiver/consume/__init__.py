@@ -14,7 +14,6 @@ subscription   finds and checks the subscription
 services       the relay, the watch for restores, retention and monitoring
 leases         logs at the start how many results another receiver still holds
 early_retry    retries failed events ahead of their backoff, once the cause may be fixed
-app_hooks      what an App plugs into the path and the relay
-own_retries    handles functions that decide about their retries themselves, such as `exactly_once` Celery tasks
+app_hooks      what an App plugs into the relay
 demo           the command `receiver demo`
 """

@@ -1,4 +1,4 @@
-"""What an App plugs into the event's path and the relay. A plain handler needs none of it, and does not load it."""
+"""What an App plugs into the relay. A plain handler needs none of it, and does not load it."""
 
 from __future__ import annotations
 
@@ -8,29 +8,12 @@ from typing import TYPE_CHECKING
 from orbit.sdk import OrbitClient
 from receiver.app.detection import is_app
 from receiver.consume.database import Database
-from receiver.consume.path import concurrent_transactions
 from receiver.restore.derived_tasks import compare_derived_tasks
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from receiver.inbox.queue import Observer
     from receiver.settings import ConsumeSettings
-
-
-def back_pressure(settings: ConsumeSettings) -> Observer | None:
-    """Return the queue's observer that slows this process's worker down while too many bodies wait to run.
-
-    A worker only hands such a task back, so it can take them faster than the inbox runs them.
-    """
-    if not is_app(settings.handler) or not settings.handler.has_bodies:
-        return None
-    from receiver.app.back_pressure import BackPressure
-    from receiver.app.gate import gate_of
-
-    gate = gate_of(settings.handler)
-    gate.back_pressure = BackPressure(concurrent_transactions(settings))
-    return gate.back_pressure
 
 
 def blocked_rows_check(

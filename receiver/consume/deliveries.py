@@ -23,7 +23,7 @@ from receiver.inbox.outcome import (
     HandlerFailed,
     Outcome,
 )
-from receiver.observe.backlog import DISCARDED
+from receiver.quarantine.refusal import DISCARDED
 from receiver.records.schema import receiver_inbox
 
 if TYPE_CHECKING:

@@ -41,8 +41,7 @@ from receiver.inbox.attempts import RETRYING
 from receiver.inbox.decision import Acknowledge
 from receiver.inbox.entry import Entry as QueueEntry
 from receiver.inbox.outcome import EventRefused, HandlerFailed, NoRoute, Outcome, Undecided
-from receiver.observe.backlog import DISCARDED
-from receiver.quarantine.refusal import RefusedEvent, UnparsedEvent
+from receiver.quarantine.refusal import DISCARDED, RefusedEvent, UnparsedEvent
 from receiver.quarantine.retry import RETRY_TIMEOUT_S, retry_in_queue
 from receiver.records.access import if_migrated
 from receiver.records.quarantine import MAX_EVENTS

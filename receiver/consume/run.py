@@ -14,14 +14,13 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import monitoring
 from orbit.sdk import EventConsumer, OrbitClient
 from orbit.sdk.usercode.functions import called
-from receiver.consume import app_hooks
 from receiver.consume.database import Database, open_database
-from receiver.consume.own_retries import OwnRetries
-from receiver.consume.path import open_event_path
+from receiver.consume.path import concurrent_transactions, open_event_path
 from receiver.consume.reporting import ExceptionFields
 from receiver.consume.services import Services
 from receiver.consume.subscription import SubscriptionRefused as SubscriptionRefused  # noqa: PLC0414 - exported
 from receiver.consume.subscription import find_subscription, retry_while_unavailable
+from receiver.exactly_once.hooks import OwnRetries, install_back_pressure
 from receiver.handler.router import Router
 from receiver.inbox.outcome import Outcome
 from receiver.observe.hangs import HangWatch
@@ -84,7 +83,7 @@ async def consume(
             client,
             database,
             draining=shutdown.drain,
-            observer=app_hooks.back_pressure(settings),
+            observer=install_back_pressure(settings.handler, concurrent_transactions(settings)),
             retry_rules=partial(OwnRetries, client, exception_fields=ExceptionFields()),
         ) as path,
         aclosing(Services(settings, client, database, path, shutdown.drain, hangs=hangs)) as services,

@@ -22,6 +22,7 @@ from orbit.protocol.http.unattended import DeliveryTrace, is_unattended
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import DeliveryState
 from receiver.inbox.attempts import RETRYING
+from receiver.quarantine.refusal import DISCARDED
 from receiver.restore.deliveries import PAGE_SIZE, list_deliveries_in_state
 from receiver.setup.binding import none_if_unsupported
 
@@ -34,9 +35,6 @@ if TYPE_CHECKING:
 
 REPORTED_ATTEMPTS: Final = 3
 """An event that was sent this many times and is still not acknowledged is reported. Fewer attempts can be bad luck."""
-
-DISCARDED: Final = "discarded"
-"""The cause of a delivery that is discarded in the quarantine, but not yet in Orbit."""
 
 QUARANTINE_TIMEOUT_S: Final = 1.0
 _WAITING_STATES: Final = (DeliveryState.PENDING, DeliveryState.LEASED)

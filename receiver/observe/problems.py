@@ -20,12 +20,13 @@ from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
 from receiver.handler.hand_backs import USE_ONCE_ADVICE
 from receiver.inbox.cause import read_cause
 from receiver.inbox.outcome import Outcome
-from receiver.observe.backlog import DISCARDED, REPORTED_ATTEMPTS
+from receiver.observe.backlog import REPORTED_ATTEMPTS
 from receiver.observe.beat import beat_problems
 from receiver.observe.flow_problems import flow_problems
 from receiver.observe.outbox_problems import lost_tasks_problem, outbox_problems
 from receiver.observe.tally import FAILURE_THRESHOLD
 from receiver.observe.unanswered import Unanswered
+from receiver.quarantine.refusal import DISCARDED
 from receiver.records.quarantine import MAX_EVENTS
 
 if TYPE_CHECKING:

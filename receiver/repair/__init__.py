@@ -4,8 +4,6 @@ reprocess      runs a function over the stored events
 verify         finds inconsistent rows, and rebuilds views from the inbox
 results        retries or discards results that could not be stored
 discards       discards quarantined events, and tells those that wait for them
-notice         builds the task that reports a discard to Celery (no I/O)
-resubmission   replaces the waiting body of an `exactly_once` task with an ordinary task
 """
 
 

@@ -10,17 +10,12 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from orbit.protocol.errors import InvalidJSON, InvalidValue
+from receiver.exactly_once.giving_up import give_up
 from receiver.flows import repairs
-from receiver.outbox.poll_timer import note_write
 from receiver.quarantine.rows import CALL_S
 from receiver.records.access import if_migrated
-from receiver.repair.notice import failure_notice_row, notice_insert_statement
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from orbit.mysql.transaction import Transaction
-    from orbit.protocol.events.event import Event
     from receiver.quarantine.rows import Quarantine
 
 
@@ -36,24 +31,6 @@ async def discard_events(quarantine: Quarantine, *delivery_ids: str) -> None:
     for entry in await quarantine.find_unstored(delivery_ids):
         if entry.key and entry.task_id:
             await _notify_waiting_tasks(quarantine, entry.key, entry.task_id)
-
-
-async def give_up(
-    quarantine: Quarantine, delivery_id: str, event: Event, outcome: Mapping[str, object] | None = None
-) -> None:
-    """Discard an event. In the same transaction, write the task that reports this to Celery, if it needs one.
-
-    `outcome` describes the exception of a body that has failed for the last time. It is None for an operator's discard.
-    """
-    notice = failure_notice_row(event, outcome)
-
-    async def work(tx: Transaction) -> None:
-        await quarantine.mark_discarded(tx, [delivery_id])
-        if notice is not None:
-            await tx.execute(notice_insert_statement(notice), notice)
-
-    await quarantine.lane.run(work, budget_s=CALL_S)
-    note_write()
 
 
 async def _notify_waiting_tasks(quarantine: Quarantine, key: str, task_id: str) -> None:

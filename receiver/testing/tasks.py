@@ -35,6 +35,7 @@ from receiver.app.gate import gate_of
 from receiver.app.retries import DeclaredFailure
 from receiver.django.config import get_test_dsn, get_test_dsn_async
 from receiver.django.installed import receiver_name
+from receiver.exactly_once.notice import failure_notice_row, notice_insert_statement
 from receiver.flows.checks import JoinChecker
 from receiver.handler.adapters import as_handler
 from receiver.inbox.attempts import ATTEMPTS, GivingUp, Retrying
@@ -45,7 +46,6 @@ from receiver.records.access import RowReader, sql
 from receiver.records.outbox.transitions import MARK_SUBMITTED
 from receiver.records.revocations.rows import REVOKED
 from receiver.records.testing import WAITING, WITH_AFTER
-from receiver.repair.notice import failure_notice_row, notice_insert_statement
 from receiver.testing.results import QUEUE_ID, apply, make_event
 
 if TYPE_CHECKING:

@@ -46,6 +46,7 @@ from receiver.cli.commands.inspection import (
 )
 from receiver.cli.commands.run import EXIT_FAILURE, EXIT_USAGE, fail, print_stderr, with_settings
 from receiver.consume.subscription import UNAVAILABLE_STATUSES
+from receiver.exactly_once import resubmission
 from receiver.fatal_errors import explain_error
 from receiver.inbox.outcome import EventRefused, HandlerFailed, Outcome, Undecided
 from receiver.inbox.store import Store
@@ -57,7 +58,7 @@ from receiver.quarantine.rows import Quarantine
 from receiver.records.access import if_migrated
 from receiver.records.body import BodyState, classify_body
 from receiver.records.quarantine import QuarantineState
-from receiver.repair import resubmission, results
+from receiver.repair import results
 from receiver.repair.discards import discard_events
 from receiver.restore.deliveries import fetch_events, list_deliveries_in_state, list_tried_deliveries
 from receiver.settings import load_consume_settings, load_settings

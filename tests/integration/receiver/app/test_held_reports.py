@@ -4,8 +4,8 @@ import pytest
 
 from orbit.sdk import OrbitClient
 from receiver import App
-from receiver.app.back_pressure import BackPressure
 from receiver.app.gate import gate_of
+from receiver.exactly_once.back_pressure import BackPressure
 from tests.support.platform.clients import saved
 from tests.support.processes.waiting import until
 from tests.support.sdk.runners import counted, running

@@ -8,13 +8,13 @@ import pytest
 from orbit.mysql.errors import NotCommitted
 from orbit.protocol.json.values import new_id
 from receiver.app import exactly_once
+from receiver.exactly_once import resubmission
 from receiver.handler.call import Handler
 from receiver.inbox.outcome import Outcome
 from receiver.inbox.store import Store
 from receiver.quarantine.refusal import RefusedEvent
 from receiver.quarantine.retry import retry_event
 from receiver.quarantine.rows import Quarantine
-from receiver.repair import resubmission
 from receiver.repair.discards import discard_events
 from receiver.settings import DEFAULT_NAME
 from receiver.testing import make_event, run_tasks, submitted

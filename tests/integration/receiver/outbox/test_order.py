@@ -4,11 +4,11 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from receiver.exactly_once.notice import notice_insert_statement
 from receiver.outbox.request import build_row
 from receiver.records.outbox import claims, rows
 from receiver.records.outbox.claims import SendResult
 from receiver.records.outbox.states import RowState
-from receiver.repair.notice import notice_insert_statement
 
 YEAR = timedelta(days=365)
 

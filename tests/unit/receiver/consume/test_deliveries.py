@@ -11,7 +11,7 @@ from orbit.protocol.errors import InvalidValue
 from orbit.sdk import Delivery, InvalidDelivery, RetryLater, Unavailable
 from receiver.app.exactly_once import hand_back
 from receiver.consume.deliveries import DeliveryHandler
-from receiver.consume.own_retries import OwnRetries
+from receiver.exactly_once.own_retries import OwnRetries
 from receiver.inbox.outcome import Applied, EventConflict, HandlerFailed, Outcome, VersionConflict
 from receiver.inbox.queue import InboxQueue
 from receiver.observe.tally import Tally

@@ -8,8 +8,8 @@ import pytest
 
 from orbit.protocol import marker
 from orbit.protocol.json import strict
-from receiver.app.back_pressure import BackPressure
 from receiver.app.exactly_once import hand_back
+from receiver.exactly_once.back_pressure import BackPressure
 
 
 class Rig:

@@ -7,9 +7,9 @@ the quarantine, and the delivery is discarded in Orbit. See `receiver.inbox.atte
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.errors import DatabaseError
 from orbit.protocol.errors import ErrorCode
@@ -18,17 +18,15 @@ from orbit.runtime.retry import retry
 from orbit.sdk import HTTPError, OrbitError, new_operation_key
 from orbit.sdk.events.handling import NeverAtOnce
 from orbit.sdk.usercode.exceptions import class_name, line_of
+from receiver.exactly_once.giving_up import give_up
 from receiver.handler.hand_backs import CELERY_BODIES, handed_back_versions
 from receiver.inbox.attempts import RETRYING, GivingUp, Retrying
 from receiver.inbox.decision import Pause, Release, retry_delay
 from receiver.inbox.outcome import Discarded, HandlerFailed, Outcome
-from receiver.observe.backlog import DISCARDED
-from receiver.quarantine.refusal import GIVEN_UP_SUFFIX, RefusedEvent
-from receiver.repair.discards import give_up
+from receiver.quarantine.refusal import DISCARDED, GIVEN_UP_SUFFIX, RefusedEvent
 
 if TYPE_CHECKING:
     from orbit.sdk import Delivery, OrbitClient
-    from receiver.consume.reporting import ExceptionFields
     from receiver.quarantine.rows import Quarantine
 
 _EXTRA_ATTEMPTS: Final = 10
@@ -36,7 +34,7 @@ _DELAY_UNTIL_DISCARD_S: Final = 60
 """The delay of a delivery that will be discarded. Orbit can only discard one while it waits after a release."""
 _DISCARD_BACKOFF_S: Final = (0.05, 0.25, 1, 2)
 
-_log: Final = get_logger(__name__)
+_log: Final = get_logger("receiver.consume.own_retries")  # users' filters know this name
 
 
 class OwnRetries:
@@ -45,7 +43,9 @@ class OwnRetries:
     The methods are safe to cancel and raise nothing. What they leave undone shows in the next delivery or in `status`.
     """
 
-    def __init__(self, client: OrbitClient, quarantine: Quarantine, exception_fields: ExceptionFields) -> None:
+    def __init__(
+        self, client: OrbitClient, quarantine: Quarantine, exception_fields: Callable[[Exception], dict[str, Any]]
+    ) -> None:
         self._client = client
         self._quarantine = quarantine
         self._exception_fields = exception_fields

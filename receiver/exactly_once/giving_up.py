@@ -1,0 +1,35 @@
+"""Discard the event of a body that will never commit."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from receiver.exactly_once.notice import failure_notice_row, notice_insert_statement
+from receiver.outbox.poll_timer import note_write
+from receiver.quarantine.rows import CALL_S
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from orbit.mysql.transaction import Transaction
+    from orbit.protocol.events.event import Event
+    from receiver.quarantine.rows import Quarantine
+
+
+async def give_up(
+    quarantine: Quarantine, delivery_id: str, event: Event, outcome: Mapping[str, object] | None = None
+) -> None:
+    """Discard an event. In the same transaction, write the task that reports this to Celery, if it needs one.
+
+    `outcome` describes the exception of a body that has failed for the last time. It is None for an operator's discard.
+    Raises NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
+    """
+    notice = failure_notice_row(event, outcome)
+
+    async def work(tx: Transaction) -> None:
+        await quarantine.mark_discarded(tx, [delivery_id])
+        if notice is not None:
+            await tx.execute(notice_insert_statement(notice), notice)
+
+    await quarantine.lane.run(work, budget_s=CALL_S)
+    note_write()
