@@ -32,9 +32,9 @@ def tail(requests: Sequence[Mapping[str, Any]]) -> str:
 
 def pooled_p99(samples: Sequence[Mapping[str, Any]]) -> float:
     """Return the p99 of all rounds together. One round has too few requests for it."""
-    count = sum(sample["facts"][REQUESTS] for sample in samples)
+    count: int = sum(sample["facts"][REQUESTS] for sample in samples)
     slowest = sorted((float(ms) for sample in samples for ms in sample["tail"].split()), reverse=True)
-    return slowest[int(count) - ceil(count * 99 / 100)]
+    return slowest[count - ceil(count * 99 / 100)]
 
 
 def counts(requests: Sequence[Mapping[str, Any]]) -> dict[str, float]:
