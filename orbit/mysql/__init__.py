@@ -4,7 +4,7 @@ lane, transaction, times           one connection that runs one transaction at a
 exchange, user_statements          a transaction's texts and answers, and whether it survives an error
 pool, abandoned                    lanes for many callers, and a limit on the sessions that wait for a COMMIT
 allowance                          a limit on the connections that several lanes keep open together
-group_commit, group_line           commands that arrive together share one transaction
+group_commit, batch_line           commands that arrive together share one transaction
 statement, rows, literals          statements that are compiled once and sent as text
 errors                             what an error means at each stage of a transaction
 explanations                       what an error means for a person, and what to do about it

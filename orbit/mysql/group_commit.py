@@ -9,15 +9,15 @@ command starts at once and alone, unless its caller allows a wait (`linger_s`).
 
 1. Nobody gets a verdict before the OK packet of the COMMIT that holds it.
 2. To refuse a command, return an exception as its verdict, and write nothing for it. This does not affect the others.
-3. If a group of several commands fails, it is rolled back, and each command runs again alone. So one bad command cannot
+3. If a batch of several commands fails, it is rolled back, and each command runs again alone. So one bad command cannot
    make others fail. The verdict `ALONE` requests the same for one command, for example if its row is locked.
-4. If the COMMIT is unconfirmed, it is unconfirmed for all commands of the group. Each caller handles this by itself.
+4. If the COMMIT is unconfirmed, it is unconfirmed for all commands of the batch. Each caller handles this by itself.
 5. Two commands that share a key never run at the same time. They run in the order in which they came.
-6. The number of commands, their size and their earliest deadline limit a group. The number of waiting commands is also
+6. The number of commands, their size and their earliest deadline limit a batch. The number of waiting commands is also
    limited.
-7. If a group takes long, because it waits for a lock or a slow server, the next group starts in parallel after
-   `GroupLimits.patience_s`. It starts at once if `GroupLimits.enough` commands or `enough_bytes` are waiting. Then the
-   database works on one group while this process and the clients work on the other.
+7. If a batch takes long, because it waits for a lock or a slow server, the next batch starts in parallel after
+   `BatchLimits.patience_s`. It starts at once if `BatchLimits.enough` commands or `enough_bytes` are waiting. Then the
+   database works on one batch while this process and the clients work on the other.
 
 This module contains nothing specific to tasks or events.
 """
@@ -33,6 +33,7 @@ from enum import Enum
 from inspect import CORO_CREATED, getcoroutinestate
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar, cast
 
+from orbit.mysql.batch_line import Alone, CommandQueue, QueuedCommand
 from orbit.mysql.errors import (
     CommitUnconfirmed,
     DatabaseError,
@@ -41,7 +42,6 @@ from orbit.mysql.errors import (
     Stage,
     unconfirmed_behind,
 )
-from orbit.mysql.group_line import Alone, CommandQueue, QueuedCommand
 
 if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
@@ -68,8 +68,8 @@ Work: TypeAlias = Callable[["Transaction", S, Sequence[C]], Awaitable[Sequence[V
 
 
 @dataclass(frozen=True, slots=True)
-class GroupLimits:
-    """The limits of one group, and of all waiting commands."""
+class BatchLimits:
+    """The limits of one batch, and of all waiting commands."""
 
     commands: int = 64
     size_bytes: int = 1024 * 1024
@@ -80,7 +80,7 @@ class GroupLimits:
     enough_bytes: int = 1024 * 1024
     """So many waiting commands, or so many bytes, do not wait for the end of a transaction in progress."""
     parallel: int = 3
-    """So many groups of one kind and scope run at the same time, without those that take longer than `patience_s`."""
+    """So many batches of one kind and scope run at the same time, without those that take longer than `patience_s`."""
 
 
 @dataclass(slots=True)
@@ -95,7 +95,7 @@ class GroupTally:
     waited_s: float = 0.0
 
     def count(self, size: int) -> None:
-        """Count a group of so many commands."""
+        """Count a batch of so many commands."""
         self.groups += 1
         self.commands += size
         self.largest = max(self.largest, size)
@@ -103,9 +103,9 @@ class GroupTally:
 
 
 class GroupCommit:
-    """Groups the commands of one process. Use it in one event loop."""
+    """Batches the commands of one process. Use it in one event loop."""
 
-    def __init__(self, pool: LanePool, limits: GroupLimits = GroupLimits()) -> None:
+    def __init__(self, pool: LanePool, limits: BatchLimits = BatchLimits()) -> None:
         self._pool = pool
         self._limits = limits
         self._lines: dict[tuple[object, Hashable], CommandQueue] = {}
@@ -131,16 +131,16 @@ class GroupCommit:
 
         Two commands with a common key in `keys` never run at the same time. `size` is the approximate number of bytes
         that the command adds to the statements. `budget_s` is its time limit in seconds, including the wait. `alone`
-        handles the command if it is the only one, or if its group failed. Without `alone`, `work` does this too, and
+        handles the command if it is the only one, or if its batch failed. Without `alone`, `work` does this too, and
         repeats it after a lost race or connection. For `linger_s`, the command waits for others, unless one of them is
-        in a hurry. With `patience_s`, the next group waits longer than usual for this command's group (rule 7).
+        in a hurry. With `patience_s`, the next batch waits longer than usual for this command's batch (rule 7).
 
         Raises the command's verdict if it is an exception, NotCommitted and CommitUnconfirmed. Cancelling one caller
         does not affect the others. A command that still waits is then removed. If it is in progress, its outcome is
         unknown, and the cancellation is raised `from` a CommitUnconfirmed; see `errors.unconfirmed_behind`.
         """
         if self._closed:
-            raise RuntimeError("the groups are closed")
+            raise RuntimeError("the batches are closed")
         loop = asyncio.get_running_loop()
         now = loop.time()
         deadline = now + budget_s
@@ -211,11 +211,11 @@ class GroupCommit:
         return len(line.waiting) >= enough or sum(queued.size for queued in line.waiting) >= self._limits.enough_bytes
 
     def _go(self, work: Work[S, C, V], scope: S, line: CommandQueue) -> None:
-        """Start a task for the next group, unless there is one. The task chooses the commands when it runs."""
+        """Start a task for the next batch, unless there is one. The task chooses the commands when it runs."""
         if line.turn is not None:
             return
         if line.waiting:
-            line.turn = self._own(self._groups(work, scope, line))
+            line.turn = self._own(self._batches(work, scope, line))
         elif line.under_way == 0:
             self._lines.pop((work, scope), None)
 
@@ -225,8 +225,8 @@ class GroupCommit:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    async def _groups(self, work: Work[S, C, V], scope: S, line: CommandQueue) -> None:
-        """Commit groups, one after the other, while commands are waiting and no other task has taken over."""
+    async def _batches(self, work: Work[S, C, V], scope: S, line: CommandQueue) -> None:
+        """Commit batches, one after the other, while commands are waiting and no other task has taken over."""
         me = asyncio.current_task()
         loop = asyncio.get_running_loop()
 
@@ -242,14 +242,14 @@ class GroupCommit:
                 except asyncio.CancelledError as error:
                     self._abandon(line, self._next(line), error)
                     raise
-                if not (group := self._next(line)):
+                if not (batch := self._next(line)):
                     break
                 line.under_way += 1
                 line.committing = True
-                patience_s = max(self._limits.patience_s, *(command.patience_s for command in group))
+                patience_s = max(self._limits.patience_s, *(command.patience_s for command in batch))
                 timer = loop.call_later(0 if self._enough(line) else patience_s, pass_on)
                 try:
-                    await self._commit(work, scope, line, group)
+                    await self._commit(work, scope, line, batch)
                 finally:
                     line.under_way -= 1
                     timer.cancel()
@@ -261,10 +261,10 @@ class GroupCommit:
             self._settle(work, scope, line)
 
     def _next(self, line: CommandQueue) -> list[QueuedCommand[Any, Any]]:
-        group = line.next(self._limits.commands, self._limits.size_bytes)
+        batch = line.next(self._limits.commands, self._limits.size_bytes)
         now = asyncio.get_running_loop().time()
-        self.tally.waited_s += sum(now - queued.since for queued in group)
-        return group
+        self.tally.waited_s += sum(now - queued.since for queued in batch)
+        return batch
 
     def _settle(self, work: Work[S, C, V], scope: S, line: CommandQueue) -> None:
         """After commands have ended, start those that waited for the same keys, or remove an empty line."""
@@ -272,45 +272,45 @@ class GroupCommit:
             self._go(work, scope, line)
 
     async def _commit(
-        self, work: Work[S, C, V], scope: S, line: CommandQueue, group: list[QueuedCommand[C, V]]
+        self, work: Work[S, C, V], scope: S, line: CommandQueue, batch: list[QueuedCommand[C, V]]
     ) -> None:
-        self.tally.count(len(group))
-        if len(group) == 1:
-            await self._single(work, scope, line, group[0])
+        self.tally.count(len(batch))
+        if len(batch) == 1:
+            await self._single(work, scope, line, batch[0])
             return
-        commands = [queued.command for queued in group]
+        commands = [queued.command for queued in batch]
 
         async def decide(tx: Transaction) -> Sequence[V | Exception | GoesAlone]:
             verdicts = await work(tx, scope, commands)
             if len(verdicts) != len(commands):
-                raise RuntimeError("a group needs one verdict for each command")
+                raise RuntimeError("a batch needs one verdict for each command")
             return verdicts
 
-        left_s = min(queued.deadline for queued in group) - asyncio.get_running_loop().time()
+        left_s = min(queued.deadline for queued in batch) - asyncio.get_running_loop().time()
         verdicts: Sequence[V | Exception | GoesAlone]
         failure: Exception | None = None
         try:
             verdicts = await self._pool.run(decide, budget_s=left_s)
         except CommitUnconfirmed as error:
-            verdicts = [CommitUnconfirmed(error.errno, error.connection_id) for _ in group]
+            verdicts = [CommitUnconfirmed(error.errno, error.connection_id) for _ in batch]
         except Exception as error:  # noqa: BLE001 - nothing was committed, and each command runs again alone
             if not isinstance(error, DatabaseError):
                 # Alone they may all succeed, and nobody would see why it is slow.
-                _log.warning("a group of %d runs one by one after %s", len(group), type(error).__name__)
+                _log.warning("a group of %d runs one by one after %s", len(batch), type(error).__name__)
             failure = error
-            verdicts = [ALONE] * len(group)
+            verdicts = [ALONE] * len(batch)
         except BaseException as error:
-            self._abandon(line, group, error)
+            self._abandon(line, batch, error)
             raise
-        for queued, verdict in zip(group, verdicts, strict=True):
+        for queued, verdict in zip(batch, verdicts, strict=True):
             if verdict is ALONE:
                 self.tally.alone_after_group += 1
                 line.under_way += 1
-                self._own(self._after_group(work, scope, line, queued, failure))
+                self._own(self._after_batch(work, scope, line, queued, failure))
             else:
                 self._end(line, queued, verdict)
 
-    async def _after_group(
+    async def _after_batch(
         self, work: Work[S, C, V], scope: S, line: CommandQueue, queued: QueuedCommand[C, V], failure: Exception | None
     ) -> None:
         try:
@@ -359,10 +359,10 @@ class GroupCommit:
         else:
             queued.verdict.set_result(verdict)
 
-    def _abandon(self, line: CommandQueue, group: Sequence[QueuedCommand[C, V]], error: BaseException) -> None:
+    def _abandon(self, line: CommandQueue, batch: Sequence[QueuedCommand[C, V]], error: BaseException) -> None:
         """The group was cancelled. Tell each caller what is known about its command."""
         unconfirmed = unconfirmed_behind(error)
-        for queued in group:
+        for queued in batch:
             if unconfirmed is None:
                 self._end(line, queued, NotCommitted(None, Kind.RETRY, Stage.WORKING, "the group was cancelled"))
             else:

@@ -69,7 +69,7 @@ def _moment(value: datetime) -> str:
     return f"'{moment.isoformat(' ', 'microseconds')}'"
 
 
-# A statement for a group has hundreds of values, and a look-up is the quickest way to their types.
+# A statement for a batch has hundreds of values, and a look-up is the quickest way to their types.
 _BY_TYPE: Final[Mapping[type, Callable[[Any], str]]] = MappingProxyType(
     {
         str: _text,

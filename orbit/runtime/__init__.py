@@ -16,7 +16,7 @@ monitor                 a small HTTP server for monitoring
 progress                marks the coroutines that must not hang
 frames                  finds out where another thread is
 retry                   repeats a failed async call
-grouped_calls           combines many calls into few requests
+batched_calls           combines many calls into few requests
 throttle                batches work that nobody waits for
 load                    how long the relay and deliveries pause while all workers are busy
 recent                  caches a slow answer for a fixed time

@@ -1,4 +1,4 @@
-"""Decide how long the relay and the deliveries pause while all workers are busy, so that their work goes in groups.
+"""Decide how long the relay and the deliveries pause while all workers are busy, so that their work goes in batches.
 
 The pause is a share of the time for which that load has lasted.
 

@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, TypeVar
 from weakref import WeakValueDictionary
 
-from orbit.mysql.group_commit import GroupCommit, GroupLimits
+from orbit.mysql.group_commit import BatchLimits, GroupCommit
 from orbit.server.handoff import Handoff
-from orbit.server.reads import GroupedReads
+from orbit.server.reads import BatchedReads
 from orbit.server.tally import Tally
 
 if TYPE_CHECKING:
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _HOST_MAX = 48
-_GROUPS = GroupLimits(enough=8, enough_bytes=64 * 1024)
-"""Groups need more time outside the database than in it, so small ones side by side are faster."""
+_BATCHES = BatchLimits(enough=8, enough_bytes=64 * 1024)
+"""Batches need more time outside the database than in it, so small ones side by side are faster."""
 
 
 def _node_name() -> str:
@@ -43,7 +43,7 @@ class Platform:
     """The parts of one node. All state that must be kept is in the database.
 
     `node` is its name in events, attempts and the audit; it changes with each start. `draining` is set when the node
-    must stop, and then it accepts no more work. `commits` is for frequent commands, which are committed in groups, and
+    must stop, and then it accepts no more work. `commits` is for frequent commands, which are committed in batches, and
     `reads` for frequent reads. Other transactions use `read` and `write`. `tally` counts requests and sessions.
     `parent_token` stands for the credential of an embedded Orbit. `handoff` has the sessions that wait for tasks or
     events. `backlogs` has, by queue, what the node remembers about waiting tasks, for as long as a session uses it.
@@ -60,14 +60,14 @@ class Platform:
         default_factory=lambda: defaultdict(WeakValueDictionary)
     )
     commits: GroupCommit = field(init=False)
-    reads: GroupedReads = field(init=False)
+    reads: BatchedReads = field(init=False)
     handoff: Handoff = field(init=False)
 
     def __post_init__(self) -> None:
         """Create the parts that need others."""
         object.__setattr__(self, "handoff", Handoff(self.draining, self.wake))
-        object.__setattr__(self, "commits", GroupCommit(self.pool, _GROUPS))
-        object.__setattr__(self, "reads", GroupedReads(self.pool, self.limits.transaction_s))
+        object.__setattr__(self, "commits", GroupCommit(self.pool, _BATCHES))
+        object.__setattr__(self, "reads", BatchedReads(self.pool, self.limits.transaction_s))
 
     async def read(self, work: Callable[[Transaction], Awaitable[T]]) -> T:
         """Call `LanePool.read` with the node's time limit for a transaction."""

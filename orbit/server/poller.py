@@ -17,7 +17,7 @@ import asyncio
 import math
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from orbit.runtime.throttle import GROUP_S
+from orbit.runtime.throttle import BATCH_S
 from orbit.server.records import news as sql
 from orbit.server.wake import instance_key, queue_key, schedules_key, subscription_key
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 OTHERS_POLLS: Final = 8
 """Another node counts as running until so many queries have not found it. It may only be connecting again."""
 
-_LEFT_TO_OWN_NODE_US: Final = round(2 * GROUP_S * 1e6)
+_LEFT_TO_OWN_NODE_US: Final = round(2 * BATCH_S * 1e6)
 
 _KEYS: Final[dict[str, Callable[[str], str]]] = {
     sql.SUBSCRIPTION: subscription_key,

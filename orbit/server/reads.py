@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
-from orbit.runtime.grouped_calls import GroupedCalls
+from orbit.runtime.batched_calls import BatchedCalls
 
 if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
@@ -24,18 +24,18 @@ Work: TypeAlias = Callable[["Transaction", Sequence[Q]], Awaitable[Sequence[A]]]
 _QUESTIONS: Final = 64
 
 
-class GroupedReads:
-    """Groups the reads of one node. Use it in one event loop."""
+class BatchedReads:
+    """Batches the reads of one node. Use it in one event loop."""
 
     def __init__(self, pool: LanePool, budget_s: float) -> None:
         self._pool = pool
         self._budget_s = budget_s
-        self._calls: dict[object, GroupedCalls[Any, Any]] = {}
+        self._calls: dict[object, BatchedCalls[Any, Any]] = {}
 
     async def run(self, work: Work[Q, A], question: Q) -> A:
         """Have `work` answer the question, together with others of the same `work` if there are any.
 
-        `work` must be a function of a module: groups are kept for as long as the node runs. Raises and cancels as
+        `work` must be a function of a module: batches are kept for as long as the node runs. Raises and cancels as
         `LanePool.read` does.
         """
         calls = self._calls.get(work)
@@ -44,6 +44,6 @@ class GroupedReads:
             async def send(questions: Sequence[Q]) -> Sequence[A]:
                 return await self._pool.read(lambda tx: work(tx, questions), budget_s=self._budget_s)
 
-            calls = self._calls[work] = GroupedCalls(send, calls=_QUESTIONS)
+            calls = self._calls[work] = BatchedCalls(send, calls=_QUESTIONS)
         answer: A = await calls.call(question)
         return answer

@@ -220,18 +220,18 @@ class EarlyRetry:
             group.event_id: group.cause for group in random.sample(groups, min(MAX_CAUSES_PER_ROUND, len(groups)))
         }
         events = [event async for event in fetch_events(self._client, self._subscription_id, list(cause_by_event))]
-        for event_id, decision in (await self._try_to_store(events, largest_group=1)).items():
+        for event_id, decision in (await self._try_to_store(events, largest_batch=1)).items():
             if isinstance(decision, Acknowledge):
                 await self._make_due(cause_by_event[event_id])
         return True
 
     async def _try_to_store(
-        self, events: list[Event], largest_group: int = TAKE_OVER_BATCH_SIZE
+        self, events: list[Event], largest_batch: int = TAKE_OVER_BATCH_SIZE
     ) -> dict[str, FinalDecision]:
         """Store events without their deliveries. Return the decisions by the events' ids."""
         started_at, deadline = time.monotonic(), lease_clock.now() + PROBE_INTERVAL_S
         entries = [
-            QueueEntry(event=event, deadline=deadline, low_priority=True, largest_group=largest_group)
+            QueueEntry(event=event, deadline=deadline, low_priority=True, largest_batch=largest_batch)
             for event in events
         ]
         decision_by_event: dict[str, FinalDecision] = {}

@@ -4,7 +4,7 @@ Handing a payload back is much faster than most bodies, so the backlog would pil
 
 So a task keeps its worker slot, and its report to Orbit waits, while the receiver of this process has two *rounds* of
 work: one that runs, and one that is ready. In a round, each of the receiver's connections runs one slow body, or short
-ones that together take `GROUP_TARGET_S` (0.25 s).
+ones that together take `BATCH_TARGET_S` (0.25 s).
 So a body counts with its mean duration, but at most with that time.
 
 Two sets of bodies are counted separately, and a task waits if either has reached the limit:
@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.celery_names import CARRIERS, TASK_LABEL
 from orbit.protocol.marker import awaits_body
-from receiver.inbox.sizing import GROUP_TARGET_S
+from receiver.inbox.sizing import BATCH_TARGET_S
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 _ROUNDS: Final = 2
 _SMOOTHING: Final = 1 / 8
 """The weight of the newest call in a task's mean duration, so that one quick call does not let a backlog through."""
-_POLL_S: Final = GROUP_TARGET_S / 10
+_POLL_S: Final = BATCH_TARGET_S / 10
 
 
 class _PendingBody(NamedTuple):
@@ -55,7 +55,7 @@ class BackPressure:
     """
 
     def __init__(self, transactions: int, clock: Callable[[], float] = time.monotonic) -> None:
-        self._limit_s = _ROUNDS * transactions * GROUP_TARGET_S
+        self._limit_s = _ROUNDS * transactions * BATCH_TARGET_S
         self._clock = clock
         self._waiter_lock = asyncio.Lock()
         self._waiting = 0
@@ -112,14 +112,14 @@ class BackPressure:
         return sum(self._weight_s(body, now) for body in bodies.values()) >= self._limit_s
 
     def _weight_s(self, body: _PendingBody, now: float) -> float:
-        return GROUP_TARGET_S if self._is_overdue(body, now) else min(self._duration_s(body), GROUP_TARGET_S)
+        return BATCH_TARGET_S if self._is_overdue(body, now) else min(self._duration_s(body), BATCH_TARGET_S)
 
     def _is_overdue(self, body: _PendingBody, now: float) -> bool:
-        return now - body.since > _ROUNDS * max(self._duration_s(body), GROUP_TARGET_S)
+        return now - body.since > _ROUNDS * max(self._duration_s(body), BATCH_TARGET_S)
 
     def _duration_s(self, body: _PendingBody) -> float:
         """A task counts as slow until its calls show otherwise."""
-        return self._mean_duration_s.get(body.name, GROUP_TARGET_S)
+        return self._mean_duration_s.get(body.name, BATCH_TARGET_S)
 
 
 def _task_name(task: AssignedTask | Event) -> str:

@@ -1,6 +1,6 @@
 """Stores each result event from Orbit exactly once in the application's database.
 
-One transaction writes the inbox and the views for a group of events, and calls the user's handler. That is one *try*
+One transaction writes the inbox and the views for a batch of events, and calls the user's handler. That is one *try*
 for each of these events, and an attempt of a delivery can have several. An event is *in doubt* once a COMMIT for it got
 no answer. Its *type* is the name of its task, which is in the field `event.handler`.
 
@@ -9,7 +9,7 @@ statements        its SQL
 calls             the calls of the handler in it
 queue             starts the transactions, and repeats them, also after an unconfirmed COMMIT
 entry             no I/O: an event in the queue
-waiting           no I/O: which of the waiting events form the next group
+waiting           no I/O: which of the waiting events form the next batch
 discarded         which events an operator has discarded
 sizing            no I/O: how many events share a transaction
 decision          no I/O: what becomes of an event after a try

@@ -33,8 +33,8 @@ T = TypeVar("T")
 MIN_HANDLER_TIME_S: Final = 4.0
 """A timeout only counts as the handler's failure if the call had at least this many seconds. That leaves most of a
 second of the transaction's time for connecting, and for our own statements."""
-GROUP_LIMIT_S: Final = 1.0
-"""The calls for a group are interrupted after this time, because other transactions wait only 2 s for their rows."""
+BATCH_LIMIT_S: Final = 1.0
+"""The calls for a batch are interrupted after this time, because other transactions wait only 2 s for their rows."""
 COMMIT_RESERVE_S: Final = 0.25
 """The end of the transaction's time that is kept for the COMMIT, and that the handler may not use."""
 KILL_TIMEOUT_S: Final = 2.0
@@ -70,7 +70,7 @@ class NeedsSavepoint(Exception):
 
 
 class Function(Protocol):
-    """A user's function. With `batch`, one call takes all of its events in a group."""
+    """A user's function. With `batch`, one call takes all of its events in a transaction."""
 
     batch: bool
 
@@ -176,12 +176,12 @@ class HandlerCalls:
         on_result: Dispatcher,
         deadline: float,
         *,
-        grouped: bool = False,
+        batched: bool = False,
         short_s: Callable[[Event], float] | None = None,
     ) -> None:
         self._on_result = on_result
         self._deadline = deadline
-        self._limit_s = GROUP_LIMIT_S if grouped else math.inf
+        self._limit_s = BATCH_LIMIT_S if batched else math.inf
         self._short_s = short_s
         self._now = asyncio.get_running_loop().time
         self._created_at = self._now()
@@ -236,7 +236,7 @@ class HandlerCalls:
                 started_at = self._now()
                 await self._on_result.finish(waiting, outcome)
                 if outcome is not None and outcome.committed:
-                    # This counts too, so that slow callbacks make groups smaller, and do not pile up.
+                    # This counts too, so that slow callbacks make batches smaller, and do not pile up.
                     took_s = self._now() - started_at
                     self.spans.append(Span([event for event, _ in self.durations], 0.0, unlocked_s=took_s))
         return value
@@ -295,17 +295,17 @@ class HandlerCalls:
         started_at, queued_before = self._now(), statements.queued_count
         await self._on_result.invoke(transaction, events, self._waiting, undoable=self._undoable)
         ended_at, function = self._now(), self._on_result.function_for(events[0])
-        is_batch = function is not None and function.batch
+        is_batch_function = function is not None and function.batch
         if statements.first_sent_at is None:
-            locked_at = ended_at if is_batch or statements.queued_count > queued_before else started_at
-        elif is_batch:
-            # One statement for many events is the quickest way to write them. Smaller groups would halve its rate,
+            locked_at = ended_at if is_batch_function or statements.queued_count > queued_before else started_at
+        elif is_batch_function:
+            # One statement for many events is the quickest way to write them. Smaller batches would halve its rate,
             # and not help the application. The base time does include it, because a list of one is one statement too.
             exempt_s = statements.first_statement_s if len(events) > 1 else 0.0
             locked_at = max(started_at, statements.first_sent_at + exempt_s)
         else:
             locked_at = started_at  # any call but the first runs under the locks of those before it
-        self.spans.append(Span(events, ended_at - locked_at, locked_at - started_at, is_shared=is_batch))
+        self.spans.append(Span(events, ended_at - locked_at, locked_at - started_at, is_shared=is_batch_function))
 
     async def _flush(self, statements: Statements) -> None:
         started_at, events = self._now(), statements.queued_events

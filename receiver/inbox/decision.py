@@ -24,7 +24,7 @@ from receiver.inbox.attempts import Retrying
 from receiver.inbox.outcome import Applied, EventRefused, HandlerFailed, Outcome
 from receiver.inbox.store import STORE_TIMEOUT_S
 
-LARGEST_GROUP: Final = 256
+LARGEST_BATCH: Final = 256
 """At this size, an event's share of the COMMIT no longer matters, and a failure would only undo more."""
 SHORTEST_TRY_S: Final = 0.5
 """If less than this is left of its lease, an event is not tried again, because its ACK would come too late."""
@@ -51,7 +51,7 @@ class QueueTimeout(NotCommitted):
 class TryResult(NamedTuple):
     """How a try has ended for one event.
 
-    If a whole transaction has failed, `group_size` is the number of its events. `suspect` says what the handler was
+    If a whole transaction has failed, `batch_size` is the number of its events. `suspect` says what the handler was
     doing at that moment:
 
     - None: no call was running;
@@ -62,14 +62,14 @@ class TryResult(NamedTuple):
     """
 
     verdict: Applied | Exception
-    group_size: int = 1
+    batch_size: int = 1
     suspect: int | None = None
     has_later_event: bool = False
 
     @property
-    def is_group_failure(self) -> bool:
-        """Whether a group has failed, and any one of its events may be the cause. The try then counts against none."""
-        if self.group_size == 1 or isinstance(self.verdict, CommitUnconfirmed):
+    def is_batch_failure(self) -> bool:
+        """Whether a batch has failed, and any one of its events may be the cause. The try then counts against none."""
+        if self.batch_size == 1 or isinstance(self.verdict, CommitUnconfirmed):
             return False
         # By raising `Retrying`, the handler has asked to get this event again after a delay. Repeating the event alone
         # to find the cause would call the handler before that delay is over.
@@ -102,7 +102,7 @@ class RetryState:
     """Whether any try has reached the database."""
     in_doubt: bool = False
     """Whether any COMMIT got no answer. It may have succeeded, unless a later try gets as far as the event's call."""
-    largest_group: int = LARGEST_GROUP
+    largest_batch: int = LARGEST_BATCH
     short_try: bool = False
     """Whether the handler's call for this event is interrupted as soon as it takes unusually long; see `queue`."""
 
@@ -114,7 +114,7 @@ class RetryState:
         failure = result.verdict
         if not isinstance(failure, CommitUnconfirmed | NotCommitted):
             return None
-        if result.is_group_failure or isinstance(failure, QueueTimeout):
+        if result.is_batch_failure or isinstance(failure, QueueTimeout):
             return None
         self.tries += 1
         self.in_doubt |= isinstance(failure, CommitUnconfirmed)
@@ -143,10 +143,10 @@ class Acknowledge(NamedTuple):
 
 
 class TryAgain(NamedTuple):
-    """Keep the event's place in the queue, and try it after `delay_s` in a group of at most `largest_group`."""
+    """Keep the event's place in the queue, and try it after `delay_s` in a batch of at most `largest_batch`."""
 
     delay_s: float
-    largest_group: int
+    largest_batch: int
 
 
 class Release(NamedTuple):
@@ -179,8 +179,8 @@ def decide(state: RetryState, result: TryResult, conditions: Conditions) -> Deci
         # This release uses no attempt, so the delay grows with the number of leases instead.
         delay_s = min(retry_delay(state.epoch), LONGEST_LOCK_DELAY_S)
         return Release(Outcome.UNAVAILABLE, verdict, uses_attempt=False, delay_s=delay_s)
-    if result.is_group_failure:
-        return TryAgain(delay_s=0, largest_group=_smaller_group(state, result))
+    if result.is_batch_failure:
+        return TryAgain(delay_s=0, largest_batch=_smaller_batch(state, result))
     if isinstance(verdict, QueueTimeout):
         return _give_up(state, verdict)
     if isinstance(verdict, CommitUnconfirmed | NotCommitted):
@@ -205,7 +205,7 @@ def retry_delay(attempt: int) -> float:
 def _is_blocked(state: RetryState, result: TryResult) -> bool:
     """Whether the event is blocked by another transaction's lock, and should wait in Orbit instead of in the queue."""
     failure = result.verdict
-    is_only_suspect = result.suspect == 1 or result.group_size == 1
+    is_only_suspect = result.suspect == 1 or result.batch_size == 1
     if not isinstance(failure, NotCommitted) or not is_only_suspect:
         return False
     # An event without a lease (epoch 0) cannot go back to Orbit. One in doubt may be blocked by its own earlier COMMIT.
@@ -217,14 +217,14 @@ def _is_blocked(state: RetryState, result: TryResult) -> bool:
     return failure.errno in {LOCK_WAIT_TIMEOUT, _LOCK_NOWAIT} or short_try_timed_out
 
 
-def _smaller_group(state: RetryState, result: TryResult) -> int:
-    """Return the largest group for the next try, so that the event that has made a group fail ends up alone."""
+def _smaller_batch(state: RetryState, result: TryResult) -> int:
+    """Return the largest batch for the next try, so that the event that has made a batch fail ends up alone."""
     if result.suspect is not None:
-        return (result.suspect + 1) // 2 if result.suspect else state.largest_group
+        return (result.suspect + 1) // 2 if result.suspect else state.largest_batch
     failure = result.verdict
-    # No call was running, so any event can be the cause. After refused values or a deadlock, halve the whole group.
+    # No call was running, so any event can be the cause. After refused values or a deadlock, halve the whole batch.
     if isinstance(failure, NotCommitted) and (_failure_kind(failure) is Kind.DATA or failure.errno == DEADLOCK):
-        return result.group_size // 2
+        return result.batch_size // 2
     # Otherwise, the cause can be a locked row. After halving, one half would wait for that row again.
     return 1
 
@@ -250,8 +250,8 @@ def _after_database_failure(
     if conditions.now + delay_s + needed_s > state.deadline:
         return _give_up(state, failure)
     if isinstance(failure, CommitUnconfirmed):
-        return TryAgain(delay_s, largest_group=LARGEST_GROUP)
-    return TryAgain(delay_s, largest_group=1 if waited_for_lock else state.largest_group)
+        return TryAgain(delay_s, largest_batch=LARGEST_BATCH)
+    return TryAgain(delay_s, largest_batch=1 if waited_for_lock else state.largest_batch)
 
 
 def _give_up(state: RetryState, failure: CommitUnconfirmed | NotCommitted) -> Release:
@@ -267,7 +267,7 @@ def _give_up(state: RetryState, failure: CommitUnconfirmed | NotCommitted) -> Re
 
 
 def _failure_kind(failure: NotCommitted) -> Kind:
-    """Return the kind of a group's failure.
+    """Return the kind of a batch's failure.
 
     BACK_OFF would mean that no event is the cause. But a trigger can raise any error number for a single event. So such
     a number is classified again, like an error of the handler's own SQL.

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from receiver.inbox.decision import LARGEST_GROUP
+from receiver.inbox.decision import LARGEST_BATCH
 
 if TYPE_CHECKING:
     from receiver.inbox.entry import Entry
@@ -15,16 +15,16 @@ FindDiscarded = Callable[[list[str]], Awaitable[set[str]]]
 
 
 async def mark_discarded(
-    find_discarded: FindDiscarded, group: list[Entry], waiting: Iterable[Entry], *, has_handler: bool
+    find_discarded: FindDiscarded, batch: list[Entry], waiting: Iterable[Entry], *, has_handler: bool
 ) -> None:
-    """Set `is_discarded` for a group's entries, and for `waiting` ones if that saves a query. Safe to cancel."""
-    if group[0].low_priority:
+    """Set `is_discarded` for a batch's entries, and for `waiting` ones if that saves a query. Safe to cancel."""
+    if batch[0].low_priority:
         # An operator can discard an event that has failed before at any moment, so each try asks again.
-        asked = [entry for entry in group if not entry.is_requested]
-    elif has_handler and any(entry.is_discarded is None for entry in group):
-        # Other events can only have been discarded before they arrived, so one query serves later groups too.
+        asked = [entry for entry in batch if not entry.is_requested]
+    elif has_handler and any(entry.is_discarded is None for entry in batch):
+        # Other events can only have been discarded before they arrived, so one query serves later batches too.
         # Without a handler they need none, because storing them changes none of the user's rows.
-        upcoming = (*group, *islice(waiting, LARGEST_GROUP - len(group)))
+        upcoming = (*batch, *islice(waiting, LARGEST_BATCH - len(batch)))
         asked = [entry for entry in upcoming if entry.is_discarded is None and not entry.low_priority]
     else:
         return

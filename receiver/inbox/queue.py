@@ -2,7 +2,7 @@
 
 A try gives each event a *verdict*, `Applied` or an exception, which `decide` turns into a decision.
 
-A handler can get stuck, as on a row that a batch job has locked. Its event is then *blocked*: when the lock's timeout
+A handler can get stuck, as on a row that a nightly job has locked. Its event is then *blocked*: when the lock's timeout
 ends the try, the event is released, so that it waits in Orbit and holds up nothing here. Other events may need locked
 rows too, and each would wait for that timeout. So those in the queue at that moment get a *short try*: their calls are
 interrupted as soon as they take unusually long, and they count as blocked too.
@@ -30,7 +30,7 @@ from orbit.runtime.progress import idle, watched
 from receiver.inbox.attempts import ATTEMPTS
 from receiver.inbox.calls import HandlerCalls, function_of, unknown_type_failure
 from receiver.inbox.decision import (
-    LARGEST_GROUP,
+    LARGEST_BATCH,
     Acknowledge,
     Conditions,
     FinalDecision,
@@ -44,7 +44,7 @@ from receiver.inbox.discarded import FindDiscarded, mark_discarded
 from receiver.inbox.entry import Caller, Entry
 from receiver.inbox.health import Health
 from receiver.inbox.outcome import Applied, Discarded, EventRefused, Outcome, Undecided, failure_log_fields
-from receiver.inbox.sizing import GroupSizer
+from receiver.inbox.sizing import BatchSizer
 from receiver.inbox.store import STORE_TIMEOUT_S
 from receiver.inbox.waiting import LIMITS, WaitingEntries
 
@@ -105,8 +105,8 @@ class InboxQueue:
         self._budget_s = budget_s
         self._draining = draining or asyncio.Event()
         self._find_discarded = find_discarded
-        batch_size = min(batch_size or LARGEST_GROUP, LARGEST_GROUP)
-        self._sizer = GroupSizer(batch_size)
+        batch_size = min(batch_size or LARGEST_BATCH, LARGEST_BATCH)
+        self._sizer = BatchSizer(batch_size)
         self._waiting = WaitingEntries(
             self._sizer, batch_size=batch_size, transactions=self._transactions, in_order=in_order
         )
@@ -169,7 +169,7 @@ class InboxQueue:
     async def apply(self, event: Event, *, deadline: float, is_requested: bool = False) -> Applied:
         """Store one event that is not leased from Orbit, such as one whose retry an operator has requested.
 
-        An event that `is_requested` runs alone, because if a group failed, the handler would be called for it a second
+        An event that `is_requested` runs alone, because if a batch failed, the handler would be called for it a second
         time.
 
         Raises EventRefused, and Undecided after a failure of the database. Safe to cancel. If the event may have been
@@ -177,7 +177,7 @@ class InboxQueue:
         """
         entry = Entry(event=event, deadline=deadline)
         if is_requested:
-            entry.is_requested, entry.low_priority, entry.largest_group = True, True, 1
+            entry.is_requested, entry.low_priority, entry.largest_batch = True, True, 1
         try:
             async with aclosing(self.put([entry])) as decisions:
                 decision, _ = await anext(decisions)
@@ -191,19 +191,19 @@ class InboxQueue:
         raise decision.error
 
     def _start_transactions(self, *, overdue: bool = False) -> None:
-        """Unless `overdue`, a small group waits while another transaction runs."""
+        """Unless `overdue`, a small batch waits while another transaction runs."""
         loop, now = asyncio.get_running_loop(), self.clock.now()
         while self._waiting and not self._closed and len(self._running) < self._transactions:
-            if self._running and not overdue and not self._waiting.has_enough_for_group():
+            if self._running and not overdue and not self._waiting.has_enough_for_batch():
                 break
-            if not (group := self._waiting.take_group(self._running.values(), now)):
+            if not (batch := self._waiting.take_batch(self._running.values(), now)):
                 break
-            deadline = loop.time() + min(self._budget_s, min(entry.deadline for entry in group) - now)
-            calls = self._create_calls(group, deadline)
-            task = loop.create_task(self._store_group(group, deadline, calls), name="receiver-store")
+            deadline = loop.time() + min(self._budget_s, min(entry.deadline for entry in batch) - now)
+            calls = self._create_calls(batch, deadline)
+            task = loop.create_task(self._store_batch(batch, deadline, calls), name="receiver-store")
             task.add_done_callback(partial(self._on_transaction_done, calls))
-            self._running[task] = group
-            self.tally.count(len(group))
+            self._running[task] = batch
+            self.tally.count(len(batch))
         if self._waiting and self._timer is None:
             self._timer = loop.call_later(LIMITS.patience_s, self._on_timer)
 
@@ -212,25 +212,25 @@ class InboxQueue:
         self._expire_waiting_entries()
         self._start_transactions(overdue=True)
 
-    def _create_calls(self, group: list[Entry], deadline: float) -> HandlerCalls | None:
+    def _create_calls(self, batch: list[Entry], deadline: float) -> HandlerCalls | None:
         if self._store.on_result is None:
             return None
-        short_s = self._sizer.short_try_s if all(entry.short_try for entry in group) else None
-        return HandlerCalls(self._store.on_result, deadline, grouped=len(group) > 1, short_s=short_s)
+        short_s = self._sizer.short_try_s if all(entry.short_try for entry in batch) else None
+        return HandlerCalls(self._store.on_result, deadline, batched=len(batch) > 1, short_s=short_s)
 
     @watched("inbox")
-    async def _store_group(self, group: list[Entry], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
+    async def _store_batch(self, batch: list[Entry], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
         # The context variable needs no reset, because this coroutine has an asyncio task of its own.
-        ATTEMPTS.set({entry.event.event_id: entry.attempt for entry in group})
+        ATTEMPTS.set({entry.event.event_id: entry.attempt for entry in batch})
         if self._find_discarded is not None:
-            await mark_discarded(self._find_discarded, group, self._waiting, has_handler=self.has_handler)
-        discarded = {entry for entry in group if entry.is_discarded}
-        wanted = [entry.event for entry in group if entry not in discarded]
-        verdicts = iter(await self._store.apply_group(wanted, deadline, calls))
-        return [Discarded() if entry in discarded else next(verdicts) for entry in group]
+            await mark_discarded(self._find_discarded, batch, self._waiting, has_handler=self.has_handler)
+        discarded = {entry for entry in batch if entry.is_discarded}
+        wanted = [entry.event for entry in batch if entry not in discarded]
+        verdicts = iter(await self._store.apply_batch(wanted, deadline, calls))
+        return [Discarded() if entry in discarded else next(verdicts) for entry in batch]
 
     def _on_transaction_done(self, calls: HandlerCalls | None, task: asyncio.Task[list[Verdict]]) -> None:
-        group = self._running.pop(task)
+        batch = self._running.pop(task)
         error: Exception | None = None
         try:
             results = [TryResult(verdict) for verdict in task.result()]
@@ -244,34 +244,34 @@ class InboxQueue:
                 for event, took_s in calls.durations:
                     self._observer.called(event, took_s)
         if error is None:
-            self._decide(group, results)
+            self._decide(batch, results)
         else:
-            self._on_group_failed(group, calls, error)
-        # After the callers have had their turn, so that their next events can join the next group.
+            self._on_batch_failed(batch, calls, error)
+        # After the callers have had their turn, so that their next events can join the next batch.
         asyncio.get_running_loop().call_soon(self._start_transactions)
 
-    def _on_group_failed(self, group: list[Entry], calls: HandlerCalls | None, error: Exception) -> None:
+    def _on_batch_failed(self, batch: list[Entry], calls: HandlerCalls | None, error: Exception) -> None:
         if isinstance(error, CommitUnconfirmed):
             fields = {"errno": error.errno, "connection_id": error.connection_id, "reason": str(error)}
-            rows = [{"event_id": entry.event.event_id, "task_id": entry.event.task_id, **fields} for entry in group]
+            rows = [{"event_id": entry.event.event_id, "task_id": entry.event.task_id, **fields} for entry in batch]
             log_each(__name__, "warning", "commit unconfirmed", rows)
         elif isinstance(error, NotCommitted) and error.errno == DEADLOCK and calls is not None:
-            self._shrink_groups(group)
+            self._shrink_batches(batch)
         suspects = set() if calls is None else {event.event_id for event in calls.current}
         waiting_task_ids = {entry.event.task_id for entry in self._waiting}
         if calls is not None and calls.was_stuck(error):
-            for entry in (*group, *self._waiting):
+            for entry in (*batch, *self._waiting):
                 # A sole suspect is the stuck event itself, and not one of those behind it.
                 entry.short_try = not entry.low_priority and suspects != {entry.event.event_id}
         results = []
-        for entry in group:
+        for entry in batch:
             suspect = _count_fellow_suspects(entry, suspects)
             has_later_event = entry.event.task_id in waiting_task_ids
-            results.append(TryResult(error, group_size=len(group), suspect=suspect, has_later_event=has_later_event))
-        self._decide(group, results)
+            results.append(TryResult(error, batch_size=len(batch), suspect=suspect, has_later_event=has_later_event))
+        self._decide(batch, results)
         self._expire_waiting_entries()  # if an outage has begun, no other event is tried
 
-    def _shrink_groups(self, victim: list[Entry]) -> None:
+    def _shrink_batches(self, victim: list[Entry]) -> None:
         before = self._sizer.deadlock_limit.events
         self._sizer.deadlock_limit.note_deadlock(sum(entry.function is not None for entry in victim) or len(victim))
         if (after := self._sizer.deadlock_limit.events) < before:
@@ -297,12 +297,12 @@ class InboxQueue:
             if not isinstance(decision, TryAgain):
                 final.setdefault((entry.caller, decision), []).append(entry)
                 continue
-            entry.largest_group = decision.largest_group
-            if decision.largest_group == 1:
+            entry.largest_batch = decision.largest_batch
+            if decision.largest_batch == 1:
                 entry.low_priority, entry.short_try = True, False
-            # Without a failure of its own, the entry only repeats because its group has failed, and needs no delay.
+            # Without a failure of its own, the entry only repeats because its batch has failed, and needs no delay.
             if failure is None:
-                self.tally.alone_after_group += int(decision.largest_group == 1)
+                self.tally.alone_after_group += int(decision.largest_batch == 1)
             else:
                 entry.schedule(conditions.now, decision.delay_s)
                 _log_retry(entry, failure, decision.delay_s)
@@ -324,7 +324,7 @@ class InboxQueue:
         may_be_stalled = entry.in_doubt and result.suspect is None
         if may_be_stalled and entry.epoch and isinstance(result.verdict, CommitUnconfirmed | NotCommitted):
             self.health.record_unconfirmed(entry.event, result.verdict)
-        elif result.suspect or (isinstance(result.verdict, EventRefused) and not result.is_group_failure):
+        elif result.suspect or (isinstance(result.verdict, EventRefused) and not result.is_batch_failure):
             # This event's call has failed, or the event was refused, so its outcome is known.
             self.health.record_settled([entry.event.event_id])
         return failure

@@ -1,11 +1,11 @@
 """Chooses how many events share a transaction. No I/O.
 
-A group saves round trips and commits, but keeps the row locks of its first call until its last one has returned, and
-takes them in no particular order. The application waits for these rows, and can lose a deadlock against the group.
+A batch saves round trips and commits, but keeps the row locks of its first call until its last one has returned, and
+takes them in no particular order. The application waits for these rows, and can lose a deadlock against the batch.
 
-So there is one rule for every kind of function: a group may hold locks for HOLD_TARGET_S longer than a single event
+So there is one rule for every kind of function: a batch may hold locks for HOLD_TARGET_S longer than a single event
 would. What shared work takes even for one event is its *base time*. That has the round trips of a batch function or of
-queued statements, and no smaller group would shorten it.
+queued statements, and no smaller batch would shorten it.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from receiver.inbox.calls import GROUP_LIMIT_S
-from receiver.inbox.decision import LARGEST_GROUP
+from receiver.inbox.calls import BATCH_LIMIT_S
+from receiver.inbox.decision import LARGEST_BATCH
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -25,23 +25,23 @@ if TYPE_CHECKING:
     from receiver.inbox.calls import HandlerCalls, Span
 
 HOLD_TARGET_S: Final = 0.025
-"""About what a web request takes, so a wait for a group does not stand out. The group's own waits for locks count, so
-groups shrink when their rows are busy."""
-GROUP_TARGET_S: Final = GROUP_LIMIT_S / 4
-"""Time without locks harms nobody. It only counts as much as keeps a group this far below its limit."""
-FIRST_GROUP: Final = 8
-"""The size for a type that is not measured yet. So many calls of a tenth of a second still end within GROUP_LIMIT_S."""
+"""About what a web request takes, so a wait for a batch does not stand out. The batch's own waits for locks count, so
+batches shrink when their rows are busy."""
+BATCH_TARGET_S: Final = BATCH_LIMIT_S / 4
+"""Time without locks harms nobody. It only counts as much as keeps a batch this far below its limit."""
+FIRST_BATCH: Final = 8
+"""The size for a type that is not measured yet. So many calls of a tenth of a second still end within BATCH_LIMIT_S."""
 SHORT_TRY_S: Final = 0.05
 """The least time for an event in a short try. Our timer enforces it, because MySQL's lock timeout is at least 1 s."""
 SHORT_TRY_FACTOR: Final = 4
 """A call that shares its CPU or a row with the other three transactions can take so many times as long as the last."""
 COMMITS_TO_DOUBLE: Final = 256
-"""The commits that make up for one deadlock. Where size causes deadlocks, they settle at one in so many groups."""
+"""The commits that make up for one deadlock. Where size causes deadlocks, they settle at one in so many batches."""
 
 _DECAY: Final = 7 / 8
-"""How much of the earlier groups still counts after each new one, so that one wait for a lock does not decide."""
+"""How much of the earlier batches still counts after each new one, so that one wait for a lock does not decide."""
 _OVERRUNS_TO_MEASURE: Final = 32
-"""After so many groups above the target, an event runs alone to measure the base time, which a backlog never shows."""
+"""After so many batches above the target, an event runs alone to measure the base time, which a backlog never shows."""
 _MAX_TYPES: Final = 10_000
 """Anybody who submits a task chooses its type, so the times by type need a bound."""
 
@@ -49,7 +49,7 @@ _MAX_TYPES: Final = 10_000
 class DeadlockLimit:
     """The most events that the handler may get in a transaction. A deadlock halves it, and commits raise it slowly."""
 
-    def __init__(self, largest: int = LARGEST_GROUP) -> None:
+    def __init__(self, largest: int = LARGEST_BATCH) -> None:
         self._largest = largest
         self._limit = float(largest)
 
@@ -57,9 +57,9 @@ class DeadlockLimit:
     def events(self) -> int:
         return math.floor(self._limit)
 
-    def note_deadlock(self, group_size: int) -> None:
+    def note_deadlock(self, batch_size: int) -> None:
         """Fall to half the size of the victim. Further victims that began before it lower nothing twice."""
-        self._limit = max(1.0, min(self._limit, group_size / 2))
+        self._limit = max(1.0, min(self._limit, batch_size / 2))
 
     def note_commit(self) -> None:
         """Grow after a transaction in which the handler has run."""
@@ -78,11 +78,11 @@ class _Cost:
     """The time from the latest event's call to the answer of its last statement."""
 
     @property
-    def largest_group(self) -> int:
+    def largest_batch(self) -> int:
         if self.overruns_left <= 0:
             return 1
-        # Small groups say little about much larger ones.
-        size = FIRST_GROUP + self.events
+        # Small batches say little about much larger ones.
+        size = FIRST_BATCH + self.events
         if self.seconds:
             size = min(size, 1 + HOLD_TARGET_S * self.events / self.seconds)
         return int(size)
@@ -95,7 +95,7 @@ class _Cost:
         if all(len(span.events) == 1 for span, _ in shared):
             self.base_s, self.overruns_left = shared_s / events, _OVERRUNS_TO_MEASURE
         elif shared_s < self.base_s:
-            # The single event has been unlucky, or this group lucky. Taking the least would shrink groups under load.
+            # The single event has been unlucky, or this batch lucky. Taking the least would shrink batches under load.
             self.base_s = (self.base_s + shared_s) / 2
         else:
             self.overruns_left -= shared_s - self.base_s > HOLD_TARGET_S
@@ -105,13 +105,13 @@ class _Cost:
         self.last_s = self.base_s + sum(_total_s(span) * count / len(span.events) for span, count in spans) / events
 
     def note_failure(self) -> None:
-        """Count the earlier events only half, which shrinks large groups: a failure undoes all calls before it."""
+        """Count the earlier events only half, which shrinks large batches: a failure undoes all calls before it."""
         self.events /= 2
         self.seconds /= 2
 
 
 def _weighted_s(span: Span) -> float:
-    return span.locked_s + span.unlocked_s * HOLD_TARGET_S / GROUP_TARGET_S
+    return span.locked_s + span.unlocked_s * HOLD_TARGET_S / BATCH_TARGET_S
 
 
 def _total_s(span: Span) -> float:
@@ -121,16 +121,16 @@ def _total_s(span: Span) -> float:
 _UNMEASURED: Final = _Cost()
 
 
-class GroupSizer:
-    """Measures how fast the handler is for each type of task, and says from that how much of a group an event fills."""
+class BatchSizer:
+    """Measures how fast the handler is for each type of task, and says from that how much of a batch an event fills."""
 
     def __init__(self, largest: int) -> None:
         self.deadlock_limit = DeadlockLimit(largest)
         self._by_type: defaultdict[str | None, _Cost] = defaultdict(_Cost)
 
-    def largest_group(self, event: Event) -> int:
-        """Return how many events like this one, which has a function, make a full group."""
-        return min(self.deadlock_limit.events, self._cost_of(event).largest_group)
+    def largest_batch(self, event: Event) -> int:
+        """Return how many events like this one, which has a function, make a full batch."""
+        return min(self.deadlock_limit.events, self._cost_of(event).largest_batch)
 
     def short_try_s(self, event: Event) -> float:
         """Return the time after which the call for an event is unusually long."""

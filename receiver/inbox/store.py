@@ -1,4 +1,4 @@
-"""The transaction that stores a group of result events exactly once. One event is a group too.
+"""The transaction that stores a batch of result events exactly once. One event is a batch too.
 
 After an unconfirmed COMMIT, call `apply` again with the same event. A SELECT is not enough, because the old session may
 still commit. The INSERT waits for the row lock of that session. Then it either finds the row, which was committed, or
@@ -120,12 +120,12 @@ class Store:
         """
         deadline = asyncio.get_running_loop().time() + budget_s
         calls = None if self.on_result is None else HandlerCalls(self.on_result, deadline)
-        (verdict,) = await self.apply_group([event], deadline, calls)
+        (verdict,) = await self.apply_batch([event], deadline, calls)
         if isinstance(verdict, Exception):
             raise verdict
         return verdict
 
-    async def apply_group(self, events: Sequence[Event], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
+    async def apply_batch(self, events: Sequence[Event], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
         """Store events of different tasks together, until `deadline` on the loop's clock.
 
         Return a verdict for each, which can be an InvalidEvent, a conflict, or the HandlerFailed of an unknown type of

@@ -1,12 +1,12 @@
-"""The entries that wait in the inbox's queue, and the choice of those that form the next group. No I/O.
+"""The entries that wait in the inbox's queue, and the choice of those that form the next batch. No I/O.
 
-The rules for groups are:
+The rules for batches are:
 
-1. Events that arrive during a transaction go together. With a handler, the size of groups follows its speed.
+1. Events that arrive during a transaction go together. With a handler, the size of batches follows its speed.
 2. The events of one task are stored one after the other, in the order in which they arrived.
 3. An event has a low priority if it was delivered before, must run alone, or has a type that the handler does not know.
    Such events share no transaction with the others, and get at most half of the transactions.
-4. After a deadlock, all groups are smaller, and grow slowly; see `sizing`.
+4. After a deadlock, all batches are smaller, and grow slowly; see `sizing`.
 5. A queue that is `in_order` runs one transaction at a time, and no event overtakes another that is still undecided.
 """
 
@@ -15,28 +15,28 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from orbit.mysql.group_commit import GroupLimits
-from receiver.inbox.decision import LARGEST_GROUP
+from orbit.mysql.group_commit import BatchLimits
+from receiver.inbox.decision import LARGEST_BATCH
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence
 
     from receiver.inbox.decision import Conditions
     from receiver.inbox.entry import Entry
-    from receiver.inbox.sizing import GroupSizer
+    from receiver.inbox.sizing import BatchSizer
 
-LIMITS: Final = GroupLimits(commands=LARGEST_GROUP)
-"""While a transaction runs, another one only begins once a full group, `enough` events or `enough_bytes` are waiting,
+LIMITS: Final = BatchLimits(commands=LARGEST_BATCH)
+"""While a transaction runs, another one only begins once a full batch, `enough` events or `enough_bytes` are waiting,
 or after `patience_s`.
 """
 _FULL: Final = 1 + 1e-9
-"""The sum of the entries' shares in a full group, with room for rounding."""
+"""The sum of the entries' shares in a full batch, with room for rounding."""
 
 
 class WaitingEntries:
     """The entries that are in no transaction, oldest first."""
 
-    def __init__(self, sizer: GroupSizer, *, batch_size: int, transactions: int, in_order: bool) -> None:
+    def __init__(self, sizer: BatchSizer, *, batch_size: int, transactions: int, in_order: bool) -> None:
         self._sizer = sizer
         self._batch_size = batch_size
         self._transactions = transactions
@@ -63,55 +63,55 @@ class WaitingEntries:
         self._entries = deque(entry for entry in self._entries if entry not in late)
         return expired
 
-    def has_enough_for_group(self) -> bool:
+    def has_enough_for_batch(self) -> bool:
         first = self._entries[0]
-        if len(self._entries) >= min(first.largest_group, self._full_group(first), LIMITS.enough):
+        if len(self._entries) >= min(first.largest_batch, self._full_batch(first), LIMITS.enough):
             return True
-        # The size counts twice, as in `take_group`.
+        # The size counts twice, as in `take_batch`.
         return 2 * sum(len(entry.event.text) for entry in self._entries) >= LIMITS.enough_bytes
 
-    def _full_group(self, entry: Entry) -> int:
-        """Return how many entries like this one fill a group. In a mixed group, each takes its share."""
+    def _full_batch(self, entry: Entry) -> int:
+        """Return how many entries like this one fill a batch. In a mixed batch, each takes its share."""
         if entry.function is None:  # it locks none of the user's rows
             return self._batch_size
-        return self._sizer.largest_group(entry.event)
+        return self._sizer.largest_batch(entry.event)
 
-    def take_group(self, running: Collection[list[Entry]], now: float) -> list[Entry]:
+    def take_batch(self, running: Collection[list[Entry]], now: float) -> list[Entry]:
         """Take the oldest entry that can begin, and the next ones that can go with it."""
         # No entry may begin while an earlier one has the same task or the same event.
         busy_ids: set[str] = set()
-        for running_group in running:
-            for entry in running_group:
+        for running_batch in running:
+            for entry in running_batch:
                 busy_ids.update((entry.event.task_id, entry.event.event_id))
-        low_priority_running = sum(running_group[0].low_priority for running_group in running)
+        low_priority_running = sum(running_batch[0].low_priority for running_batch in running)
         is_low_priority_full = low_priority_running >= max(1, self._transactions // 2)
 
-        group: list[Entry] = []
+        batch: list[Entry] = []
         skipped: list[Entry] = []
         max_entries, size_bytes, shares = self._batch_size, 0, 0.0
-        while self._entries and len(group) < max_entries:
+        while self._entries and len(batch) < max_entries:
             entry = self._entries.popleft()
             if entry.caller.has_left:
                 continue
             ids = entry.event.task_id, entry.event.event_id
-            if group:
-                priority_fits = entry.low_priority == group[0].low_priority
+            if batch:
+                priority_fits = entry.low_priority == batch[0].low_priority
             else:
                 priority_fits = not (entry.low_priority and is_low_priority_full)
             if priority_fits and entry.not_before <= now and busy_ids.isdisjoint(ids):
                 # The size counts twice, because the result is written to the inbox and to the task's row in the views.
                 size_bytes += 2 * len(entry.event.text.encode())
-                shares += 1 / self._full_group(entry)
-                if group and (shares > _FULL or size_bytes > LIMITS.size_bytes or len(group) >= entry.largest_group):
+                shares += 1 / self._full_batch(entry)
+                if batch and (shares > _FULL or size_bytes > LIMITS.size_bytes or len(batch) >= entry.largest_batch):
                     skipped.append(entry)
                     break
-                max_entries = min(max_entries, entry.largest_group)
+                max_entries = min(max_entries, entry.largest_batch)
                 entry.sent = True
-                group.append(entry)
+                batch.append(entry)
             else:
                 skipped.append(entry)
                 if self._in_order:
                     break
             busy_ids.update(ids)  # also if it was skipped, so that later events of its task stay behind it
         self._entries.extendleft(reversed(skipped))
-        return group
+        return batch

@@ -39,7 +39,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.load import AdaptiveDelay
-from orbit.runtime.throttle import GROUP_S
+from orbit.runtime.throttle import BATCH_S
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -49,8 +49,8 @@ MAX_PAUSE_S: Final = 0.8
 DEBOUNCE_S: Final = 0.03
 """How long the watch usually stays held after a poll. Without it, the relay would poll nonstop on a busy server."""
 BACKLOG_PAUSE_S: Final = 0.25
-STANDBY_PAUSE_S: Final = 2 * GROUP_S
-"""The leader marks the rows that it has sent in batches, every GROUP_S (half a second), and until then they can still
+STANDBY_PAUSE_S: Final = 2 * BATCH_S
+"""The leader marks the rows that it has sent in batches, every BATCH_S (half a second), and until then they can still
 look due. After twice that time, a working leader has marked them.
 """
 WATCHING_PAUSE_S: Final = 5.0

@@ -27,7 +27,7 @@ from orbit.protocol.backoff import reconnect_delay
 from orbit.protocol.http.batch import SUBMIT_MAX
 from orbit.runtime.logs import get_logger
 from orbit.runtime.progress import idle, watched
-from orbit.runtime.throttle import GROUP_S
+from orbit.runtime.throttle import BATCH_S
 from orbit.sdk import OrbitError
 from receiver.outbox.dispatch import Action, DispatchPolicy, RelayStatus, Role, determine_role, queues_with_one_sender
 from receiver.outbox.leadership import Leadership
@@ -219,9 +219,9 @@ class Relay:
             leads=is_leader,
         )
         now = time.monotonic()
-        if is_leader and self._receiver_queues and now >= self._receiver_queues_expire_at - GROUP_S / 2:
+        if is_leader and self._receiver_queues and now >= self._receiver_queues_expire_at - BATCH_S / 2:
             polled = await if_migrated(self._lanes.read(partial(poll, with_receivers=True), budget_s=CALL_TIMEOUT_S))
-            self._receiver_queues, self._receiver_queues_expire_at = polled.receivers if polled else (), now + GROUP_S
+            self._receiver_queues, self._receiver_queues_expire_at = polled.receivers if polled else (), now + BATCH_S
             if polled is not None:  # otherwise, perhaps only `receiver_state` is missing
                 return polled
         return await if_migrated(self._lanes.read(poll, budget_s=CALL_TIMEOUT_S))
@@ -237,7 +237,7 @@ class Relay:
         )
 
     async def _queues_with_one_sender(self) -> set[str]:
-        """Apply `queues_with_one_sender` to a list of receivers that is cached for GROUP_S.
+        """Apply `queues_with_one_sender` to a list of receivers that is cached for BATCH_S.
 
         A newly started receiver usually leaves the leader's rows alone for longer than that. But if it has work of its
         own (`has_own_work`), it claims the due rows at once, and these can include one that the leader has sent without
@@ -245,7 +245,7 @@ class Relay:
         """
         if (now := time.monotonic()) >= self._receiver_queues_expire_at:
             self._receiver_queues = await self._outbox.receiver_queues()
-            self._receiver_queues_expire_at = now + GROUP_S
+            self._receiver_queues_expire_at = now + BATCH_S
         return queues_with_one_sender(self._receiver_queues, self._queue_id)
 
     def _start_unclaimed_sends(self, polled: PollResult) -> int:

@@ -13,7 +13,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.mysql.errors import NotCommitted, log_fields
-from orbit.runtime.grouped_calls import GroupedCalls
+from orbit.runtime.batched_calls import BatchedCalls
 from orbit.runtime.logs import get_logger
 from receiver.records.access import RowReader
 from receiver.records.revocations.rows import Revocation, Target
@@ -57,7 +57,7 @@ class RevocationReader:
     def __init__(self, lanes: Lane | LanePool, queue_id: str) -> None:
         self._rows = RowReader(lanes, {"queue_id": queue_id}, CALL_TIMEOUT_S)
         self._loop = asyncio.get_running_loop()
-        self._calls = GroupedCalls(self._read_in_own_loop, calls=_MAX_LOOKUPS_PER_QUERY)
+        self._calls = BatchedCalls(self._read_in_own_loop, calls=_MAX_LOOKUPS_PER_QUERY)
         self._has_revocations = True
         self._retrying: set[RevocationLookup] = set()
         self.awaited: deque[str] = deque(maxlen=_MAX_AWAITED_IDS)

@@ -21,7 +21,7 @@ from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
 from orbit.runtime import lease_clock
 from orbit.runtime.progress import watched
-from orbit.runtime.throttle import GROUP_S
+from orbit.runtime.throttle import BATCH_S
 from orbit.sdk.client import OrbitClient
 from orbit.sdk.errors import InvalidConfiguration, OrbitError, SessionRefused, WrongQueue
 from orbit.sdk.events.book import ConsumerCounts, Key, Lease, LeaseTable, Report
@@ -39,7 +39,7 @@ PATIENCE_S: Final = 0.05
 """How long ACKs wait for the answer to an earlier report, so that they go together. Usually it takes a few ms."""
 
 WINDOW_SHARE: Final = 1 / 16
-"""ACKs that wait for their group hold at most this share of the subscription's window, which others need too."""
+"""ACKs that wait for their batch hold at most this share of the subscription's window, which others need too."""
 
 DEFECTS_MAX: Final = 30
 """How often a report is sent that Orbit answers with INTERNAL. This takes about half a minute.
@@ -123,9 +123,9 @@ class EventConsumer:
             self._lease_table, handler, self._changes.notify, self.pause, subscription_id=subscription_id
         )
         self._bound = False  # whether the subscription is known to belong to the configured queue
-        self._groups_acks = isinstance(handler, SetHandler)
-        self._ack_group = 1  # so many ACKs do not wait for more
-        self._has_backlog = False  # whether the last event had waited for longer than a group when it was sent
+        self._batches_acks = isinstance(handler, SetHandler)
+        self._ack_batch = 1  # so many ACKs do not wait for more
+        self._has_backlog = False  # whether the last event had waited for longer than a batch when it was sent
         self._sessions = 0
         self._connected = False
         self._paused = False
@@ -249,8 +249,8 @@ class EventConsumer:
             subscription = await self._client.get_subscription(self._subscription_id)
             self._check_queue(subscription.queue_id)
             self._bound = True
-            if self._groups_acks:
-                self._ack_group = min(BATCH_MAX, int(subscription.window * WINDOW_SHARE))
+            if self._batches_acks:
+                self._ack_batch = min(BATCH_MAX, int(subscription.window * WINDOW_SHARE))
         channel = await self._client.open_channel(event_frames.PATH, event_frames.SUBPROTOCOL)
         connection = EventConnection(channel, self._limits, self._take)
         try:
@@ -302,22 +302,22 @@ class EventConsumer:
     async def _keep_reporting(self, connection: EventConnection) -> None:
         """Send a report at once if none is under way. Otherwise, the next ones form a batch.
 
-        Usually nobody waits for the ACKs of a `SetHandler`. So after one, the next go together `GROUP_S` later.
+        Usually nobody waits for the ACKs of a `SetHandler`. So after one, the next go together `BATCH_S` later.
         """
 
         def due() -> bool:
             least = BATCH_MAX if self._under_way else 1
             return self._lease_table.has_batch(give_back=self._may_give_back(), least=least)
 
-        group_at = 0.0
+        batch_at = 0.0
         acks = SET_MAX if connection.sets else BATCH_MAX
         slots = asyncio.Semaphore(REPORTS_IN_FLIGHT)
         async with asyncio.TaskGroup() as group:
             while True:
                 await self._changes.until(due)
-                if lease_clock.now() < group_at:
-                    await self._changes.until(self._is_report_urgent, group_at)
-                group_at = 0.0 if self._is_report_urgent() else lease_clock.now() + GROUP_S
+                if lease_clock.now() < batch_at:
+                    await self._changes.until(self._is_report_urgent, batch_at)
+                batch_at = 0.0 if self._is_report_urgent() else lease_clock.now() + BATCH_S
                 await slots.acquire()
                 if batch := self._lease_table.batch(BATCH_MAX, give_back=self._may_give_back(), acks=acks):
                     group.create_task(self._report(connection, batch)).add_done_callback(lambda _: slots.release())
@@ -333,7 +333,7 @@ class EventConsumer:
         if self._has_backlog and not self._lease_table.running:
             return True
         # A later attempt can be suspected of killing consumers. Orbit only sends the next suspect after its report.
-        return not self._lease_table.has_only_first_acks(fewer_than=self._ack_group)
+        return not self._lease_table.has_only_first_acks(fewer_than=self._ack_batch)
 
     def _may_give_back(self) -> bool:
         # Until Orbit has confirmed capacity 0, it would deliver returned events again at once.
@@ -387,7 +387,7 @@ class EventConsumer:
             except (InvalidJSON, InvalidValue) as error:
                 self._dispatcher.invalid(self._on_invalid, delivery, error)
                 continue
-            self._has_backlog = (delivery.server_time - event.occurred_at).total_seconds() > GROUP_S
+            self._has_backlog = (delivery.server_time - event.occurred_at).total_seconds() > BATCH_S
             self._lease_table.take(
                 Lease(
                     proof=delivery.proof,

@@ -102,7 +102,7 @@ DEFINE: Final = "define it with `async def`"
 class SetHandler(NamedTuple):
     """`handle` gets up to `size` deliveries, and ends each as soon as it can. Those that it leaves have failed.
 
-    No more arrive while the consumer holds `held_bytes` of events. Their ACKs go in groups.
+    No more arrive while the consumer holds `held_bytes` of events. Their ACKs go in batches.
     """
 
     handle: Callable[[Sequence[Delivery], End], Awaitable[None]]

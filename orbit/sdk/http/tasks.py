@@ -44,7 +44,7 @@ from orbit.protocol.http.tasks import (
 from orbit.protocol.json.typed import typed_time
 from orbit.protocol.limits import Limits
 from orbit.protocol.trace import TraceContext
-from orbit.runtime.grouped_calls import GroupedCalls, own_copy
+from orbit.runtime.batched_calls import BatchedCalls, own_copy
 from orbit.sdk.errors import HTTPError, InvalidRequest, InvalidResponse, OrbitError, TransportError
 from orbit.sdk.http.transport import CONNECTIONS, HTTP, check_operation_key
 
@@ -82,8 +82,8 @@ class TaskCalls:
         self._size_bytes = limits.request_body_bytes
         self._one_by_one = False
         self._warned = False
-        self._submits = GroupedCalls(self._submit_group, calls=SUBMIT_MAX, size_bytes=self._size_bytes)
-        self._reads = GroupedCalls(self._read_group, calls=READ_MAX)
+        self._submits = BatchedCalls(self._submit_batch, calls=SUBMIT_MAX, size_bytes=self._size_bytes)
+        self._reads = BatchedCalls(self._read_batch, calls=READ_MAX)
 
     def warn_of_single_attempt(self, task: SubmitTask) -> None:
         """Log once that an idempotent task will not be retried."""
@@ -192,7 +192,7 @@ class TaskCalls:
             return error
         return TaskSubmitted(task=accepted.task, created=accepted.created)
 
-    async def _submit_group(self, entries: Sequence[_Entry]) -> Sequence[TaskAccepted | OrbitError | None]:
+    async def _submit_batch(self, entries: Sequence[_Entry]) -> Sequence[TaskAccepted | OrbitError | None]:
         """Submit the tasks of several callers. None stands for a task that its caller must submit alone."""
         if len(entries) == 1:
             return [await self._submit_alone(entries[0])]
@@ -234,7 +234,7 @@ class TaskCalls:
         found = dict(zip(refused, again or (), strict=False))
         return [found.get(number, answer) for number, answer in enumerate(answers)]
 
-    async def _read_group(self, task_ids: Sequence[str]) -> Sequence[Task | HTTPError | None]:
+    async def _read_batch(self, task_ids: Sequence[str]) -> Sequence[Task | HTTPError | None]:
         if len(task_ids) == 1:
             return [await self._get_alone(task_ids[0])]
         answer = await self._batch("/v1/tasks/batch/read", ReadVerdicts, ReadTasks(task_ids=list(task_ids)))

@@ -32,4 +32,4 @@ class Gate(Protocol):
         """Wait until the success can be reported. This is cancelled if the report cannot wait any longer."""
 
     def may_wait(self, task: AssignedTask, result: str | None) -> bool:
-        """Whether nobody waits for this success, so that Orbit can deliver it with the next group."""
+        """Whether nobody waits for this success, so that Orbit can deliver it with the next batch."""

@@ -417,6 +417,6 @@ class Ledger:
                 self._woken.add(key)
 
     def _throttle(self, key: str, *, is_leased: bool) -> None:
-        """Let a delivery go with its subscription's next group. One that is already leased begins the wait for that."""
+        """Let a delivery go with its subscription's next batch. One that is already leased begins the wait for that."""
         throttle = self._wake.throttle
         self._tx.when_over(lambda _: throttle.hold(key) if is_leased else throttle.request(key))

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
-    from orbit.server.reads import GroupedReads
+    from orbit.server.reads import BatchedReads
 
 
 _SUCCESSORS_MAX: Final = 16
@@ -42,7 +42,7 @@ async def succeeds(tx: Transaction, credential_id: str, earlier_id: str) -> bool
     return False
 
 
-async def authenticate(reads: GroupedReads, token: str, parent_token: Secret | None = None) -> Caller:
+async def authenticate(reads: BatchedReads, token: str, parent_token: Secret | None = None) -> Caller:
     """Find the credential of a token by its digest. Raises ApiError UNAUTHENTICATED. Safe to cancel."""
     try:
         digest = Secret.parse(token, "token").digest()

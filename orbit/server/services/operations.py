@@ -5,8 +5,8 @@ operation and the caller's key. If the receipt already exists (error 1062), the 
 that wrote it, without holding other locks. The operation then rolls back, reads the committed receipt and compares the
 digests. Receipts are kept as long as their task (`services.retention`).
 
-Operations that are committed in a group first look for their receipts (`find`), because an existing one would fail the
-whole group. If another session is writing one of the receipts at this moment, each operation of the group runs again
+Operations that are committed in a batch first look for their receipts (`find`), because an existing one would fail the
+whole batch. If another session is writing one of the receipts at this moment, each operation of the batch runs again
 alone.
 """
 
@@ -111,7 +111,7 @@ async def repeated(tx: Transaction, operation: Operation) -> str | None:
 
 
 async def find(tx: Transaction, asked: Sequence[Operation]) -> list[Seen | None]:
-    """Find the operations of a group that were already done. Return Seen for each of them, and None for the others.
+    """Find the operations of a batch that were already done. Return Seen for each of them, and None for the others.
 
     All of them must have the same namespace, application and kind. For a single operation, this does nothing, because
     the INSERT finds its receipt.

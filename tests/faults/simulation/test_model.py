@@ -42,7 +42,7 @@ class Side:
         self._results.update((result.event_id, result) for result in results)
         calls = HandlerCalls(self._store.on_result, deadline := now() + 100)
         try:
-            verdicts = await self._store.apply_group(list(map(event_of, results)), deadline, calls)
+            verdicts = await self._store.apply_batch(list(map(event_of, results)), deadline, calls)
         except (DatabaseError, HandlerFailed) as error:
             return type(error), error.errno, [int(event.task_id) for event in calls.current]
         return [verdict.outcome for verdict in verdicts]

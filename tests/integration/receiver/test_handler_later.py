@@ -74,7 +74,7 @@ class Batch:
         self._calls = HandlerCalls(self._store.on_result, self._deadline)
 
     async def store(self, events=EVENTS):
-        await self._store.apply_group(events, self._deadline, self._calls)
+        await self._store.apply_batch(events, self._deadline, self._calls)
 
     async def failure(self, error_class=HandlerFailed):
         """Return the error, which must be put down to the second event."""

@@ -75,7 +75,7 @@ class HandWritten(Store):
         super().__init__(*arguments, **named)
         self._dsn = load_dsn(os.environ)
 
-    async def apply_group(self, events, deadline, calls):
+    async def apply_batch(self, events, deadline, calls):
         verdicts = []
         for event in events:
             try:

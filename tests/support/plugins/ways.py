@@ -141,7 +141,7 @@ class Receiver(Way):
         store = Store(lane, consumer_name="plugins", queue_id=QUEUE_ID, on_result=handler)
         deadline = _loop.time() + DEADLINE_S
         try:
-            verdicts = await store.apply_group([event for event, _ in group], deadline, HandlerCalls(handler, deadline))
+            verdicts = await store.apply_batch([event for event, _ in group], deadline, HandlerCalls(handler, deadline))
         except HandlerFailed as failed:
             if isinstance(failed.error, Planned):
                 return False

@@ -24,7 +24,7 @@ def blame_named_member(monkeypatch):
 
     def decide(state, result, conditions):
         if getattr(result.verdict, "event_id", None) == state.event.event_id:
-            result = result._replace(group_size=1)
+            result = result._replace(batch_size=1)
         return decision.decide(state, result, conditions)
 
     monkeypatch.setattr(queue, "decide", decide)

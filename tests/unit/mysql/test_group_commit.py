@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage, StatementFailed, unconfirmed_behind
-from orbit.mysql.group_commit import ALONE, GroupCommit, GroupLimits
+from orbit.mysql.group_commit import ALONE, BatchLimits, GroupCommit
 from orbit.mysql.pool import LanePool
 
 Verdicts: TypeAlias = Sequence[Any]
@@ -49,7 +49,7 @@ class Pool:
 
 
 def groups(pool: Pool, **limits: Any) -> GroupCommit:
-    return GroupCommit(cast("LanePool", pool), GroupLimits(**{"patience_s": SOON, **limits}))
+    return GroupCommit(cast("LanePool", pool), BatchLimits(**{"patience_s": SOON, **limits}))
 
 
 async def echo(tx: Any, scope: str, commands: Sequence[Any]) -> Verdicts:

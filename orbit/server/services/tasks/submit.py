@@ -241,10 +241,10 @@ async def _commit(
     )
 
 
-async def _accept(tx: Transaction, scope: tuple[str, str], group: Sequence[_Command]) -> list[Sequence[TaskRow | Seen]]:
+async def _accept(tx: Transaction, scope: tuple[str, str], batch: Sequence[_Command]) -> list[Sequence[TaskRow | Seen]]:
     """Write several tasks of one application and queue in one transaction."""
-    queue_id, platform = scope[0], group[0].platform
-    everything = [entry for command in group for entry in command.new]
+    queue_id, platform = scope[0], batch[0].platform
+    everything = [entry for command in batch for entry in command.new]
     for submitter in filter(None, (entry.submitter for entry in everything)):
         submitter.started = None  # an earlier try was rolled back
     seen = await find(tx, [entry.operation for entry in everything])
@@ -262,10 +262,10 @@ async def _accept(tx: Transaction, scope: tuple[str, str], group: Sequence[_Comm
                 then=claim_query.questions,
             )
         except DuplicateKey:
-            if len(group) > 1:  # it is not known whose key that is, so each runs again alone
+            if len(batch) > 1:  # it is not known whose key that is, so each runs again alone
                 raise
             raise Seen from None
-        for command in group:
+        for command in batch:
             if command.dated is not None:
                 command.dated.set()
         # The caller gets a task as it was accepted, also if it is assigned at once.
@@ -279,4 +279,4 @@ async def _accept(tx: Transaction, scope: tuple[str, str], group: Sequence[_Comm
             await new_tasks.hand_off(platform, tx, ledger, waiter, claims, tasks=tasks)
     rows = iter(created)
     found = iter([known or next(rows) for known in seen])
-    return [list(islice(found, len(command.new))) for command in group]
+    return [list(islice(found, len(command.new))) for command in batch]

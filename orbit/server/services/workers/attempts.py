@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 _DUPLICATE_KEY = 1062
 CLAIM_PATIENCE_S = 0.5
-"""How long the next group waits for a report that claims, which takes several round trips to a distant server.
+"""How long the next batch waits for a report that claims, which takes several round trips to a distant server.
 
 A report that overtook it would find its worker's row locked. Its next task would then need two more transactions.
 """
@@ -67,7 +67,7 @@ async def finish(
     """
     command = await finish_of(session.instance_id, message_id, report, platform.limits)
     asked = CommandRequest(platform, session, command, report, claims=claims and report.start_next)
-    return await _in_group(platform, asked, linger_s)
+    return await _in_batch(platform, asked, linger_s)
 
 
 async def resume(platform: Platform, session: Session, attempt: Attempt) -> Lease:
@@ -85,12 +85,12 @@ async def resume(platform: Platform, session: Session, attempt: Attempt) -> Leas
 
 
 async def _rule(platform: Platform, asked: CommandRequest) -> CommandResult:
-    result = await _in_group(platform, asked)
+    result = await _in_batch(platform, asked)
     assert isinstance(result, CommandResult), "only a report starts another task"
     return result
 
 
-async def _in_group(platform: Platform, asked: CommandRequest, linger_s: float = 0.0) -> CommandResult | ResultWithNext:
+async def _in_batch(platform: Platform, asked: CommandRequest, linger_s: float = 0.0) -> CommandResult | ResultWithNext:
     command = asked.command
     size = 0 if asked.report is None or asked.report.result is None else len(asked.report.result)
     # A renewal only locks the attempt, not the task.

@@ -1,6 +1,6 @@
 """Choose the transaction in which a worker gets tasks. `claim_step` assigns them.
 
-A busy worker's claim joins the group of its other commands. A claim that is alone first searches without a transaction,
+A busy worker's claim joins the batch of its other commands. A claim that is alone first searches without a transaction,
 so that idle workers only cause reads, unless they reserve a concurrency key.
 """
 
@@ -62,7 +62,7 @@ async def _assign(platform: Platform, session: Session, known: Callable[[], Work
 
 
 async def _alone(platform: Platform, session: Session, known: WorkerState) -> Claimed:
-    if known.room == 0:  # it has counted on the commands of a group
+    if known.room == 0:  # it has counted on the commands of a batch
         return Claimed(full=True)
     batch = platform.limits.claim_batch
     found = await search.look(platform, session, 2 * batch, min(known.room, batch))

@@ -1,6 +1,6 @@
 """The step of a transaction that assigns tasks: lock the instances, choose and lock tasks, and create attempts.
 
-It is the same for a claim alone and for claims in a group. Two locks prevent that several claims together exceed a
+It is the same for a claim alone and for claims in a batch. Two locks prevent that several claims together exceed a
 limit: that of the instance's row for its capacity, and that of the queue's claim permit for the queue's limits. Only
 a claim that is alone waits for locks, so limits need a transaction of their own.
 """

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 async def take(tx: Transaction, limits: Limits, queue_id: str, rows: Sequence[TaskRow]) -> dict[str, Permit]:
     """Return a permit for each locked task that may run now, by its id. Safe to cancel."""
     permits = {row["task_id"]: Permit() for row in rows if row["concurrency_key"] is None}
-    # The claims of a group can each have a task with the same key. The earliest gets it, whichever claim came first.
+    # The claims of a batch can each have a task with the same key. The earliest gets it, whichever claim came first.
     first_by_key: dict[str, Candidate] = {}
     for task in in_order(_candidate(row) for row in rows if row["concurrency_key"] is not None):
         assert task.key is not None

@@ -5,7 +5,7 @@ The lock of the attempt's row puts the messages of one attempt in order. So a se
 all of them. The same message with the same content always gets the first receipt, together with the current lease. A
 receipt only describes the past and gives no permission.
 
-In a group of several commands, attempts that another transaction has locked are skipped. Commands that need additional
+In a batch of several commands, attempts that another transaction has locked are skipped. Commands that need additional
 statements are skipped too. All of these run again alone (ALONE). So no command waits for the lock of another one.
 
 The same transaction can also assign new tasks to workers (`claim_step`), and start them (`next_tasks`).
@@ -53,7 +53,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """Commands with the same scope can be in one group: those of one queue."""
+    """Commands with the same scope can be in one batch: those of one queue."""
 
     queue_id: str
     limits: Limits
@@ -86,15 +86,15 @@ class ClaimRequest:
 Verdict: TypeAlias = CommandResult | ResultWithNext | Claimed | ApiError | GoesAlone
 
 
-async def rule(tx: Transaction, scope: Scope, group: Sequence[CommandRequest | ClaimRequest]) -> list[Verdict]:
+async def rule(tx: Transaction, scope: Scope, requests: Sequence[CommandRequest | ClaimRequest]) -> list[Verdict]:
     """Carry out starts and finishes of different attempts of one queue, and then claims of different workers.
 
     Return a verdict for each, in order.
     """
-    asked = [request for request in group if isinstance(request, CommandRequest)]
-    claiming = [request for request in group if isinstance(request, ClaimRequest) or request.claims]
+    asked = [request for request in requests if isinstance(request, CommandRequest)]
+    claiming = [request for request in requests if isinstance(request, ClaimRequest) or request.claims]
     sessions = list({id(request.session): request.session for request in claiming}.values())
-    platform, several = group[0].platform, len(group) > 1
+    platform, several = requests[0].platform, len(requests) > 1
     # Search for more tasks than all can get, because other nodes may have locked the first ones.
     most = sum(min(session.capacity_max, scope.limits.claim_batch) for session in sessions)
     claim_query = claim_step.ClaimQuery(platform, sessions, most + scope.limits.claim_batch // 2 + 1)
@@ -151,7 +151,7 @@ async def rule(tx: Transaction, scope: Scope, group: Sequence[CommandRequest | C
     claims = await claim_query.eligible(tx, answers[: len(searches)], started=started, ended=ended)
     entitled = [request for request in claiming if isinstance(request, ClaimRequest) or request in counted]
     await _claim(tx, ledger, claims, entitled, verdicts)
-    return [verdicts.get(request, ALONE) for request in group]
+    return [verdicts.get(request, ALONE) for request in requests]
 
 
 async def _claim(
@@ -223,7 +223,7 @@ def _locks(
 ) -> list[BoundStatement]:
     """Return the statement that locks the attempts, if there are any.
 
-    In a group of several commands, `free` skips the attempts that another transaction has locked.
+    In a batch of several commands, `free` skips the attempts that another transaction has locked.
     """
     attempts = [ask.command.attempt for ask in asked]
     if several and attempts:

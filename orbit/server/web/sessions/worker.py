@@ -245,7 +245,7 @@ class Worker:
             )
         for lease in claimed.started:
             self._carry(lease)
-        # Let the commands of the same group be answered first. Before that, the worker still has their attempts.
+        # Let the commands of the same batch be answered first. Before that, the worker still has their attempts.
         await asyncio.sleep(0)
         for assignment in claimed.assignments:
             await self._assign(assignment)

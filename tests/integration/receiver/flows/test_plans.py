@@ -78,7 +78,7 @@ async def succeed(flows, keys):
     for start in range(0, len(keys), 100):
         events = [make_event(key=key, task_id=key, handler=step.name) for key in keys[start : start + 100]]
         deadline = time.monotonic() + 60
-        await store.apply_group(events, deadline, HandlerCalls(store.on_result, deadline))
+        await store.apply_batch(events, deadline, HandlerCalls(store.on_result, deadline))
 
 
 async def test_the_cost_of_a_join_is_linear_and_each_statement_has_an_index(flows):

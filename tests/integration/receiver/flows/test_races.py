@@ -211,7 +211,7 @@ async def test_a_batch_of_a_replay_may_only_wait_for_a_lost_key_on_behalf_of_a_r
     handler.expect(list(events.values()), {events["replayed"].event_id})
     store = Store(flows.lane(), consumer_name=DEFAULT_NAME, queue_id=QUEUE_ID, on_result=handler)
     deadline = asyncio.get_running_loop().time() + DEADLINE_S
-    await store.apply_group(list(events.values()), deadline, HandlerCalls(handler, deadline))
+    await store.apply_batch(list(events.values()), deadline, HandlerCalls(handler, deadline))
     assert (refused, await flows.state("after-replayed")) == (["new"], ("blocked", None))
 
 

@@ -52,7 +52,7 @@ async def test_the_others_of_its_group_are_handled(orders):
 
     group = [an_event(number, task_id=task_id, version=RESTORED) for number, task_id in enumerate(tasks, 10)]
     deadline = asyncio.get_running_loop().time() + STORE_TIMEOUT_S
-    await store.apply_group(group, deadline, HandlerCalls(store.on_result, deadline))
+    await store.apply_batch(group, deadline, HandlerCalls(store.on_result, deadline))
 
     assert await calls_by_task(orders) == dict.fromkeys(tasks, 1)
     assert [view["task_version"] for view in await orders.views()] == [RESTORED] * len(tasks)

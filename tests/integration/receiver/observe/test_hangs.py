@@ -33,7 +33,7 @@ SERVICES = [
     ("consumer", "orbit.sdk:OrbitClient.open_channel@_session", CONSUME),
     ("consumer", "orbit.sdk.events.consumer:EventConnection.announce@_keep_capacity", CONSUME),
     ("consumer", "orbit.sdk.events.consumer:EventConnection.acknowledge@_report", CONSUME),
-    ("inbox", "receiver.inbox.store:Store.apply_group@_store_group", CONSUME),
+    ("inbox", "receiver.inbox.store:Store.apply_batch@_store_batch", CONSUME),
     ("quarantine", "receiver.quarantine.rows:Quarantine.keep@_write_queued", CONSUME),
     ("outage check", "receiver.inbox.health:Health.until_outage@_pause_in_outages", CONSUME),
     ("early retries", "asyncio.sleep@_keep_probing_causes", CONSUME),

@@ -190,7 +190,7 @@ async def test_with_few_connections_no_relay_leads(application):
 
 @pytest.mark.long
 async def test_a_leader_goes_on_if_its_poll_cannot_read_the_list_of_receivers(application, receiver, monkeypatch):
-    monkeypatch.setattr("receiver.outbox.relay.GROUP_S", 0)  # each poll asks for the list
+    monkeypatch.setattr("receiver.outbox.relay.BATCH_S", 0)  # each poll asks for the list
     async with application.receiver():
         await leader(application)
         await application.commit("before")

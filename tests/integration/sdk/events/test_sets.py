@@ -90,7 +90,7 @@ async def end_well(several, end):
 
 
 async def test_acks_after_the_first_wait_for_their_group_but_not_in_a_drain(node, credentials, api, monkeypatch):
-    monkeypatch.setattr(consumers, "GROUP_S", 3600)
+    monkeypatch.setattr(consumers, "BATCH_S", 3600)
     async with consuming(node, credentials, await subscribe(api), SetHandler(end_well, 500)) as consumer:
         await cancelled_task(api)
         await consumer.until(lambda counts: counts.acknowledged == 1)
@@ -109,7 +109,7 @@ async def test_a_group_of_acks_goes_when_its_time_is_over(node, credentials, api
 
 @pytest.mark.parametrize("window", [1, 32])
 async def test_waiting_acks_never_fill_a_small_window(node, credentials, api, monkeypatch, window):
-    monkeypatch.setattr(consumers, "GROUP_S", 3600)
+    monkeypatch.setattr(consumers, "BATCH_S", 3600)
     async with consuming(node, credentials, await subscribe(api, window=window), SetHandler(end_well, 500)) as consumer:
         for count in range(1, 6):
             await cancelled_task(api)
@@ -118,7 +118,7 @@ async def test_waiting_acks_never_fill_a_small_window(node, credentials, api, mo
 
 @pytest.mark.parametrize(("budget", "kills"), [(10, 2), pytest.param(2, 1, marks=pytest.mark.long)])
 async def test_acks_of_suspects_do_not_wait(node, credentials, api, platform_dsn, monkeypatch, budget, kills):
-    monkeypatch.setattr(consumers, "GROUP_S", 3600)
+    monkeypatch.setattr(consumers, "BATCH_S", 3600)
     subscription = await subscribe(api, attempt_budget=budget)
     for _ in range(4):
         await cancelled_task(api)
@@ -146,7 +146,7 @@ async def add_backlog(api, dsn, count):
 
 @pytest.mark.parametrize("limit", ["bytes", "reduced window"])
 async def test_waiting_acks_do_not_stall_a_backlog(node, credentials, api, platform_dsn, monkeypatch, limit):
-    monkeypatch.setattr(consumers, "GROUP_S", 3600)
+    monkeypatch.setattr(consumers, "BATCH_S", 3600)
     subscription = await subscribe(api)
     handler = SetHandler(end_well, 500, held_bytes=1 if limit == "bytes" else 1_000_000)
     async with consuming(node, credentials, subscription, handler) as consumer:
@@ -163,7 +163,7 @@ async def test_waiting_acks_do_not_stall_a_backlog(node, credentials, api, platf
 
 
 async def test_a_busy_consumer_groups_the_acks_of_a_backlog(node, credentials, api, platform_dsn, monkeypatch):
-    monkeypatch.setattr(consumers, "GROUP_S", 3600)
+    monkeypatch.setattr(consumers, "BATCH_S", 3600)
     subscription = await subscribe(api)
     await add_backlog(api, platform_dsn, 3)
     turns = asyncio.Semaphore(1)

@@ -294,7 +294,7 @@ class Handlers(TransactionTestCase):
             events, deadline = [make_event(key=key) for key in keys], asyncio.get_running_loop().time() + 60
             async with Lane(dsn, name="checks") as lane:
                 inbox = Store(lane, consumer_name="checks", queue_id=events[0].queue_id, on_result=Handler(handler))
-                await inbox.apply_group(events, deadline, HandlerCalls(inbox.on_result, deadline))
+                await inbox.apply_batch(events, deadline, HandlerCalls(inbox.on_result, deadline))
 
         dsn = DSN.parse(get_test_dsn())
         with patch.multiple(transaction.Atomic, __enter__=entered, __exit__=left), self.assertLogs("receiver", "ERROR"):

@@ -47,19 +47,19 @@ class OneByOne(InboxQueue):
 
     def put(self, entries):
         for one in entries:
-            one.largest_group = 1
+            one.largest_batch = 1
         return super().put(entries)
 
 
 class Gated(Store):
     """Logs the event of a transaction, and waits for its file."""
 
-    async def apply_group(self, events, deadline, calls):
+    async def apply_batch(self, events, deadline, calls):
         (event,) = events
         _log.info("at the gate", event_id=event.event_id)
         while not Path(os.environ["GATE"], event.event_id).exists():
             await asyncio.sleep(0.02)
-        return await super().apply_group(events, asyncio.get_running_loop().time() + STORE_TIMEOUT_S, calls)
+        return await super().apply_batch(events, asyncio.get_running_loop().time() + STORE_TIMEOUT_S, calls)
 
 
 class Deadly(InboxQueue):

@@ -22,16 +22,16 @@ class InCompany(Store):
 
     _numbers = itertools.count()
 
-    async def apply_group(self, events, deadline, calls):
+    async def apply_batch(self, events, deadline, calls):
         name = an_id(next(self._numbers), kind="f")
         other = an_event(event_id=name, task_id=name, queue_id=self.scope["queue_id"])
         try:
-            *verdicts, others = await super().apply_group([*events, other], deadline, calls)
+            *verdicts, others = await super().apply_batch([*events, other], deadline, calls)
         except NotCommitted as error:
             if error.errno != NOT_NEWER:
                 raise
             # A key that a test has added refuses the two together. The queue would then store each alone.
-            return await super().apply_group(events, deadline, calls)
+            return await super().apply_batch(events, deadline, calls)
         assert others == FIRST
         return verdicts
 

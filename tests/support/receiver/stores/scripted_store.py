@@ -32,7 +32,7 @@ class Scripted:
         self.groups: list[list[str]] = []
         self.budgets: list[float] = []
 
-    async def apply_group(self, events, deadline, calls):
+    async def apply_batch(self, events, deadline, calls):
         self.groups.append([one.event_id for one in events])
         self.budgets.append(deadline - asyncio.get_running_loop().time())
         if not self._answers:

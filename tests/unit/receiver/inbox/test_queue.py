@@ -77,9 +77,9 @@ async def test_a_drain_ends_the_wait_between_two_tries():
 
 async def test_nothing_is_tried_again_after_the_machine_has_slept_through_the_lease(monkeypatch):
     class Sleeping(Scripted):
-        async def apply_group(self, *arguments):
+        async def apply_batch(self, *arguments):
             suspend(monkeypatch, 60)
-            return await super().apply_group(*arguments)
+            return await super().apply_batch(*arguments)
 
     with pytest.raises(Undecided):
         await apply(Sleeping(LOCKED, FIRST))
@@ -110,12 +110,12 @@ async def test_a_group_that_waits_for_its_own_stalled_commit_begins_an_outage():
 
 async def test_events_of_low_priority_leave_half_of_the_transactions_to_new_ones():
     class Stuck(Scripted):
-        async def apply_group(self, events, *rest):
-            return [FIRST] if events[0].event_id == an_id(99) else await super().apply_group(events, *rest)
+        async def apply_batch(self, events, *rest):
+            return [FIRST] if events[0].event_id == an_id(99) else await super().apply_batch(events, *rest)
 
     script = Stuck()
     async with InboxQueue(script, 4) as queue:
-        old = [entry(number, low_priority=True, largest_group=1) for number in range(1, 9)]
+        old = [entry(number, low_priority=True, largest_batch=1) for number in range(1, 9)]
         waiting = asyncio.create_task(decisions(queue, *old))
         await until(lambda: script.groups)
         assert await decisions(queue, entry(99)) == [Acknowledge(FIRST)]

@@ -1,4 +1,4 @@
-"""The sizes of the groups that the queue forms, with a store that only pretends that calls take time."""
+"""The sizes of the batches that the queue forms, with a store that only pretends that calls take time."""
 
 import asyncio
 
@@ -9,7 +9,7 @@ from orbit.runtime import lease_clock
 from receiver import Router
 from receiver.handler.call import Handler
 from receiver.inbox.calls import Span
-from receiver.inbox.decision import LARGEST_GROUP
+from receiver.inbox.decision import LARGEST_BATCH
 from receiver.inbox.outcome import Applied
 from receiver.inbox.queue import InboxQueue
 from receiver.inbox.sizing import COMMITS_TO_DOUBLE, HOLD_TARGET_S
@@ -26,9 +26,9 @@ class TimedStore:
         router.ignore("ignored")
         self.on_result = Handler(router)
         self.deadlocks = self.running = self.most_running = 0
-        self.groups = []
+        self.batches = []
 
-    async def apply_group(self, events, deadline, calls):
+    async def apply_batch(self, events, deadline, calls):
         self.running += 1
         self.most_running = max(self.most_running, self.running)
         await asyncio.sleep(0)
@@ -38,7 +38,7 @@ class TimedStore:
             raise NotCommitted(DEADLOCK, Kind.RETRY, Stage.WORKING)
         for first, *others in self.on_result.split(events):
             calls.spans.append(Span([first, *others], CALL_S[first.handler], is_shared=first.handler == "batch"))
-        self.groups.append([event.handler for event in events])
+        self.batches.append([event.handler for event in events])
         return [Applied(applied=True, duplicate=False)] * len(events)
 
 
@@ -49,53 +49,53 @@ def store():
 
 @pytest.fixture
 async def drain(store):
-    """Store a backlog with these types of task, and return the size of its largest group."""
+    """Store a backlog with these types of task, and return the size of its largest batch."""
 
     async def drain(types, **options):
-        store.groups, store.most_running = [], 0
+        store.batches, store.most_running = [], 0
         events = [an_event(number, task_id=an_id(number, kind="c"), handler=name) for number, name in enumerate(types)]
         await asyncio.gather(*(queue.apply(event, deadline=lease_clock.now() + 3600, **options) for event in events))
-        return max(map(len, store.groups))
+        return max(map(len, store.batches))
 
     async with InboxQueue(store, 4) as queue:
         yield drain
 
 
 @pytest.mark.parametrize(
-    ("name", "size"), [("quick", 16), ("slow", 1), ("batch", LARGEST_GROUP), ("ignored", LARGEST_GROUP)]
+    ("name", "size"), [("quick", 16), ("slow", 1), ("batch", LARGEST_BATCH), ("ignored", LARGEST_BATCH)]
 )
-async def test_groups_follow_the_time_of_their_calls(drain, name, size):
+async def test_batches_follow_the_time_of_their_calls(drain, name, size):
     await drain([name] * 600)
     assert await drain([name] * 3000) == size
 
 
-async def test_groups_recover_when_round_trips_get_longer(drain, monkeypatch):
+async def test_batches_recover_when_round_trips_get_longer(drain, monkeypatch):
     await drain(["batch"])
     monkeypatch.setitem(CALL_S, "batch", 2 * CALL_S["batch"])
     await drain(["batch"] * 3000)
-    assert await drain(["batch"] * 1000) > LARGEST_GROUP / 2
+    assert await drain(["batch"] * 1000) > LARGEST_BATCH / 2
 
 
 async def test_a_quick_call_keeps_no_lock_during_a_slow_one(store, drain):
     await drain(["quick", "slow"])
     await drain((["quick"] * 20 + ["slow"]) * 5)
-    assert [group for group in store.groups if "slow" in group] == [["slow"]] * 5
+    assert [batch for batch in store.batches if "slow" in batch] == [["slow"]] * 5
 
 
-async def test_a_call_that_was_slow_alone_joins_no_group(drain):
+async def test_a_call_that_was_slow_alone_joins_no_batch(drain):
     await drain(["slow"], is_requested=True)
     assert await drain(["quick", "slow"]) == 1
 
 
-async def test_a_deadlock_halves_the_groups_on_all_connections(store, drain):
+async def test_a_deadlock_halves_the_batches_on_all_connections(store, drain):
     await drain(["quick"] * 200)
-    store.deadlocks = 3  # of groups that run at the same time
+    store.deadlocks = 3  # of batches that run at the same time
     await drain(["quick"] * 64)
     assert await drain(["quick"] * 64) == 8
     assert store.most_running == 4
 
 
-async def test_groups_grow_slowly_after_a_deadlock(store, drain):
+async def test_batches_grow_slowly_after_a_deadlock(store, drain):
     store.deadlocks = 1
     await drain(["batch"] * 2)
     assert await drain(["batch"] * (COMMITS_TO_DOUBLE - 10)) == 1
@@ -105,4 +105,4 @@ async def test_groups_grow_slowly_after_a_deadlock(store, drain):
 async def test_a_deadlock_does_not_slow_results_without_a_call(store, drain):
     store.deadlocks = 1
     await drain(["quick"] * 2)
-    assert await drain(["ignored"] * 1000) == LARGEST_GROUP
+    assert await drain(["ignored"] * 1000) == LARGEST_BATCH

@@ -19,16 +19,16 @@ from tests.support.timeouts import time_out
 from tests.support.wire.events_client import EventsClient, event_of
 from tests.support.wire.worker_client import WorkerClient, registration, report
 
-GROUP_S = 777.0
+BATCH_S = 777.0
 
 
 @pytest.fixture
 async def node(platform_dsn, monkeypatch):
-    monkeypatch.setattr(throttle, "GROUP_S", GROUP_S)
+    monkeypatch.setattr(throttle, "BATCH_S", BATCH_S)
     async with resting_node(platform_dsn) as resting:
         yield resting
     for timer in asyncio.get_running_loop().timers():  # the next test has the same loop
-        if timer.lasts(GROUP_S):
+        if timer.lasts(BATCH_S):
             timer.handle.cancel()
 
 
@@ -80,12 +80,12 @@ async def test_a_result_goes_at_once_after_a_silence_and_the_next_ones_go_togeth
 
     waiting = [await run(may_wait=True) for _ in range(3)]
     assert await pending(node, api) == 3
-    await time_out(GROUP_S)
+    await time_out(BATCH_S)
     group = [await consumer.delivery() for _ in waiting]
     assert [event_of(one)["task_id"] for one in group] == waiting
     assert len({one.proof.lease_secret for one in group}) == 1  # each claim has its own secret
 
-    await time_out(GROUP_S)
+    await time_out(BATCH_S)
     assert await run(may_wait=True) == await next_result(consumer)
 
 
@@ -95,7 +95,7 @@ async def test_an_urgent_result_does_not_wait_for_the_group(node, api, consumer,
 
     assert await run() == await next_result(consumer)
 
-    await time_out(GROUP_S)
+    await time_out(BATCH_S)
     assert await next_result(consumer) == waiting
 
 
@@ -137,5 +137,5 @@ async def test_a_runner_lets_only_a_success_wait_and_only_at_a_node_that_knows_t
         last = await run_one(fails=False)
         if not is_node_older:
             assert await pending(node, api) == 1
-            await time_out(GROUP_S)
+            await time_out(BATCH_S)
         assert await next_result(consumer) == last

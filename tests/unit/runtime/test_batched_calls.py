@@ -9,7 +9,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit.runtime.grouped_calls import GroupedCalls
+from orbit.runtime.batched_calls import BatchedCalls
 
 LONG_S = 3600.0
 
@@ -20,7 +20,7 @@ class Far:
     def __init__(self, **bounds: Any) -> None:
         self.requests: list[list[int]] = []
         self.answers: list[asyncio.Future[Sequence[str | Exception]]] = []
-        self.calls: GroupedCalls[int, str] = GroupedCalls(self.send, **{"calls": 100, "patience_s": LONG_S, **bounds})
+        self.calls: BatchedCalls[int, str] = BatchedCalls(self.send, **{"calls": 100, "patience_s": LONG_S, **bounds})
 
     async def send(self, questions: Sequence[int]) -> Sequence[str | Exception]:
         self.requests.append(list(questions))

@@ -3,7 +3,7 @@
 If no request is running, a call is sent immediately and alone. Calls that arrive during a request are sent together in
 the next one. So a busy program sends few requests, and an idle program has no disadvantage.
 
-    lookup = GroupedCalls(fetch)            # async def fetch(names): one answer or exception for each name, in order
+    lookup = BatchedCalls(fetch)            # async def fetch(names): one answer or exception for each name, in order
     user = await lookup.call("alice")
 
 1. Each caller gets its own answer or exception. Cancelling one caller does not affect the others.
@@ -37,12 +37,12 @@ class _PendingCall(Generic[Q, A]):
     context: Context
 
 
-class GroupedCalls(Generic[Q, A]):
-    """Groups the calls to one function. Use it in one event loop.
+class BatchedCalls(Generic[Q, A]):
+    """Batches the calls to one function. Use it in one event loop.
 
-    `send` gets the questions of a group and returns one answer or exception for each, in order. It may return fewer
+    `send` gets the questions of a batch and returns one answer or exception for each, in order. It may return fewer
     answers, but at least one. The remaining questions are sent again in the next request. If `send` raises an
-    exception, every caller of the group gets it.
+    exception, every caller of the batch gets it.
     """
 
     def __init__(
@@ -66,7 +66,7 @@ class GroupedCalls(Generic[Q, A]):
     async def call(self, question: Q, size: int = 0) -> A:
         """Return the answer to one question.
 
-        Raises the exception that `send` returned for this question or raised for its group. If the caller is cancelled
+        Raises the exception that `send` returned for this question or raised for its batch. If the caller is cancelled
         before the question was sent, it is not sent. A request is cancelled if all its callers are cancelled.
         """
         if not self._under_way and not self._waiting:
@@ -87,7 +87,7 @@ class GroupedCalls(Generic[Q, A]):
         return await call.answer
 
     async def drained(self) -> None:
-        """Wait until no group is running. Safe to cancel."""
+        """Wait until no batch is running. Safe to cancel."""
         while self._tasks:
             await asyncio.wait(set(self._tasks))
 
@@ -117,65 +117,65 @@ class GroupedCalls(Generic[Q, A]):
             self._timer = asyncio.get_running_loop().call_later(self._patience_s, self._go)
 
     def _go(self) -> None:
-        """Send the next group, even if others are running."""
+        """Send the next batch, even if others are running."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        group = self._take()
-        if group:
+        batch = self._take()
+        if batch:
             self._under_way += 1
-            # Whoever is running now may have nothing to do with this group, for example with its trace.
-            task = asyncio.create_task(self._carry(group), name="grouped-calls", context=group[0].context)
+            # Whoever is running now may have nothing to do with this batch, for example with its trace.
+            task = asyncio.create_task(self._carry(batch), name="batched-calls", context=batch[0].context)
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
         self._be_patient()
 
     def _take(self) -> list[_PendingCall[Q, A]]:
-        group: list[_PendingCall[Q, A]] = []
+        batch: list[_PendingCall[Q, A]] = []
         size = 0
-        while self._waiting and len(group) < self._calls:
+        while self._waiting and len(batch) < self._calls:
             call = self._waiting[0]
             if not call.answer.done():  # otherwise its caller was cancelled
                 size += call.size
-                if group and self._size_bytes and size > self._size_bytes:
+                if batch and self._size_bytes and size > self._size_bytes:
                     break
-                group.append(call)
+                batch.append(call)
             self._waiting.popleft()
-        return group
+        return batch
 
-    async def _carry(self, group: list[_PendingCall[Q, A]]) -> None:
+    async def _carry(self, batch: list[_PendingCall[Q, A]]) -> None:
         sending = asyncio.current_task()
         assert sending is not None
 
         def forsaken(_: asyncio.Future[A]) -> None:
-            if all(call.answer.cancelled() for call in group):
+            if all(call.answer.cancelled() for call in batch):
                 sending.cancel()
 
-        for call in group:
+        for call in batch:
             call.answer.add_done_callback(forsaken)
         answers: Sequence[A | Exception] = ()
         try:
-            answers = await self._send([call.question for call in group])
+            answers = await self._send([call.question for call in batch])
             if not answers:
-                raise RuntimeError("a group needs at least one answer")
+                raise RuntimeError("a batch needs at least one answer")
         except Exception as error:  # noqa: BLE001 - each caller gets it
-            answers = [own_copy(error) for _ in group]
+            answers = [own_copy(error) for _ in batch]
         finally:
-            for call in group:
+            for call in batch:
                 call.answer.remove_done_callback(forsaken)
-            self._answer(group, answers)
-            # The callers that just got their answers run first. So their next calls can be part of the next group.
+            self._answer(batch, answers)
+            # The callers that just got their answers run first. So their next calls can be part of the next batch.
             asyncio.get_running_loop().call_soon(self._landed)
 
-    def _answer(self, group: list[_PendingCall[Q, A]], answers: Sequence[A | Exception]) -> None:
-        for call, answer in zip(group, answers, strict=False):
+    def _answer(self, batch: list[_PendingCall[Q, A]], answers: Sequence[A | Exception]) -> None:
+        for call, answer in zip(batch, answers, strict=False):
             if call.answer.done():
                 continue
             if isinstance(answer, Exception):
                 call.answer.set_exception(answer)
             else:
                 call.answer.set_result(answer)
-        left = group[len(answers) :]
+        left = batch[len(answers) :]
         if answers:
             self._waiting.extendleft(reversed(left))
             return

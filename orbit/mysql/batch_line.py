@@ -1,4 +1,4 @@
-"""The waiting commands of one kind, and the choice of those that form the next group."""
+"""The waiting commands of one kind, and the choice of those that form the next batch."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 from orbit.mysql.errors import BUDGET_SPENT, Kind, NotCommitted, Stage
 
 _ENOUGH: Final = 8
-"""So many commands do not wait for more. It is better then if one group is committed while the others are answered."""
+"""So many commands do not wait for more. It is better then if one batch is committed while the others are answered."""
 _QUIET_TURNS: Final = 4
-"""A command needs a few turns of the event loop from the socket to its group."""
+"""A command needs a few turns of the event loop from the socket to its batch."""
 
 C = TypeVar("C")
 V = TypeVar("V")
 
 Alone: TypeAlias = Callable[[float, Exception | None], Awaitable[V]]
-"""Decides one command without the others, in so many seconds; the exception is what its group failed with, if it had
+"""Decides one command without the others, in so many seconds; the exception is what its batch failed with, if it had
 one."""
 
 
@@ -49,7 +49,7 @@ class CommandQueue:
     waiting: deque[QueuedCommand[Any, Any]] = field(default_factory=deque)
     busy: set[Hashable] = field(default_factory=set)
     turn: asyncio.Task[None] | None = None
-    """The task that takes the next group."""
+    """The task that takes the next batch."""
     under_way: int = 0
     committing: bool = False
     """That task is waiting for a transaction."""
@@ -63,7 +63,7 @@ class CommandQueue:
             self._joined.set_result(True)
 
     def pass_on(self) -> None:
-        """Let another task take the next group, while the last one is still being committed."""
+        """Let another task take the next batch, while the last one is still being committed."""
         self.turn, self.committing = None, False
 
     @property
@@ -115,34 +115,34 @@ class CommandQueue:
         return min((queued.since + queued.linger_s - now for queued in self.waiting), default=0.0)
 
     def next(self, most: int, size_bytes: int) -> list[QueuedCommand[Any, Any]]:
-        """Remove the next group from the waiting commands, and return it, oldest first."""
+        """Remove the next batch from the waiting commands, and return it, oldest first."""
         now = asyncio.get_running_loop().time()
-        group: list[QueuedCommand[Any, Any]] = []
+        batch: list[QueuedCommand[Any, Any]] = []
         passed: deque[QueuedCommand[Any, Any]] = deque()
         held = set(self.busy)
         size = 0
-        while self.waiting and len(group) < most:
+        while self.waiting and len(batch) < most:
             queued = self.waiting.popleft()
             if queued.verdict.done():
                 continue  # its caller was cancelled
             if queued.deadline <= now:
                 queued.verdict.set_exception(NotCommitted(None, Kind.RETRY, Stage.OPENING, BUDGET_SPENT))
                 continue
-            if group and size + queued.size > size_bytes:
+            if batch and size + queued.size > size_bytes:
                 self.waiting.appendleft(queued)
                 break
             if held.isdisjoint(queued.keys):
                 queued.begun = True
-                group.append(queued)
+                batch.append(queued)
                 size += queued.size
             else:
                 passed.append(queued)
             # If a command was skipped, later commands with the same key must also wait, to keep their order.
             held.update(queued.keys)
         self.waiting.extendleft(reversed(passed))
-        for queued in group:
+        for queued in batch:
             self.busy.update(queued.keys)
-        return group
+        return batch
 
 
 def _nobody(joined: asyncio.Future[bool]) -> None:
