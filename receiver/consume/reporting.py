@@ -120,7 +120,9 @@ class FailureReporter:
         # An event is postponed if it was not its fault that it could not be stored in time, so it keeps its attempt.
         postponed = not decision.uses_attempt and not isinstance(error, HandlerFailed)
         if isinstance(decision, Release) and postponed and not is_due_to_outage:
-            if decision.delay_s:  # without a delay, the event has only waited in the queue for too long
+            if decision.delay_s and isinstance(error, NotCommitted) and error.errno is not None:
+                fields["reason"] = "another transaction locks a row or a table that it needs"
+            elif decision.delay_s:  # without a delay, the event has only waited in the queue for too long
                 fields["reason"] = "its call is unusually slow, as when another transaction locks a row that it needs"
             row = {"event_id": entry.event.event_id, "delay_s": decision.delay_s, **fields}
             log_each(_LOGGER, "warning" if decision.delay_s else "debug", "event postponed", [row])

@@ -18,7 +18,7 @@ from orbit.mysql.errors import Kind, Stage, StatementFailed, classify
 if TYPE_CHECKING:
     from sqlalchemy.engine import ExceptionContext
 
-_QUOTED_CHARACTERS: Final = 1000
+QUOTED_CHARACTERS: Final = 1000
 """A statement with its values can have megabytes, which no message should repeat."""
 
 
@@ -32,7 +32,7 @@ def as_sqlalchemy_error(error: Exception, sql: str) -> Exception:
     """Return what SQLAlchemy would have raised for a driver's error. Any other exception stays as it is."""
     if not isinstance(error, Error):
         return error
-    wrapped: Exception = _make_statement_failed(DBAPIError.instance(sql[:_QUOTED_CHARACTERS], None, error, Error))
+    wrapped: Exception = _make_statement_failed(DBAPIError.instance(sql[:QUOTED_CHARACTERS], None, error, Error))
     return wrapped
 
 

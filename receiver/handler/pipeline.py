@@ -157,11 +157,11 @@ class Pipeline:
     def _take_answered(self, waiting: deque[Outgoing], answers: list[Result]) -> list[Result]:
         results = []
         for answer in answers:
-            queued = waiting.popleft().queued
-            if queued is None:
+            statement = waiting.popleft()
+            if (queued := statement.queued) is None:
                 results.append(answer)
             elif queued.must_match and not answer.affected_rows:
-                raise self._stop_at(queued, no_match()) from None
+                raise self._stop_at(queued, no_match(statement.sql)) from None
         return results
 
     def _prepare_retry(self, waiting: deque[Outgoing], error: Exception, *, was_joined: bool) -> bool:

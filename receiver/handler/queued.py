@@ -8,6 +8,7 @@ from itertools import islice
 from types import FunctionType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
+from receiver.handler.errors import QUOTED_CHARACTERS
 from receiver.handler.guard import Advice
 
 if TYPE_CHECKING:
@@ -50,10 +51,11 @@ class Queued:
         self.owner = owner
         self.must_match = must_match
         self._stack: list[_Place] = []
-        for frame, line in islice(traceback.walk_stack(inspect.currentframe()), 1, _MAX_FRAMES):
+        for frame, line in islice(traceback.walk_stack(inspect.currentframe()), _MAX_FRAMES):
             if (module := frame.f_globals.get("__name__")) == _RUNS_HANDLERS:
                 break
-            self._stack.append(_Place(module, frame.f_code, line))
+            if frame.f_globals.get("__package__") != __package__:
+                self._stack.append(_Place(module, frame.f_code, line))
 
     def locate(self, error: E) -> E:
         """Give an exception the traceback that it would have if `execute_later` had raised it."""
@@ -67,8 +69,8 @@ class Queued:
         return error.with_traceback(trace)
 
 
-def no_match() -> LookupError:
-    error = LookupError("no matching row")
+def no_match(sql: str) -> LookupError:
+    error = LookupError(f"no row matches: {sql[:QUOTED_CHARACTERS]}")
     error.add_note(_NO_MATCH)
     return error
 

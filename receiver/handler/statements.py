@@ -44,7 +44,7 @@ def queue_statement(
     for batch in batches:
         result = connection.execute(_clause(statement), batch, execution_options={OPTION: queued})
         if must_match and result.rowcount == 0:
-            raise no_match()
+            raise no_match(result.context.statement)
 
 
 def fetch_rows(connection: Connection, statement: str | Executable, parameters: Parameters) -> list[tuple[Any, ...]]:

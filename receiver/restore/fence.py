@@ -56,8 +56,8 @@ NO_FENCE_ADVICE: Final = "run `receiver migrate`, and grant SELECT, INSERT and U
 
 _RESTORING_REASON: Final = "a backup is being restored; when that is over, run `receiver replay --missing`"
 _TABLES_MISSING_REASON: Final = (
-    "the receiver's tables are not all there; restore a backup, or else run `receiver init` or `receiver migrate`."
-    " When that is over, run `receiver replay --missing`"
+    "the receiver's tables are not all there, as during a restore. If none is running, restore a backup, or else run"
+    " `receiver init` or `receiver migrate`. When that is over, run `receiver replay --missing`"
 )
 _ACCESS_DENIED_REASON: Final = (
     "the account may no longer use 0_receiver_fence or the inbox; grant SELECT, INSERT and UPDATE again"

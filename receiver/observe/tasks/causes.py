@@ -14,7 +14,7 @@ from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
 _WORKER_LOST: Final = "Its worker was killed, or has lost its connection."
 _TIME_LIMIT: Final = "It has reached its time limit."
 _ASKED_TO_STOP: Final = "It was asked to stop while it ran."
-_WORKER_ENDED_FIRST: Final = "Its worker has ended before it started."
+_WORKER_ENDED_FIRST: Final = "Its worker has ended, or has lost contact with Orbit, before it started."
 _NO_KEY: Final = f"The workers that got it lacked an encryption key that it needs. {RESTORE_KEY_ADVICE}"
 _MEANINGS: Final = {
     "LEASE_EXPIRED": _WORKER_LOST,
@@ -43,7 +43,8 @@ _AMBIGUOUS_CALL_ADVICE: Final = (
 _NEW_KEY: Final = re.compile(r"AmbiguousCall at (?P<function>.+?) with a new key=")
 _NEW_KEY_ADVICE: Final = (
     "{function} has a key=, but an earlier attempt may have committed its work without one. If the task's work is done,"
-    " resolve it as succeeded. Otherwise, deploy it without that key again, and retry."
+    " resolve it as succeeded. Otherwise, deploy it without that key again, and retry. First let all tasks finish that"
+    " have run it with the key, or they repeat its work."
 )
 _CRASH_CODE: Final = re.compile(r"EXIT_\d+|SIG[A-Z0-9]+|HANDLER_CRASHED")
 
