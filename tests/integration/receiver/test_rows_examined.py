@@ -109,7 +109,9 @@ async def test_the_cost_follows_the_work(receiver, variables):
 
 
 @pytest.mark.long
-async def test_reprocess_reads_a_few_rows_for_each_event_also_if_they_are_recent(receiver):
+async def test_reprocess_reads_a_few_rows_for_each_event_also_if_they_are_recent(receiver, monkeypatch):
+    # A batch that is cut short reads its other rows again, so the count would follow the machine's load.
+    monkeypatch.setattr("receiver.repair.reprocess.run.HOLD_TARGET_S", float("inf"))
     lane, counts, scope = receiver.lane(), {}, {"consumer_name": "view", "queue_id": QUEUE_ID}
     for size, more in ((300, 300), (3000, 2700)):
         async with InboxQueue(Store(lane, **scope)) as queue:
