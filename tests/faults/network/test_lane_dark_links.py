@@ -40,6 +40,14 @@ BUDGET_S = 100.0
 TIMES = LaneTimes(connect_s=6.0, statement_s=7.0, commit_s=8.0, cleanup_s=9.0)
 
 
+def _has_ended(transaction: Transaction) -> bool:
+    try:
+        transaction.refuse_if_over()
+    except RuntimeError as refusal:
+        return "has ended" in str(refusal)  # it also refuses while a statement runs
+    return False
+
+
 def _telling(stuck: asyncio.Event, after: int) -> Callable[[Transaction], Awaitable[None]]:
     """Return work that inserts so many rows, sets the event, and inserts one more."""
 
@@ -161,7 +169,7 @@ async def test_in_the_rollback_of_a_cancellation(lane_db: LaneDatabase, cancella
         assert armed.fired
         task.cancel()
         if cancellations == 2:
-            await until(lambda: kept[0]._ended)
+            await until(lambda: _has_ended(kept[0]))
             task.cancel()
         else:
             await time_out(ENDLESS.cleanup_s)
@@ -187,7 +195,7 @@ async def test_a_cancellation_during_a_rollback_is_not_swallowed(lane_db: LaneDa
 
         task = asyncio.create_task((lane.run if call == "run" else lane.read)(work, budget_s=BUDGET_S))
         # Nothing is awaited between the end of the work and the ROLLBACK.
-        await until(lambda: bool(kept) and kept[0]._ended)
+        await until(lambda: bool(kept) and _has_ended(kept[0]))
         assert armed.fired
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
