@@ -64,6 +64,18 @@ def test_time_without_locks_hardly_shrinks_batches():
     assert len(run([Result(task, function, rows=[task]) for task in range(600)], round_trip_s=0.02).batches) < 80
 
 
+def test_one_upsert_for_all_results_hardly_shrinks_batches():
+    function = Function("upsert", Style.BATCH, statement_s=0.0005, is_upsert=True)
+    assert len(run([Result(task, function, rows=[task]) for task in range(2000)]).batches) < 50
+
+
+def test_one_wait_for_a_lock_does_not_excuse_long_batches():
+    function = Function("batch", Style.BATCH, statement_s=0.001)
+    results = [Result(task, function, at=2 if task else 0.1, rows=[task]) for task in range(1000)]
+    history = run(results, [Fault(Trouble.LOCKED_ROWS, lasts_s=0.6, rows=[0])])
+    assert max(history.lock_holds_s) < 0.2
+
+
 def test_a_burst_after_one_result_holds_no_lock_for_long():
     function = Function("batch", Style.BATCH, statement_s=0.001)
     assert max(run([Result(task, function, at=min(task, 1), rows=[task]) for task in range(400)]).lock_holds_s) < 0.1

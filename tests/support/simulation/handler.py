@@ -39,6 +39,8 @@ class Functions:
         steps = [step for result in results for step in _steps(result)]
         if function.style is Style.QUEUEING:
             transaction.pipeline.queued += [(step, events) for step in steps]
+        elif function.is_upsert:
+            await transaction.pipeline.send_as_one(steps, events)
         else:
             for round_trip in [steps] if function.batch else [[step] for step in steps]:
                 await transaction.pipeline.send(round_trip, events)
@@ -71,7 +73,7 @@ class Pipeline:
     def __init__(self, transaction):
         self._transaction = transaction
         self.first_sent_at = None
-        self.first_statement_s = 0.0  # a batch function of the model sends a list
+        self.first_statement_s = 0.0
         self.suspects = ()
         self.queued = []
         """Each statement, with the events of the call that has queued it."""
@@ -89,6 +91,12 @@ class Pipeline:
 
     async def flush(self):
         await self.send([], ())
+
+    async def send_as_one(self, steps, events):
+        is_first = self.first_sent_at is None and not self.queued
+        await self.send(steps, events)
+        if is_first:
+            self.first_statement_s = now() - self.first_sent_at
 
     async def send(self, steps, events):
         queued, self.queued = self.queued, []

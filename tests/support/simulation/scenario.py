@@ -24,6 +24,8 @@ class Function:
     style: Style = Style.PLAIN
     call_s: float = 0.0002
     statement_s: float = 0.0001
+    is_upsert: bool = False
+    """Whether a batch function writes all its rows with one statement, instead of a list."""
 
     @property
     def batch(self):

@@ -76,6 +76,16 @@ async def test_batches_recover_when_round_trips_get_longer(drain, monkeypatch):
     assert await drain(["batch"] * 1000) > LARGEST_BATCH / 2
 
 
+async def test_one_lucky_batch_does_not_shrink_the_next_ones(store, drain, monkeypatch):
+    await drain(["batch"])
+    await drain(["batch"] * 3000)
+    with monkeypatch.context() as lucky:
+        lucky.setitem(CALL_S, "batch", CALL_S["batch"] / 10)
+        await drain(["batch"] * 2)
+    await drain(["batch"] * 20 * LARGEST_BATCH)
+    assert len(store.batches) <= 22
+
+
 async def test_a_quick_call_keeps_no_lock_during_a_slow_one(store, drain):
     await drain(["quick", "slow"])
     await drain((["quick"] * 20 + ["slow"]) * 5)
