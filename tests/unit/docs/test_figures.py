@@ -11,14 +11,13 @@ from tests.support.contract.pages import Page
 
 FILES = read(RESULTS)
 HEADERS = {"README.md": "| work", "README.zh.md": "| 负载"}
-BEST, WORST = "batch function", "Django's ORM"
-CASES = ["unshared rows", "busy rows", "batch size 1", BEST, WORST]
+BEST, WORST = "execute_later, 20 ms away", "batch size 1"
+CASES = ["unshared rows", "busy rows", "Django's ORM", "execute_later", "batch function with an upsert", BEST, WORST]
 """The cases of `shared_rows`, in the order of the table."""
 
 
 def measured(benchmark, case, unit):
-    # A later result of the same case compares with an earlier release.
-    result = next(result for result in FILES[benchmark]["results"] if result["case"] == case)
+    (result,) = (result for result in FILES[benchmark]["results"] if result["case"] == case)
     (line,) = (line for line in lines(result) if line.unit == unit)
     return line
 
@@ -50,7 +49,7 @@ def test_each_row_has_the_figures_of_its_own_measurement(name):
 
 
 def test_the_table_has_the_extreme_cases():
-    cases = {result["case"] for result in FILES["shared_rows"]["results"]}
+    cases = {result["case"] for result in FILES["shared_rows"]["results"] if ", beside " not in result["case"]}
     worst, *_, best = sorted(cases, key=lambda case: measured("shared_rows", case, "events/s").times_as_good.median)
     assert (best, worst) == (BEST, WORST), "show these cases in both READMEs"
 
