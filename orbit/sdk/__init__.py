@@ -7,7 +7,7 @@
         consumer = EventConsumer(client, subscription_id, handler)
         await consumer.run()
 
-    runner = WorkerRunner(concurrency=4)     # a worker that runs your handlers
+    runner = WorkerRunner(concurrency=4)     # a worker that runs your task functions
     client.dial_worker(registration)         # WorkerConnection: direct access to the worker protocol
 
 It needs no database driver and nothing from the server. docs/reference/sdk.md explains the guarantees.
@@ -25,7 +25,7 @@ http/                 URLs, credentials and HTTP connections
 usercode/             what users' functions may be, return and raise
 greenlets             runs event loops under gevent
 errors                all exceptions
-testing/              tools to test handlers and workers
+testing/              tools to test task functions and workers
 """
 
 from __future__ import annotations

@@ -254,7 +254,7 @@ class OrbitClient(ScheduleMethods):
         return await self._tasks.page(query)
 
     async def list_task_causes(self) -> TaskCauses:
-        """Count the tasks that need review or have failed, by handler and cause. Safe to repeat."""
+        """Count the tasks that need review or have failed, by task type and cause. Safe to repeat."""
         return await self._tasks.causes()
 
     async def find_tasks(
@@ -269,7 +269,7 @@ class OrbitClient(ScheduleMethods):
         return await self._http.call("GET", "/v1/celery-history", CeleryHistory, query=query_of(id=celery_id))
 
     async def count_due_tasks(self) -> DueTasks:
-        """Count the tasks that a worker could take now, by handler and versions. Safe to repeat."""
+        """Count the tasks that a worker could take now, by task type and versions. Safe to repeat."""
         return await self._http.call("GET", "/v1/due-tasks", DueTasks)
 
     async def get_task(self, task_id: str) -> Task:

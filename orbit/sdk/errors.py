@@ -80,7 +80,7 @@ class HTTPError(Refused):
     """
 
     earlier: EarlierTask | None = None
-    """For an IDEMPOTENCY_CONFLICT of `submit_many`: the task with the key, if it has the same queue and handler."""
+    """For an IDEMPOTENCY_CONFLICT of `submit_many`: the task with the key, if it has the same queue and type."""
 
     def __init__(
         self,

@@ -59,7 +59,7 @@ class TaskHandle:
     async def result(self, type: type[T], *, timeout: float | None = None) -> T: ...  # noqa: ASYNC109
 
     async def result(self, type: Any = Any, *, timeout: float | None = None) -> Any:  # noqa: A002, ASYNC109
-        """Wait until the task has succeeded, and return what its handler returned.
+        """Wait until the task has succeeded, and return what its function returned.
 
         `type` is a dataclass, a model or another type: the result is converted to it. Raises TaskNotSucceeded for
         every other outcome, UnexpectedResult if the result does not have the type, and TimeoutError after `timeout`

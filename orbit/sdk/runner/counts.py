@@ -19,11 +19,11 @@ class RunnerCounts:
     waiting: int = 0
     """Not started yet."""
     dropped: int = 0
-    """Never started. The handler was not called, and the lease ends or was lost."""
+    """Never started. The task function was not called, and the lease ends or was lost."""
     started: int = 0
     """Orbit confirmed the start."""
     calling: int = 0
-    """The handler is running, and the attempt is not reported yet."""
+    """The task function is running, and the attempt is not reported yet."""
     reporting: int = 0
     """The outcome is known, but Orbit has not confirmed the report yet."""
     confirmed: int = 0
@@ -35,7 +35,7 @@ class RunnerCounts:
     evidence_only: int = 0
     """How many of the confirmed reports were only stored as evidence, because the lease was already lost."""
     running: int = 0
-    """Running handlers, including those that continue after their attempt was reported."""
+    """Running task functions, including those that continue after their attempt was reported."""
     reconnects: int = 0
 
 

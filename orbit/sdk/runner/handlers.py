@@ -1,7 +1,7 @@
-"""Handlers of a worker: how they are registered and called, and how they report their outcome.
+"""The task functions of a worker: how they are registered and called, and how they report their outcome.
 
-A handler returns its result. It raises WorkerFailure if the work has certainly failed, or WorkerCancelled if it has
-stopped after a request to cancel. After any other end, the effect is unknown and reported as UNKNOWN.
+A task function returns its result. It raises WorkerFailure if the work has certainly failed, or WorkerCancelled if it
+has stopped after a request to cancel. After any other end, the effect is unknown and reported as UNKNOWN.
 """
 
 from __future__ import annotations
@@ -41,10 +41,10 @@ that text. Waiting tasks have this label, so it may never change."""
 
 
 class StopReason(StrEnum):
-    """Why a handler is told to stop."""
+    """Why a task function is told to stop."""
 
     CANCEL_REQUESTED = "CANCEL_REQUESTED"
-    """Somebody asked to cancel the task. The handler can raise WorkerCancelled, or finish."""
+    """Somebody asked to cancel the task. The task function can raise WorkerCancelled, or finish."""
     DEADLINE = "DEADLINE"
     """The attempt's time is over."""
     LEASE_LOST = "LEASE_LOST"
@@ -54,7 +54,7 @@ class StopReason(StrEnum):
 
 
 class WorkerFailure(Exception):
-    """Raise this in a handler if the work has certainly failed. It is the only way to report FAILED.
+    """Raise this in a task function if the work has certainly failed. It is the only way to report FAILED.
 
     `code` is a stable name of capital letters, digits and underscores. Set `retryable` only if another attempt is safe,
     for example because nothing was done yet; never for a timeout with an unknown effect. `details` is JSON that is
@@ -84,9 +84,9 @@ class WorkerFailure(Exception):
 
 
 class WorkerCancelled(Exception):
-    """Raise this in a handler that has stopped after a request to cancel, with nothing half done.
+    """Raise this in a task function that has stopped after a request to cancel, with nothing half done.
 
-    It only counts if `context.cancelled.requested` is true. A CancelledError from the handler does not mean the same.
+    It only counts if `context.cancelled.requested` is true. A CancelledError from the function does not mean the same.
     Raises ValueError for an invalid code.
     """
 
@@ -100,14 +100,14 @@ class WorkerCancelled(Exception):
 
 
 class Withdrawn(WorkerCancelled):
-    """The handler ends its task without a success or a failure, as when it has sent another in its place.
+    """The task function ends its task without a success or a failure, as when it has sent another in its place.
 
     The runner itself asks to cancel the task, which needs `tasks:cancel`. If it cannot, the task is FAILED.
     """
 
 
 class WorkerInterrupted(KeyboardInterrupt):
-    """Raised in a handler in a child process that was told to stop and has not. The process is killed soon after.
+    """Raised in a task function in a child process that was told to stop and has not. The process is killed soon after.
 
     It is a KeyboardInterrupt so that `except Exception` lets it pass, and libraries clean up as they do after Ctrl-C.
     """
@@ -129,7 +129,7 @@ def wait_s(given: float | timedelta) -> float:
 
 
 class Cancelled:
-    """Tells a handler to stop. It can be used in any thread. An async handler also gets a CancelledError."""
+    """Tells a task function to stop. It can be used in any thread. An async function also gets a CancelledError."""
 
     __slots__ = ("_event", "reason", "requested")
 
@@ -141,15 +141,15 @@ class Cancelled:
         """Whether somebody asked to cancel the task."""
 
     def is_set(self) -> bool:
-        """Whether the handler must stop."""
+        """Whether the task function must stop."""
         return self._event.is_set()
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Block the calling thread until the handler must stop, at most `timeout` seconds. Return whether it must."""
+        """Block the calling thread until the function must stop, at most `timeout` seconds. Return whether it must."""
         return self._event.wait(timeout)
 
     def set(self, reason: StopReason) -> None:
-        """Tell the handler to stop. Only for the runner."""
+        """Tell the task function to stop. Only for the runner."""
         self.reason = reason
         self.requested = self.requested or reason is StopReason.CANCEL_REQUESTED
         self._event.set()
@@ -157,10 +157,10 @@ class Cancelled:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskContext:
-    """Information about the task and the attempt, for the handler.
+    """Information about the task and the attempt, for the task function.
 
     - `deadline`: the end of the attempt's time on `time.monotonic()`, less a safety margin. If Orbit cannot be
-      reached, the lease can be lost earlier; `cancelled` tells the handler.
+      reached, the lease can be lost earlier; `cancelled` tells the task function.
     - `attempt_number`: counts from 1.
     - `task_id`: the same for all attempts. Use it to recognise work that was already done.
     - `key`, `labels`: the producer's operation key and labels, also after a manual retry. An older Orbit sends none.
@@ -190,11 +190,11 @@ class TaskContext:
 
 
 AnyHandler: TypeAlias = Callable[[Any], object] | Callable[[Any, TaskContext], object]
-"""A sync or async handler with any payload and result."""
+"""A sync or async task function with any payload and result."""
 
 
 class InvalidPayload(Exception):
-    """The payload does not have the type that the handler declares. `at` is the path, without any content.
+    """The payload does not have the type that the task function declares. `at` is the path, without any content.
 
     `reason` can have content.
     """
@@ -207,7 +207,7 @@ class InvalidPayload(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RegisteredHandler:
-    """A handler's function, and how to call it.
+    """A task function, and how to call it.
 
     `is_async` says whether to call it in the event loop. Others are called in a thread, because a decorator around an
     async function may also run it to its end. `default` is what the function gets for a missing payload.

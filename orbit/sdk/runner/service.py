@@ -1,4 +1,4 @@
-"""The automatic worker: it runs your handlers for the tasks of a queue.
+"""The automatic worker: it runs your task functions for the tasks of a queue.
 
     runner = WorkerRunner()
 
@@ -8,7 +8,7 @@
 
     raise SystemExit(runner.main())
 
-This module only collects handlers, so that a process can define them without loading what runs them. `worker` and
+This module only collects task functions, so that a process can define them without loading what runs them. `worker` and
 `program` are loaded when they are needed.
 """
 
@@ -33,16 +33,16 @@ DRAIN_S: Final = 25.0
 """The default time limit of a drain. It is less than the thirty seconds that most supervisors wait."""
 
 HARD_STOP_S: Final = 3.0
-"""The time limit of a stop that does not wait for handlers."""
+"""The time limit of a stop that does not wait for task functions."""
 
 H = TypeVar("H", bound=AnyHandler)
 
 
 class WorkerRunner:
-    """Runs the registered handlers, at most `concurrency` at a time, until `stop()`.
+    """Runs the registered task functions, at most `concurrency` at a time, until `stop()`.
 
-    Async handlers run in the event loop and must not block it. Sync handlers run in threads, or with `processes` in
-    child processes, which are killed if they do not stop. For each attempt, the handler is called at most once, after
+    Async functions run in the event loop and must not block it. Sync ones run in threads, or with `processes` in
+    child processes, which are killed if they do not stop. For each attempt, the function is called at most once, after
     Orbit has confirmed the start. It is told to stop when its time or its lease is over. Call all methods except
     `health` and `healthy` in the event loop that runs `run()`.
     """
@@ -69,7 +69,7 @@ class WorkerRunner:
         self._workers: list[Worker] = []
 
     def handler(self, handler: str, *, version: str = "v1", payload_version: str = "v1") -> Callable[[H], H]:
-        """Register the decorated function for tasks with this handler name and these versions.
+        """Register the decorated function for tasks of the type `handler`, with these versions.
 
         The function takes `(payload)` or `(payload, context)`. The JSON payload is converted to the annotated type: a
         dataclass, a TypedDict or a msgspec.Struct. Without an annotation, the function gets dicts, lists, strings and
@@ -118,27 +118,27 @@ class WorkerRunner:
     async def stop(self, drain_s: float = DRAIN_S) -> None:
         """Drain within `drain_s` seconds and wait until `run()` is done.
 
-        The worker takes no more tasks, but carries out those that were assigned before. It waits for running handlers,
-        and tells them to stop shortly before the end. It reports every started attempt and waits for the answers. An
-        attempt that could not start is used up when its lease ends. A second call can only shorten the drain. A handler
-        must not await this.
+        The worker takes no more tasks, but carries out those that were assigned before. It waits for running
+        functions, and tells them to stop shortly before the end. It reports every started attempt and waits for the
+        answers. An attempt that could not start is used up when its lease ends. A second call can only shorten the
+        drain. A task function must not await this.
         """
         worker = worker_of(self)
         worker.drain_within(drain_s)
         await worker.join()
 
     async def halt(self) -> None:
-        """Stop within three seconds. Handlers are told to stop, and those that do not are reported as UNKNOWN."""
+        """Stop within three seconds. Task functions are told to stop, and those that do not are reported as UNKNOWN."""
         worker_of(self).stop_handlers()
         await self.stop(HARD_STOP_S)
 
     async def run(self, client: OrbitClient) -> RunnerCounts:
         """Work until `stop()` or `halt()`, and return the final counts. Can only be called once.
 
-        Raises InvalidConfiguration if there is no handler. Raises HTTPError, WorkerError or WorkerProtocolError if
-        Orbit permanently refuses; before that, running handlers have five seconds to finish. After all other errors,
-        the worker reconnects. Safe to cancel: handlers are told to stop, and nothing more is reported. Only the task of
-        a handler that ignores its cancellation can remain.
+        Raises InvalidConfiguration if there is no task function. Raises HTTPError, WorkerError or WorkerProtocolError
+        if Orbit permanently refuses; before that, running functions have five seconds to finish. After all other
+        errors, the worker reconnects. Safe to cancel: the functions are told to stop, and nothing more is reported.
+        Only the asyncio task of one that ignores its cancellation can remain.
         """
         return await worker_of(self).run(client)
 
@@ -152,7 +152,7 @@ class WorkerRunner:
         """Run as a whole program, with ORBIT_URL and ORBIT_CREDENTIALS_FILE, signal handlers, and logs on stderr.
 
         At the end, this prints one line on stdout and returns the exit code: 0 after a complete drain, 2 for a wrong
-        setting, and 1 otherwise. The process ends at most `drain_s` + 3 seconds after a signal, even if a handler
+        setting, and 1 otherwise. The process ends at most `drain_s` + 3 seconds after a signal, even if a task function
         blocks the event loop or its threads continue. But your own code after `main` is not interrupted.
         """
         from orbit.sdk.runner.program import Program
@@ -175,7 +175,7 @@ def worker_of(runner: WorkerRunner) -> Worker:
 
 
 def registry_of(runner: WorkerRunner) -> Registry:
-    """Return a runner's handlers and settings, for the commands whose options change them."""
+    """Return a runner's task functions and settings, for the commands whose options change them."""
     return runner._registry  # noqa: SLF001 - hidden from users only
 
 

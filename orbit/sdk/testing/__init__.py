@@ -1,4 +1,4 @@
-"""Tools to test workers: run a handler without Orbit, a fake clock, and an in-memory Orbit.
+"""Tools to test workers: run a task function without Orbit, a fake clock, and an in-memory Orbit.
 
     report = await run_handler(normalize, {"text": " a "})
     assert (report.outcome, report.result) == (Outcome.SUCCEEDED, {"text": "A"})

@@ -1,4 +1,4 @@
-"""Run one handler as a worker does, but without Orbit."""
+"""Run one task function as a worker does, but without Orbit."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class HandlerReport:
 
 
 class Running:
-    """A running handler. `run_handler` passes it to `during`."""
+    """A running task function. `run_handler` passes it to `during`."""
 
     def __init__(self, call: Call, context: TaskContext, changes: Changes) -> None:
         self._call = call
@@ -56,7 +56,7 @@ class Running:
         self._call.stop(StopReason.CANCEL_REQUESTED)
 
     def stop(self, reason: StopReason) -> None:
-        """Tell the handler to stop."""
+        """Tell the task function to stop."""
         if self.stopped is None:
             self.stopped = reason
             self._call.stop(reason)
@@ -80,12 +80,12 @@ async def run_handler(
     during: Callable[[Running], Any] | None = None,
     limits: Limits | None = None,
 ) -> HandlerReport:
-    """Call a handler with a payload and return the report that Orbit would get.
+    """Call a task function with a payload and return the report that Orbit would get.
 
-    A sync handler runs in a thread. The payload is converted to JSON and back, as in production. While the handler
-    runs, `during(running)` is called, and awaited if it is async. It can cancel or stop the handler, or advance the
-    clock. With a FakeClock, the test decides when the deadline comes. Like a worker, this does not wait for a handler
-    that never ends. Raises InvalidConfiguration if the function cannot be a handler, and TypeError if the payload is
+    A sync function runs in a thread. The payload is converted to JSON and back, as in production. While the function
+    runs, `during(running)` is called, and awaited if it is async. It can cancel or stop the function, or advance the
+    clock. With a FakeClock, the test decides when the deadline comes. Like a worker, this does not wait for a function
+    that never ends. Raises InvalidConfiguration if a worker would refuse the function, and TypeError if the payload is
     not JSON.
     """
     limits = limits or Limits()

@@ -1,7 +1,7 @@
 """A worker's connection: receive assignments, ask for permission to run them, and report their outcome.
 
-The caller runs the handlers, renews the leases and reconnects. This module guarantees that each request is sent at most
-once, that an unknown outcome is reported as unknown, and that memory stays limited.
+The caller runs the task functions, renews the leases and reconnects. This module guarantees that each request is sent
+at most once, that an unknown outcome is reported as unknown, and that memory stays limited.
 """
 
 from __future__ import annotations
@@ -208,7 +208,7 @@ class WorkerConnection:
         return welcome
 
     async def next_assignment(self) -> Assignment:
-        """Wait for the next task. It is only reserved: its handler may run after `start` returns an execution deadline.
+        """Wait for the next task. It is only reserved, and may run after `start` returns an execution deadline.
 
         Call this continuously: the ninth unread assignment ends the connection with WorkerBackpressure, and
         Orbit gives the tasks to other workers. After the connection has ended, this raises `error`, even if there
@@ -217,7 +217,7 @@ class WorkerConnection:
         return await self._assignments.next()
 
     async def next_cancellation(self) -> Cancellation:
-        """Wait for the next request to cancel a task. Stop the handler of exactly this attempt, and report the outcome.
+        """Wait for the next request to cancel a task. Stop exactly this attempt's function, and report the outcome.
 
         This works like `next_assignment`, with at most 32 unread. Raises InvalidRequest if the registration did not ask
         for notifications. A notification can be lost with a connection; then `resume` and `renew` return the request.
@@ -227,7 +227,7 @@ class WorkerConnection:
         return await self._cancellations.next()
 
     async def start(self, message_id: str, attempt: Attempt) -> WorkerResult:
-        """Ask for permission to run. The handler may only run until `lease.execution_deadline()` of the answer.
+        """Ask for permission to run. The task function may only run until `lease.execution_deadline()` of the answer.
 
         Do not use the receipt for this decision, because it may be an old one. After RATE_LIMITED, repeat the request
         with the same id while the lease lasts.
@@ -237,7 +237,7 @@ class WorkerConnection:
     async def renew(self, message_id: str, attempt: Attempt) -> WorkerResult:
         """Extend the lease. Each renewal needs a new message id; an old id only returns the old receipt.
 
-        Do not restart a handler that was stopped at its deadline, whatever the answer says.
+        Do not restart a task function that was stopped at its deadline, whatever the answer says.
         """
         return await self._command("task.renew", attempt, message_id)
 

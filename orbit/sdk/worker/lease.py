@@ -1,4 +1,4 @@
-"""The lease of an attempt, and the deadline until which its handler may run.
+"""The lease of an attempt, and the deadline until which its task function may run.
 
 Only `confirmed` sets an execution deadline, and the connection calls it only for answers to its own requests. A lease
 that was constructed, copied with `dataclasses.replace` or read from JSON has no deadline.
@@ -22,14 +22,14 @@ _SHARED: Final = tuple(lease_field.name for lease_field in fields(Lease))
 class WorkerLease(Lease):
     """The lease of an attempt, from an answer to this process.
 
-    While it is `active`, a report still counts. After a request to cancel it can stay active, but the handler must
-    stop.
+    While it is `active`, a report still counts. After a request to cancel it can stay active, but the task function
+    must stop.
     """
 
     _until: float | None = field(default=None, init=False, repr=False, compare=False)
 
     def execution_deadline(self) -> float | None:
-        """Return the time at which the handler must have stopped, or None if it must not run at all.
+        """Return the time at which the task function must have stopped, or None if it must not run at all.
 
         This is a time of `time.monotonic()`, for `asyncio.timeout_at`: the length of the lease, counted from before the
         request, less 250 ms. It is None if the attempt is not active or not RUNNING, if somebody asked to cancel it, or
