@@ -30,7 +30,7 @@ from receiver.observe.find import last_task_event, summarize_event
 from receiver.observe.tasks.deliveries import UNACKNOWLEDGED_STATES, find_delivery
 from receiver.observe.tasks.reader import DELIVERY_PREFIX, QUERY_TIMEOUT_S, REF_PREFIXES, RUN_PREFIX
 from receiver.observe.tasks.state import DisplayState, Location, describe_result, is_replaced, strip_outcome_prefix
-from receiver.observe.tasks.timeline import TimelineEntry, orbit_timeline, result_timeline
+from receiver.observe.tasks.timeline import TimelineEntry, late_success_timeline, orbit_timeline, result_timeline
 from receiver.outbox.keys import is_derived
 from receiver.records import histories
 from receiver.records.access import RowReader, if_migrated
@@ -61,7 +61,8 @@ class TaskHistory(NamedTuple):
 
     `call` has the unabridged arguments. `has_earlier` says that there are older runs than the `timeline` shows. If the
     task waits for others, `flow` has its progress, and `members` the first of those others, each with its task if that
-    is found. `receipts` counts the calls of `once` that all its runs have committed.
+    is found. `receipts` counts the calls of `once` that all its runs have committed. `succeeded_late` says that a
+    worker of this run has reported a success after it had lost the task.
     """
 
     task: Task
@@ -75,6 +76,7 @@ class TaskHistory(NamedTuple):
     members: Sequence[tuple[FlowMember, Task | None]] = ()
     receipts: int = 0
     has_more_receipts: bool = False
+    succeeded_late: bool = False
 
 
 async def find_task(reader: TaskReader, text: str) -> Task | None:
@@ -304,7 +306,8 @@ async def read_history(reader: TaskReader, task: Task) -> TaskHistory:
     worker_runs = runs[:-1] if is_exactly_once and is_last else runs
     worker_attempts = attempts if is_last and not is_exactly_once else []
     audit_logs = await _read_audit_logs(reader, runs[-MAX_AUDITED_RUNS:])
-    entries = [*orbit_timeline(worker_runs, worker_attempts, audit_logs), *result_entries]
+    late_successes = late_success_timeline(run.task.task_id, attempts) if run else []
+    entries = [*orbit_timeline(worker_runs, worker_attempts, audit_logs), *late_successes, *result_entries]
     timeline = sorted(entries, key=lambda entry: entry.at)
     if sent_at := await _read_sent_at(reader, task, runs):
         timeline.insert(0, TimelineEntry(sent_at, "Sent"))
@@ -325,6 +328,7 @@ async def read_history(reader: TaskReader, task: Task) -> TaskHistory:
         members=[(member, await _find_member_task(reader, member)) for member in members],
         receipts=min(receipts, MAX_RECEIPTS_COUNTED),
         has_more_receipts=receipts > MAX_RECEIPTS_COUNTED,
+        succeeded_late=bool(late_successes),
     )
 
 

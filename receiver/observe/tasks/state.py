@@ -83,7 +83,7 @@ class Location(StrEnum):
 class PossibleEffect(StrEnum):
     """Why a task may already have had its effect."""
 
-    UNKNOWN = "Nobody knows whether the work was done."
+    UNKNOWN = "The work may be done already."
     PARTLY = "What was done before the exception stays, unless it was rolled back."
     UNDER_WAY = "The work has begun."
 

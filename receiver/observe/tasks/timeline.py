@@ -12,6 +12,7 @@ import json
 from datetime import UTC
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from orbit.protocol import marker
 from orbit.protocol.celery import status_of
 from orbit.protocol.http.tasks import OVER
 from orbit.protocol.json.values import parse_time
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
     from datetime import datetime
 
-    from orbit.protocol.http.history import AttemptRecord, AuditEntry
+    from orbit.protocol.http.history import AttemptRecord, AuditEntry, EvidenceRecord
     from orbit.protocol.http.tasks import TaskSummary
     from receiver.quarantine.rows import QuarantineEntry
 
@@ -64,6 +65,22 @@ def orbit_timeline(
         *(_outcome_entry(run) for run in ended if not run.uncommitted),
         *(_decision_entry(entry) for entries in audits.values() for entry in entries if _is_operator_decision(entry)),
     ]
+
+
+def late_success_timeline(task_id: str, attempts: Sequence[AttemptRecord]) -> list[TimelineEntry]:
+    """Return an entry for each success that a worker has reported after its lease. Orbit only keeps it as evidence."""
+    return [
+        TimelineEntry(_parse_time(report.received_at), "Reported a success too late", "", attempt.worker or "")
+        for attempt in attempts
+        for report in attempt.evidence
+        if _shows_finished_work(task_id, report)
+    ]
+
+
+def _shows_finished_work(task_id: str, report: EvidenceRecord) -> bool:
+    """A worker also reports a success when it has only handed an `exactly_once` task back."""
+    result = bytes(report.result).decode() if report.result else None
+    return report.outcome == "SUCCEEDED" and not marker.awaits_body(task_id, result)
 
 
 def result_timeline(refusal: QuarantineEntry | None, cause: str, stored_at: datetime | None) -> list[TimelineEntry]:
