@@ -123,7 +123,7 @@ class FailureReporter:
             if decision.delay_s and isinstance(error, NotCommitted) and error.errno is not None:
                 fields["reason"] = "another transaction locks a row or a table that it needs"
             elif decision.delay_s:  # without a delay, the event has only waited in the queue for too long
-                fields["reason"] = "its call is unusually slow, as when another transaction locks a row that it needs"
+                fields["reason"] = "its call is unusually slow, as when it waits for a locked row or another service"
             row = {"event_id": entry.event.event_id, "delay_s": decision.delay_s, **fields}
             log_each(_LOGGER, "warning" if decision.delay_s else "debug", "event postponed", [row])
             return

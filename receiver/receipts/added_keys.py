@@ -67,8 +67,9 @@ class AddedKeys:
         if any(self._may_repeat(call, key, earlier) for earlier in self._earlier_calls or ()):
             _standard_log.error(
                 "once: %s has a key=, but an earlier attempt may have committed its work without one, so the task needs"
-                " a review. If the task's work is done, resolve it as succeeded. Otherwise, deploy it without that key"
-                " again, and retry. First let all tasks finish that have run it with the key, or they repeat its work",
+                " a review. If the task's work is done, resolve it as succeeded. Otherwise, let the open tasks finish"
+                " that have run it with the key, because they would repeat its work. Then deploy it without that key,"
+                " and retry",
                 call.function,
             )
             raise self._run.stop_for_review(f"{short_name(str(call.function))} with a new key=,")

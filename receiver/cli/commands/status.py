@@ -101,7 +101,10 @@ def _print_as_text(report: dict[str, Any]) -> None:
 def _print_task_advice(report: dict[str, Any]) -> None:
     qualifier = "at least " if report.get("tasks_failed_capped") else ""
     if results := report.get("results_failed", 0):
-        print_stderr(f"results that cannot be stored: {qualifier}{results}; see: receiver tasks")
+        print_stderr(
+            f"results that cannot be stored: {qualifier}{results}; see: receiver quarantine list,"
+            " and for a handler's exception: receiver quarantine show DELIVERY_ID --show-error"
+        )
     if tasks := report.get("tasks_failed", 0) - results:
         print_stderr(f"tasks that have failed: {qualifier}{tasks}; see: receiver tasks")
     if report.get("tasks_needing_review"):

@@ -43,8 +43,8 @@ _AMBIGUOUS_CALL_ADVICE: Final = (
 _NEW_KEY: Final = re.compile(r"AmbiguousCall at (?P<function>.+?) with a new key=")
 _NEW_KEY_ADVICE: Final = (
     "{function} has a key=, but an earlier attempt may have committed its work without one. If the task's work is done,"
-    " resolve it as succeeded. Otherwise, deploy it without that key again, and retry. First let all tasks finish that"
-    " have run it with the key, or they repeat its work."
+    " resolve it as succeeded. Otherwise, let the open tasks finish that have run it with the key, because they would"
+    " repeat its work. Then deploy it without that key, and retry."
 )
 _CRASH_CODE: Final = re.compile(r"EXIT_\d+|SIG[A-Z0-9]+|HANDLER_CRASHED")
 

@@ -259,7 +259,7 @@ def _describe_what_failed(run: FoundTask | None) -> str:
     if run is None:
         return "Its result cannot be stored."
     if not run.task.uncommitted:
-        return "It has run, but its result cannot be stored, so nothing follows from it."
+        return "It has ended, but its result cannot be stored, so nothing follows from it."
     return "It was rolled back."
 
 
