@@ -11,11 +11,12 @@ from receiver.inbox.decision import LARGEST_BATCH
 if TYPE_CHECKING:
     from receiver.inbox.entry import Entry
 
-FindDiscarded = Callable[[list[str]], Awaitable[set[str]]]
+FindDiscarded = Callable[[list[str], float], Awaitable[set[str]]]
+"""It returns those of some event ids that an operator has discarded, within so many seconds."""
 
 
 async def mark_discarded(
-    find_discarded: FindDiscarded, batch: list[Entry], waiting: Iterable[Entry], *, has_handler: bool
+    find_discarded: FindDiscarded, batch: list[Entry], waiting: Iterable[Entry], *, has_handler: bool, budget_s: float
 ) -> None:
     """Set `is_discarded` for a batch's entries, and for `waiting` ones if that saves a query. Safe to cancel."""
     if batch[0].low_priority:
@@ -28,6 +29,6 @@ async def mark_discarded(
         asked = [entry for entry in upcoming if entry.is_discarded is None and not entry.low_priority]
     else:
         return
-    discarded = await find_discarded([entry.event.event_id for entry in asked])
+    discarded = await find_discarded([entry.event.event_id for entry in asked], budget_s)
     for entry in asked:
         entry.is_discarded = bool(entry.is_discarded) or entry.event.event_id in discarded

@@ -77,8 +77,8 @@ class Observer(Protocol):
 class InboxQueue:
     """Stores events with up to `transactions` at a time. Its callers limit how many wait. Use it with `async with`.
 
-    When `draining` is set, running transactions finish, and events that wait are released. `find_discarded` returns
-    those of some event ids that an operator has discarded, which are not stored.
+    When `draining` is set, running transactions finish, and events that wait are released. The events that
+    `find_discarded` names are not stored.
     """
 
     def __init__(
@@ -223,7 +223,10 @@ class InboxQueue:
         # The context variable needs no reset, because this coroutine has an asyncio task of its own.
         ATTEMPTS.set({entry.event.event_id: entry.attempt for entry in batch})
         if self._find_discarded is not None:
-            await mark_discarded(self._find_discarded, batch, self._waiting, has_handler=self.has_handler)
+            left_s = deadline - asyncio.get_running_loop().time()
+            await mark_discarded(
+                self._find_discarded, batch, self._waiting, has_handler=self.has_handler, budget_s=left_s
+            )
         discarded = {entry for entry in batch if entry.is_discarded}
         wanted = [entry.event for entry in batch if entry not in discarded]
         verdicts = iter(await self._store.apply_batch(wanted, deadline, calls))

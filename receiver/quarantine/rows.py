@@ -198,9 +198,10 @@ class Quarantine:
     async def discarded_event_ids(self) -> set[str]:
         return {event_id for (event_id,) in await self._rows.fetch_if_migrated(quarantine.DISCARDED)}
 
-    async def discarded_among(self, event_ids: Collection[str]) -> set[str]:
+    async def discarded_among(self, event_ids: Collection[str], budget_s: float = CALL_S) -> set[str]:
         """Return those of the events that are discarded and not stored."""
-        rows = await self._rows.fetch_if_migrated(quarantine.DISCARDED_AMONG, ids=list(event_ids))
+        reader = RowReader(self.lane, self._scope, budget_s)
+        rows = await reader.fetch_if_migrated(quarantine.DISCARDED_AMONG, ids=list(event_ids))
         return {event_id for (event_id,) in rows}
 
     async def discarded_before(self, before: datetime, most: int) -> AsyncIterator[list[QuarantineEntry]]:

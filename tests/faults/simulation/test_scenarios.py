@@ -49,3 +49,11 @@ def test_lasting_connection_losses_can_use_up_all_attempts():
     faults = [Fault(Trouble.CONNECTION_CUT, at=1, lasts_s=3600, share=0.5)]
     history = simulate(Scenario([Result(1, at=2, rows=range(20))], faults))
     assert history.violation == ("good result expired", "t1v1")
+
+
+def test_the_search_for_discarded_results_ends_with_its_try():
+    """Seed 1005516. A late try of a result in doubt begins with that query, while the database is silent."""
+    faults = [Fault(Trouble.COMMIT_LATE, at=0.5, lasts_s=60), Fault(Trouble.DATABASE_SILENT, at=27.5, lasts_s=3)]
+    history = simulate(Scenario([Result(task, at=1) for task in range(3)], faults, receivers=1))
+    assert history.fired[Trouble.DATABASE_SILENT]
+    assert history.violation is None

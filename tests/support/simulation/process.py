@@ -117,9 +117,9 @@ class Process:
         task.add_done_callback(check)
         return task
 
-    async def _find_discarded(self, event_ids):
+    async def _find_discarded(self, event_ids, budget_s):
         """Nothing is discarded, but the query takes its time, and can fail."""
-        await self._store.recorded(event_ids)
+        await self._store.recorded(event_ids, budget_s=budget_s)
         return set()
 
     def _keep(self, delivery_id, event, outcome, error):

@@ -138,7 +138,7 @@ async def test_an_event_without_a_turn_within_its_lease_is_released_without_usin
 
 @pytest.mark.parametrize("handler", [False, True], ids=["delivered before", "with a handler"])
 async def test_a_discarded_event_never_reaches_the_store(handler):
-    async def discarded(event_ids):
+    async def discarded(event_ids, _budget_s):
         return {an_id(1)} & {*event_ids}
 
     script = Scripted(FIRST)
@@ -169,7 +169,7 @@ async def test_events_without_a_lease_begin_no_outage_because_nothing_would_end_
 async def test_one_query_finds_the_discarded_events_of_several_groups():
     queries = []
 
-    async def discarded(event_ids):
+    async def discarded(event_ids, _budget_s):
         queries.append(event_ids)
         return {an_id(3)} & {*event_ids}
 
