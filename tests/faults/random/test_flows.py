@@ -53,6 +53,7 @@ DONE = Facts(
     celery_states={"a": "SUCCESS", "b": "SUCCESS"},
     named=set(),
     replayed=set(),
+    unannounced=set(),
     left_over=[],
 )
 HELD = replace(

@@ -47,6 +47,8 @@ class Facts:
     """The flows that `receiver status` names."""
     replayed: set[str]
     """The steps whose ends a restore has taken back, while Orbit has kept them."""
+    unannounced: set[str]
+    """The steps whose announcements a restore has taken back before Orbit had them."""
     left_over: list[str]
     """The product's own tasks that have not succeeded."""
 
@@ -103,6 +105,8 @@ def _of_end(facts: Facts, flow: Flow, step: Step) -> Iterator[tuple[str, str]]:
     if flow.canvas is not None:
         # Celery also fails the steps that follow a failure, although they have never run.
         fitting = {"SUCCESS"} if in_orbit else {"FAILURE"} if tasks else {"PENDING", "FAILURE"}
+        if step.kind is Kind.EXACTLY_ONCE and step.quirk is Quirk.IS_DOOMED and step.name in facts.unannounced:
+            fitting.add("PENDING")  # a limit in docs/replay.md: Orbit has discarded the result, so no replay sees it
         if (state := facts.celery_states[step.name]) not in fitting:
             yield "celery_agrees_with_orbit", f"is {state}, and has the tasks {tasks}"
 
