@@ -104,7 +104,8 @@ class Probe:
             await self.store.write([new], None, transaction, compare=False)
             await self.store.write([stale], None, transaction, compare=True)
             await self.store.write(batch, None, transaction, compare=False)
-            await transaction.fetch_last(sql.SELECT_MANY, {**self.store.scope, "event_ids": [new.event_id]})
+            # Not `fetch_last`, because on OceanBase the store's last checks follow with queries of their own.
+            await transaction.fetch(sql.SELECT_MANY, {**self.store.scope, "event_ids": [new.event_id]})
 
         try:
             await self.lane.read(work, budget_s=STORE_TIMEOUT_S)
