@@ -57,3 +57,12 @@ def test_the_search_for_discarded_results_ends_with_its_try():
     history = simulate(Scenario([Result(task, at=1) for task in range(3)], faults, receivers=1))
     assert history.fired[Trouble.DATABASE_SILENT]
     assert history.violation is None
+
+
+def test_a_lock_that_begins_late_postpones_the_deadline():
+    """Seed 2012412. The application gets its lock only when a stalled COMMIT ends, so that fault ends late too."""
+    stall = Fault(Trouble.COMMIT_LATE, at=0.1, lasts_s=200)
+    lock = Fault(Trouble.LOCKED_VIEWS, at=1, lasts_s=150, rows=[1, 2])
+    history = simulate(Scenario([Result(1, at=0.5), Result(2, at=210)], [stall, lock]))
+    assert history.violation is None
+    assert history.latencies_s["t2v1"] > 130

@@ -49,16 +49,15 @@ def explain(history):
     return f"{': '.join(map(str, history.violation))}. Repeat it with: {command}"
 
 
-def _decision_deadline(scenario):
+def _time_to_decide_s(scenario):
     """After the last fault, allow for a probe, two leases, and handling each result alone a few times."""
-    calm_at = max([result.at for result in scenario.results] + [fault.until for fault in scenario.faults])
     work_s = 0
     for result in scenario.results:
         if result.flaw in {Flaw.CALL_HANGS, Flaw.STATEMENT_HANGS}:
             work_s += ATTEMPTS * STORE_TIMEOUT_S
         call_s = result.function.call_s + result.extra_s if result.function else 0
         work_s += 3 * (call_s + scenario.commit_s + (4 + len(result.rows)) * scenario.round_trip_s)
-    return calm_at + LONGEST_PROBE_S + 2 * LEASE_S + work_s
+    return LONGEST_PROBE_S + 2 * LEASE_S + work_s
 
 
 class _World:
@@ -68,6 +67,8 @@ class _World:
         self._database = Database(history)
         self._subscription = Subscription(history, self._database)
         self._processes = self._subscription.receivers
+        scenario = history.scenario
+        self._calm_at = max([result.at for result in scenario.results] + [fault.until for fault in scenario.faults])
 
     async def run(self):
         history, scenario = self._history, self._history.scenario
@@ -80,7 +81,7 @@ class _World:
             arrivals[result.at].append(result.event_id)
         for at, event_ids in arrivals.items():
             later(at, self._subscription.offer, *event_ids)
-        later(_decision_deadline(scenario), lambda: history.check(False, "undecided", *self._subscription.undecided))
+        self._require_decisions_in_time()
         async with asyncio.TaskGroup() as group:
             injections = [group.create_task(self._inject(fault)) for fault in scenario.faults]
             await history.over.wait()
@@ -89,6 +90,16 @@ class _World:
             for process in self._processes:
                 process.stop()
         self._database.stop(until=now())
+
+    def _require_decisions_in_time(self):
+        def check():
+            if self._calm_at > calm_at:
+                self._require_decisions_in_time()
+            else:
+                self._history.check(False, "undecided", *self._subscription.undecided)
+
+        calm_at = self._calm_at
+        later(calm_at + _time_to_decide_s(self._history.scenario) - now(), check)
 
     def _start_process(self, number):
         return Process(f"receiver{number}", self._database, self._subscription, self._clock)
@@ -118,6 +129,7 @@ class _World:
                 await session.lock(key, timeout_s=None)
             self._history.fire(fault.trouble, session.name)
             self._history.application_waits_s.append(now() - fault.at)
+            self._calm_at = max(self._calm_at, now() + fault.lasts_s)  # it may have waited for its rows
             await asyncio.sleep(fault.lasts_s)
 
     async def _restart(self, fault):
