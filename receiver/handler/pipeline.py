@@ -54,6 +54,10 @@ class Outgoing:
         if not self.sql.isascii():
             self.sql.encode()  # a lone surrogate must fail here, and not the statements that it is joined with
 
+    @property
+    def is_multirow(self) -> bool:
+        return self.insert is not None and len(self.insert.rows) > 1
+
 
 class Pipeline:
     """It implements `receiver.inbox.calls.Statements`. Its callers take turns, also between threads."""
@@ -62,7 +66,8 @@ class Pipeline:
         self.transaction = transaction
         self.application = application
         self.first_sent_at: float | None = None
-        self.first_statement_s = 0.0
+        self.bulk_ended_at = 0.0
+        self._is_all_bulk = True
         self._guard = StatementGuard(application.sql_mode)
         self._queue: list[Outgoing] = []
         self._queued_characters = 0
@@ -131,7 +136,7 @@ class Pipeline:
             answers: list[Result] = []
             try:
                 texts = await self._next_texts(waiting)
-                await self._round_trip(texts, answers)
+                await self._round_trip(texts, answers, is_multirow=waiting[0].is_multirow)
             except Exception as error:
                 results += self._take_answered(waiting, answers)
                 if self._prepare_retry(waiting, error, was_joined=len(texts) > 1):
@@ -145,14 +150,14 @@ class Pipeline:
             results += self._take_answered(waiting, answers)
         return results
 
-    async def _round_trip(self, texts: list[bytes], answers: list[Result]) -> None:
+    async def _round_trip(self, texts: list[bytes], answers: list[Result], *, is_multirow: bool) -> None:
         now = asyncio.get_running_loop().time
-        sent_at, is_first = now(), self.first_sent_at is None
-        if is_first:
-            self.first_sent_at = sent_at
+        if is_first := self.first_sent_at is None:
+            self.first_sent_at = now()
         await self.transaction.run_several_as_application(texts, answers)
-        if is_first and len(texts) == 1:
-            self.first_statement_s = now() - sent_at
+        self._is_all_bulk &= len(texts) == 1 and (is_first or is_multirow)
+        if self._is_all_bulk:
+            self.bulk_ended_at = now()
 
     def _take_answered(self, waiting: deque[Outgoing], answers: list[Result]) -> list[Result]:
         results = []

@@ -1,0 +1,40 @@
+"""Which time of a batch function counts as holding locks, and so makes its batches smaller."""
+
+import asyncio
+
+import pytest
+
+from receiver import Router
+from receiver.handler.call import Handler
+from receiver.inbox.calls import HandlerCalls
+from receiver.inbox.store import Store
+from tests.support.receiver.fixtures.database import NAME
+from tests.support.receiver.fixtures.notes_table import BUDGET_S, event_of, lane  # noqa: F401 - a fixture
+from tests.support.wire.events import QUEUE
+
+# ruff: noqa: F811 - the fixture
+
+MULTIROW = "INSERT INTO notes (name) VALUES (:name)"
+ONE_BY_ONE = "INSERT INTO notes SET name = :name"
+WORK_S = 0.05
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "counted_as"),
+    [(MULTIROW, MULTIROW, "unlocked_s"), (MULTIROW, ONE_BY_ONE, "locked_s"), (ONE_BY_ONE, MULTIROW, "locked_s")],
+)
+async def test_only_leading_multirow_inserts_are_exempt(lane, first, second, counted_as):
+    router = Router()
+
+    @router.on("*", batch=True)
+    async def on_results(tx, _events):
+        await tx.execute(first, [{"name": "a"}, {"name": "b"}])
+        await asyncio.sleep(WORK_S)
+        await tx.execute(second, [{"name": "c"}, {"name": "d"}])
+
+    store = Store(lane, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(router))
+    deadline = asyncio.get_running_loop().time() + BUDGET_S
+    calls = HandlerCalls(store.on_result, deadline)
+    await store.apply_batch([event_of(1), event_of(2)], deadline, calls)
+    (span,) = calls.spans
+    assert getattr(span, counted_as) >= WORK_S
