@@ -9,7 +9,7 @@ from receiver.handler.call import Handler
 from receiver.inbox.calls import HandlerCalls
 from receiver.inbox.store import Store
 from tests.support.receiver.fixtures.database import NAME
-from tests.support.receiver.fixtures.notes_table import BUDGET_S, event_of, lane  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.notes_table import BUDGET_S, apply, event_of, lane  # noqa: F401 - a fixture
 from tests.support.wire.events import QUEUE
 
 # ruff: noqa: F811 - the fixture
@@ -32,6 +32,7 @@ async def test_only_leading_multirow_inserts_are_exempt(lane, first, second, cou
         await asyncio.sleep(WORK_S)
         await tx.execute(second, [{"name": "c"}, {"name": "d"}])
 
+    await apply(lane, lambda _tx, _event: None, 3)  # a process's first call begins with SQLAlchemy's own queries
     store = Store(lane, consumer_name=NAME, queue_id=QUEUE, on_result=Handler(router))
     deadline = asyncio.get_running_loop().time() + BUDGET_S
     calls = HandlerCalls(store.on_result, deadline)
