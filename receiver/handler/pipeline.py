@@ -66,7 +66,7 @@ class Pipeline:
         self.transaction = transaction
         self.application = application
         self.first_sent_at: float | None = None
-        self.bulk_ended_at = 0.0
+        self.bulk_s = 0.0
         self._is_all_bulk = True
         self._guard = StatementGuard(application.sql_mode)
         self._queue: list[Outgoing] = []
@@ -152,12 +152,13 @@ class Pipeline:
 
     async def _round_trip(self, texts: list[bytes], answers: list[Result], *, is_multirow: bool) -> None:
         now = asyncio.get_running_loop().time
-        if is_first := self.first_sent_at is None:
-            self.first_sent_at = now()
+        sent_at, is_first = now(), self.first_sent_at is None
+        if is_first:
+            self.first_sent_at = sent_at
         await self.transaction.run_several_as_application(texts, answers)
         self._is_all_bulk &= len(texts) == 1 and (is_first or is_multirow)
         if self._is_all_bulk:
-            self.bulk_ended_at = now()
+            self.bulk_s += now() - sent_at
 
     def _take_answered(self, waiting: deque[Outgoing], answers: list[Result]) -> list[Result]:
         results = []

@@ -91,8 +91,8 @@ class Statements(Protocol):
     """The statements of the handler's calls in one transaction. A *queued* one can outlast its call."""
 
     first_sent_at: float | None
-    bulk_ended_at: float
-    """The end of the first statement and of the multi-row INSERTs that follow it, or 0 if it shared its round trip."""
+    bulk_s: float
+    """The time of the first statement and of the multi-row INSERTs that follow it, or 0 if it shared its round trip."""
 
     @property
     def queued_count(self) -> int: ...
@@ -301,8 +301,8 @@ class HandlerCalls:
         elif is_batch_function:
             # One statement for many events is the quickest way to write them. Smaller batches would halve its rate,
             # and not help the application. The base time does include it, because a list of one is one statement too.
-            exempt_until = statements.bulk_ended_at if len(events) > 1 else 0.0
-            locked_at = max(started_at, statements.first_sent_at, exempt_until)
+            exempt_s = statements.bulk_s if len(events) > 1 else 0.0
+            locked_at = max(started_at, statements.first_sent_at + exempt_s)
         else:
             locked_at = started_at  # any call but the first runs under the locks of those before it
         self.spans.append(Span(events, ended_at - locked_at, locked_at - started_at, is_shared=is_batch_function))

@@ -73,7 +73,7 @@ class Pipeline:
     def __init__(self, transaction):
         self._transaction = transaction
         self.first_sent_at = None
-        self.bulk_ended_at = 0.0
+        self.bulk_s = 0.0
         self.suspects = ()
         self.queued = []
         """Each statement, with the events of the call that has queued it."""
@@ -96,7 +96,7 @@ class Pipeline:
         is_first = self.first_sent_at is None and not self.queued
         await self.send(steps, events)
         if is_first:
-            self.bulk_ended_at = now()
+            self.bulk_s = now() - self.first_sent_at
 
     async def send(self, steps, events):
         queued, self.queued = self.queued, []
