@@ -154,6 +154,14 @@ def oceanbase(session: nox.Session) -> None:
     pytest(session, "-p", "tests.support.database.oceanbase", *selection)
 
 
+@nox.session(python=False, allow_parallel=True, default=False, tags=["ci"])
+def oceanbase_quick(session: nox.Session) -> None:
+    """Only start a receiver with a handler on seekdb, and store a task's result."""
+    if subprocess.run(["unshare", "--map-root-user", "--net", "true"], check=False).returncode:
+        session.skip("NOT TESTED HERE: seekdb needs a network namespace")
+    pytest(session, "-p", "tests.support.database.oceanbase", *marked("oceanbase", "oceanbase(ci=True)"))
+
+
 @nox.session(allow_parallel=True, tags=["ci"])
 def plugins(session: nox.Session) -> None:
     """Compare a handler's transaction with a plain one, under real plugins of Django and SQLAlchemy."""

@@ -192,7 +192,7 @@ async def test_tables_that_cannot_be_rolled_back_are_named_at_the_start(
         assert any(f"{orders.dsns.admin.database}.orders" in one for one in named) is (engine == "MyISAM")
 
 
-@pytest.mark.oceanbase
+@pytest.mark.oceanbase(ci=True)
 async def test_the_consumer_calls_it(
     orders: ReceiverDatabase, tmp_path: Path, node: Node, credentials: dict[str, Any], api: Api, platform_dsn: DSN
 ) -> None:
