@@ -57,6 +57,7 @@ class Case:
 CASES: Final = {
     "busy rows": Case(),
     "execute_later": Case(handler="credits:queued"),
+    "execute_later, one transaction": Case(handler="credits:queued", settings={"RECEIVER_MAX_CONNECTIONS": "3"}),
     "execute_later, 20 ms away": Case(handler="credits:queued", round_trip_s=0.02),
     "batch size 1": Case(settings={"RECEIVER_BATCH_SIZE": "1"}),
     "two receivers": Case(receivers=2),
