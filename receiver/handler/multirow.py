@@ -1,8 +1,8 @@
 """Turns a statement with a list of parameters into as few statements as leave the same rows. No I/O.
 
-The drivers' `executemany` also joins the rows of an INSERT, but never formats what follows them. In an ON DUPLICATE KEY
-UPDATE, a parameter then raises an error, and `%%` reaches MySQL as two percent signs. Here that clause is formatted,
-unless it was written for the drivers, as `DATE_FORMAT(day, '%Y-%m')` is.
+The drivers' `executemany` also joins the rows of an INSERT, but takes no parameter in an ON DUPLICATE KEY UPDATE after
+them. Except with PyMySQL 1.2.4 and newer, a `%%` there reaches MySQL as two percent signs. Here that clause is
+formatted, unless it was written for a driver that leaves it as it is, as `DATE_FORMAT(day, '%Y-%m')` is.
 
 A *template* is SQL in the drivers' style, with `%s` or `%(name)s` for a parameter and `%%` for a percent sign.
 """

@@ -117,7 +117,7 @@ class Handlers(TransactionTestCase):
         run(write)
         assert Order.objects.values_list("state", "results").get() == ("5%", 35)
 
-    def test_executemany_takes_an_update_clause_as_the_driver_does(self):
+    def test_executemany_keeps_an_update_clause_with_single_percent_signs(self):
         upsert = "INSERT INTO orders (task_id, state, results) VALUES ({}) ON DUPLICATE KEY UPDATE state = {}"
         rows = {
             "%s, %s, %s": ("a", "2030-01-02", 5),
@@ -138,7 +138,8 @@ class Handlers(TransactionTestCase):
                         cursor.executemany(upsert.format(placeholders, expression), [row, row])
                     assert Order.objects.get().state == state
 
-        write(None)
+        if connection.Database.__name__ != "pymysql" or connection.Database.VERSION < (1, 2, 4):
+            write(None)  # a newer PyMySQL formats the clause, and so refuses these
         run(write)
 
     def test_bytes_can_be_a_number_or_json(self):
