@@ -56,6 +56,11 @@ class _Lanes:
         for lane in self._free:
             await lane.close()
 
+    def discard(self) -> None:
+        self._closed = True
+        for lane in self._free:
+            lane.discard()
+
     @asynccontextmanager
     async def acquire(self, budget_s: float) -> AsyncIterator[tuple[Lane, float]]:
         """Yield a free lane and the rest of the time limit."""
@@ -182,9 +187,13 @@ class LanePool:
             failures += 1
 
     async def close(self) -> None:
-        """Close the free lanes now, and the others when they are returned. Safe to repeat."""
-        await self._writers.close()
-        await self._readers.close()
+        """Close the free lanes now, and the others when they are returned. Safe to repeat and to cancel."""
+        try:
+            await self._writers.close()
+            await self._readers.close()
+        finally:
+            self._writers.discard()
+            self._readers.discard()
 
 
 def _left(deadline: float) -> float:

@@ -12,7 +12,7 @@ import asyncio
 import ssl
 from collections import deque
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Generic, Protocol, TypeVar
 
 from orbit.runtime import lease_clock
@@ -62,11 +62,12 @@ class Pool(Generic[C]):
             self._places.release()
 
     async def aclose(self) -> None:
-        """Close all connections, also those in use."""
+        """Close all connections, also those in use. A cancellation is raised after the last one is closed."""
         self._closed = True
         self._idle.clear()
-        for connection in list(self._open):
-            await self._discard(connection)
+        async with AsyncExitStack() as stack:
+            for connection in self._open:
+                stack.push_async_callback(self._discard, connection)
 
     async def _take(self, tls: ssl.SSLContext | None) -> C:
         # Unlike httpx's clock, this one goes on while the machine is suspended and the other side forgets us.

@@ -231,7 +231,7 @@ async def _read_task_overview(
 ) -> tuple[TasksOverview, TaskReader] | Unanswered:
     """Return the dashboard's task counts, and their reader."""
     try:
-        async with asyncio.timeout(QUERY_TIMEOUT_S), _open_pool(settings) as lanes:
+        async with _open_pool(settings) as lanes, asyncio.timeout(QUERY_TIMEOUT_S):
             reader = await TaskReader.open(settings, client, lanes)
             return await read_summary(reader), reader
     except (OrbitError, DatabaseError) as error:

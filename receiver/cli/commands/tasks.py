@@ -166,7 +166,7 @@ async def print_task_state(settings: Settings, id_or_key: str) -> bool:
     Errors are ignored, because `receiver show` must also work without Orbit.
     """
     with suppress(OrbitError, DatabaseError, TimeoutError, *SETTINGS_ERRORS):
-        async with asyncio.timeout(QUERY_TIMEOUT_S), _open_pool(settings) as lanes:
+        async with _open_pool(settings) as lanes, asyncio.timeout(QUERY_TIMEOUT_S):
             # Leave out RECEIVER_HANDLER, or loading the settings would import the user's code that it names.
             variables = {
                 name: value for name, value in (await get_orbit_variables_async()).items() if name != HANDLER_VARIABLE

@@ -243,6 +243,24 @@ async def test_a_closed_pool_closes_lanes_as_they_come_back(lane_db: LaneDatabas
         await lane_db.gone(ids[0])
 
 
+async def test_a_cancelled_close_leaves_no_connection_open(pool: LanePool, lane_db: LaneDatabase) -> None:
+    async def connection_id(transaction: Transaction) -> int:
+        await transaction.fetch(COUNT)
+        return transaction.connection_id
+
+    calls = [pool.run, pool.run, pool.read, pool.read]
+    ids = await asyncio.gather(*(call(connection_id, budget_s=BUDGET_S) for call in calls))
+    assert len(set(ids)) == len(calls)
+
+    closer = asyncio.create_task(pool.close())
+    await asyncio.sleep(0)  # it now waits for the first connection's end
+    closer.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await closer
+    for one in ids:
+        await lane_db.gone(one)
+
+
 async def test_a_pool_has_at_least_one_lane(lane_db: LaneDatabase) -> None:
     with pytest.raises(ValueError, match="at least one lane"):
         LanePool(lane_db.dsn, 0, name="test")
