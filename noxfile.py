@@ -147,7 +147,9 @@ def check_releases(session: nox.Session, *selection: str) -> None:
     pytest(session, *options, *selection, "tests/compat", in_venv=True, SITE_PYTHON=python_of(session))
 
 
-@nox.session(python=False, allow_parallel=True)
+# It runs alone. For seconds after a test has created its tables, seekdb is busy with them, and beside another session,
+# a login can then miss its time limit.
+@nox.session(python=False)
 def oceanbase(session: nox.Session) -> None:
     """Test Orbit and the receiver on seekdb, OceanBase's single-node build. It needs Linux."""
     selection = marked("oceanbase", "oceanbase and not not_on_oceanbase")
