@@ -12,6 +12,12 @@ x-program: &program
     - credentials:/credentials:ro
     - ./trial:/trial:ro,z
 
+# `docker compose restart` ignores depends_on, so a set-up step can start before MySQL or Orbit is back. The retries are
+# limited, or `docker compose up` would wait for ever after a lasting error.
+x-setup: &setup
+  <<: *program
+  restart: on-failure:8
+
 x-client: &client
   ORBIT_URL: http://127.0.0.1:8080
   ORBIT_CREDENTIALS_FILE: /credentials/orbit.json
@@ -50,7 +56,7 @@ services:
 
   # Creates Orbit's tables and a credential. It runs as root, because a new volume belongs to root.
   orbit-init:
-    <<: *program
+    <<: *setup
     user: "0"
     entrypoint: [sh, -ec]
     command:
@@ -91,7 +97,7 @@ services:
       orbit: {condition: service_healthy}
 
   receiver-init:
-    <<: *program
+    <<: *setup
     command: [init, --subscribe]
     environment:
       <<: *client

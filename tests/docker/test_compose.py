@@ -123,3 +123,19 @@ def test_data_is_kept_over_a_restart(trial, command):
 
     assert trial.sql(checksums) == before
     trial.follow(f"after-{command}")
+
+
+def test_the_set_up_steps_outlast_a_start_before_mysql(trial):
+    """`docker compose restart` can cause this order."""
+    steps = "$(docker compose ps --all --quiet orbit-init receiver-init)"
+
+    def both_have_failed():
+        counts = trial.run(f"docker inspect --format '{{{{.RestartCount}}}}' {steps}").split()
+        return len(counts) == 2 and "0" not in counts
+
+    trial.run("docker compose stop mysql orbit worker receiver")
+    trial.run(f"docker start {steps}")
+    wait_until(both_have_failed, "a retry of both steps", deadline_s=180)
+
+    trial.run(UP)
+    trial.follow("after-an-early-start")
