@@ -6,7 +6,7 @@ import re
 import pytest
 from celery import chord
 
-from orbit.sdk import HTTPError
+from orbit.sdk import HTTPError, TaskState
 from orbit.server.records.tables import schedules
 from receiver.cli.commands.status import collect_status
 from receiver.dashboard import decisions
@@ -179,8 +179,16 @@ async def test_a_task_that_is_cancelled_in_the_outbox_or_after_its_body_has_fail
 async def test_a_question_about_a_waiting_task_does_not_interrupt_it_once_it_runs(desk):
     await desk.send(slow=linger.s(), elsewhere=echo.s().set(queue="pdf"))
     old = await desk.open((await desk.open("task?id=slow")).link("Cancel"))
+    ref = (await desk.task("slow")).ref
+
+    async def has_started():
+        """It is shown as running earlier: when it is only leased, or its outbox row is not yet marked as submitted."""
+        async with desk.reading() as reader:
+            (task,) = await reader.tasks_by_refs([ref])
+        return task.facts.run is not None and task.facts.run.task.state is TaskState.RUNNING
+
     async with desk.working():
-        await desk.until(slow="running")
+        await eventually(has_started)
         assert "left alone" in (await desk.open(old.action, old.form)).text
         async with desk.reading() as reader:
             task_id = (await desk.task("slow")).facts.run.task.task_id
