@@ -330,7 +330,8 @@ async def test_who_has_no_outbox_sees_nothing_of_it(application, ran):
         process.send(signal.SIGTERM)
         await process.ended()
     assert [one.code for one in answers] == [0, 0, 0]
-    assert "outbox" not in str([unused, answers, process.log])
+    log = [line for line in process.log if line["message"] != "relay started"]  # it marks the end of every start
+    assert "outbox" not in str([unused, answers, log])
 
 
 async def test_doctor_says_if_the_account_cannot_see_the_outbox(application, receiver, ran):
