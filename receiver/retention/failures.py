@@ -21,10 +21,11 @@ PAGE_SIZE: Final = 500
 _log: Final = get_logger("receiver.repair.prune.failures")  # users' filters know this name
 
 
-async def remove_orphaned_failures(rows: RowReader, commit: Commit) -> None:
+async def remove_orphaned_failures(rows: RowReader, commit: Commit) -> bool:
     """Delete those in the scope of `rows`. Raises DatabaseError. Safe to cancel and to repeat.
 
-    Pruning goes on without the table or a privilege on it, because an account may be older than the table.
+    Pruning goes on without the table or a privilege on it, because an account may be older than the table. Return False
+    after a warning that the account lacks DELETE.
     """
     scope = rows.scope["consumer_name"], rows.scope["queue_id"]
     async for page in keyset_pages(partial(rows.fetch_if_migrated, failures.PAGE, most=PAGE_SIZE), after=""):
@@ -38,4 +39,5 @@ async def remove_orphaned_failures(rows: RowReader, commit: Commit) -> None:
                 if error.errno != TABLE_DENIED:
                     raise
                 _log.warning("old tracebacks not removed", todo="grant the account DELETE on receiver_failures")
-                return
+                return False
+    return True

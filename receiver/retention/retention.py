@@ -99,6 +99,7 @@ class RetentionJob:
         self._loss_check = LossCheck(client, lanes, settings.scope, settings.subscription_id)
         self._next_thorough_pass_at = 0.0
         self._kept_all_failures = True
+        self._may_delete_exceptions = True
 
     @watched("retention")
     async def run(self, retention: Retention | None) -> Never:
@@ -196,8 +197,8 @@ class RetentionJob:
         for name in self._names:
             await sweep.remove_from_inbox(name, thorough=thorough)
             await sweep.remove_from_quarantine(name)
-            if thorough:
-                await sweep.remove_failures(name)
+            if self._may_delete_exceptions or thorough:  # or each pass would repeat the warning
+                self._may_delete_exceptions = await sweep.remove_failures(name)
         await sweep.remove_discarded_from_outbox()
         if thorough:
             await sweep.remove_unanswered_from_outbox()

@@ -258,10 +258,10 @@ class Sweep(Cleanup):
             await tx.execute(quarantine.REMOVE_DISCARDED, {**scope, "ids": ids})
         await outbox.delete(tx, [row for row in outbox_rows.locked if row.task_id not in outbox_rows.busy])
 
-    async def remove_failures(self, name: str) -> None:
-        """Delete the exceptions of the events that have left the quarantine under this name of the receiver."""
+    async def remove_failures(self, name: str) -> bool:
+        """Call `remove_orphaned_failures` for this name of the receiver."""
         rows = RowReader(self._lanes, {**self._scope, "consumer_name": name}, state.CALL_TIMEOUT_S)
-        await remove_orphaned_failures(rows, self._commit)
+        return await remove_orphaned_failures(rows, self._commit)
 
     async def remove_discarded_from_outbox(self) -> None:
         """Delete the outbox rows that an operator has discarded. They have the retention of failed tasks."""
