@@ -13,7 +13,8 @@ app = App()
 @app.task("spy.report", every_s=1)
 def report():
     gc.unfreeze()
-    (node,) = (one for one in gc.get_objects() if type(one) is EmbeddedNode)
+    # `get_objects` would also hold a tuple that another thread is filling, which then fails with a SystemError.
+    (node,) = (one for one in gc.get_referrers(EmbeddedNode) if type(one) is EmbeddedNode)
     draft = Path(os.environ["SPY_REPORT"] + ".draft")
     draft.write_text(f"{node.url}\n{node.token.reveal()}\n{dict(os.environ)}")
     draft.rename(os.environ["SPY_REPORT"])
