@@ -36,6 +36,7 @@ RELEASES = {
     "15a7c2ee": Stores(platform="0047", receiver=13, window=1000),
     "2e6f1b38": Stores(platform="0047", receiver=14, window=1000),
     "7c9d5861": Stores(platform="0047", receiver=14, window=1000),
+    "acdf19e7": Stores(platform="0047", receiver=15, window=1000),
 }
 OLDEST, *_, NEWEST = RELEASES
 FIRST_WITH_APP = "5107209d"
