@@ -93,7 +93,8 @@ def _subscribe(settings: Settings) -> None:
         print_stderr(advice)
     if not os.environ.get(HANDLER_VARIABLE, "").strip():
         _advise(
-            "if results are to update your own tables, set RECEIVER_HANDLER first: it is not called for stored results"
+            "to update your own tables, set RECEIVER_HANDLER before you start the receiver: a handler is not called for"
+            " results that are already stored"
         )
     if other_receivers := run_or_exit(list_other_receivers(settings)):
         print_stderr(
