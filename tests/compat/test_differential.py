@@ -15,8 +15,8 @@ from tests.support.differential.projects import PROJECTS
 pytestmark = pytest.mark.long
 
 CORRECTED = {
-    "sqlalchemy": {"text: duration: negative", "cursor: duration: negative"},
-    "django": {"cursor: duration: negative"},
+    "sqlalchemy": {"cursor: single_percent_sign_in_upsert"},
+    "django": {"cursor: single_percent_sign_in_upsert", "cursor: value: bytes as a number"},
     "sqlalchemy-collation": {"text: setting: collation", "cursor: setting: collation"},
 }
 """In these steps, the releases have shared a fault with PyMySQL or SQLAlchemy."""
@@ -64,7 +64,6 @@ def test_what_was_equal_stays_equal(name, project, tree_of, outcomes_of):
         ("django-strict", "ORM: unfit: too long", repr("x" * 20)),
         ("django-collation", "cursor: setting: collation", "OperationalError 1267"),
         ("sqlalchemy", "text: row_count", "-> 0"),
-        ("django", "cursor: single_percent_sign_in_upsert", "TypeError"),
     ],
 )
 def test_the_faults_of_7c9d5861_are_found(project, step, wrong, tree_of, outcomes_of):

@@ -3,17 +3,16 @@
 import pytest
 
 from orbit.sandbox import mysql_server
-from tests.support.differential.comparison import DRIVER, SEED, compare, report
-from tests.support.differential.differences import listed_difference
+from tests.support.differential.comparison import DRIVER, SEED, check, compare
 from tests.support.differential.projects import PROJECTS
 
 pytestmark = pytest.mark.mysqlclient(ci=True)
 
 IN_CI = {
-    "PyMySQL": {"sqlalchemy", "sqlalchemy-strict", "django-connection_created"},
+    "PyMySQL": {"sqlalchemy-strict", "django-connection_created"},
     "mysqlclient": {"sqlalchemy-init_command", "django", "django-strict", "django-collation"},
 }
-"""Each project takes some seconds, so the drivers share them."""
+"""Each project takes some seconds, so the drivers share them. handler/test_compared.py runs a further one."""
 
 
 def with_size(project):
@@ -24,15 +23,6 @@ def with_size(project):
 def server():
     with mysql_server(own=True) as server:
         yield server
-
-
-def check(outcomes, project):
-    listed = {name: entry for name in outcomes if (entry := listed_difference(name, project, DRIVER))}
-    if unlisted := [name for name in outcomes if outcomes[name].differ and name not in listed]:
-        pytest.fail(report(outcomes, unlisted), pytrace=False)
-    for name, difference in listed.items():
-        assert outcomes[name].differ, f"{name} no longer differs: remove it from the list and from the manual"
-        assert difference.in_handler in outcomes[name].only_in_handler(), report(outcomes, [name])
 
 
 @pytest.mark.parametrize("project", [with_size(project) for project in PROJECTS])

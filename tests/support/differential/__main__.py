@@ -17,13 +17,10 @@ from tests.support.differential.functions import describe_error, mixes
 from tests.support.differential.projects import PROJECTS
 
 
-def as_handler(application, function):
+def as_handler(application, handler_of, function):
     from receiver.testing import apply_sync, make_event
 
-    def on_result(transaction, _event):
-        application.in_handler(function, transaction)
-
-    apply_sync(on_result, make_event({}), dsn=application.receiver_dsn, timeout_s=120)
+    apply_sync(handler_of(function), make_event({}), dsn=application.receiver_dsn, timeout_s=120)
 
 
 def observe(side, steps, seed, cursor):
@@ -50,9 +47,10 @@ def observe(side, steps, seed, cursor):
 
 def run_functions(application, arguments, cursor):
     """Return the two outcomes of each function. A function with a single step has the name of that step."""
-    sides = application.in_own_transaction, partial(as_handler, application)
 
     def on_both_sides(name, steps):
+        handler_of = Random(f"{name} {arguments.project} {arguments.seed}").choice(application.kinds_of_handler)
+        sides = application.in_own_transaction, partial(as_handler, application, handler_of)
         return [observe(side, steps, f"{name} {arguments.seed}", cursor) for side in sides]
 
     steps = [

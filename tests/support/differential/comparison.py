@@ -9,8 +9,11 @@ from difflib import unified_diff
 from pathlib import Path
 from typing import NamedTuple
 
+import pytest
+
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sandbox.mysql.server import admin_cursor
+from tests.support.differential.differences import listed_difference
 from tests.support.differential.projects import PROJECTS
 
 ROOT = Path(__file__).parents[3]
@@ -35,7 +38,7 @@ class Outcomes(NamedTuple):
 
 
 def compare(server, project, *, seed=SEED, source=ROOT):
-    """Return the outcomes of each function. No other test may use the server, because its variables change."""
+    """Return the outcomes of each function. A project that changes global variables needs a server of its own."""
     database = server.create_database("differential")
     dsn = server.create_account(database, [*PLATFORM_PRIVILEGES, "DROP"])
     options = [f"--seed={seed}", f"--source={source}"]
@@ -47,6 +50,16 @@ def compare(server, project, *, seed=SEED, source=ROOT):
     broken = {name: own["end"] for name, (own, _) in outcomes.items() if own["end"] != "committed" or not own["seen"]}
     assert not broken, f"these functions fail on the application's own connection: {broken}"
     return outcomes
+
+
+def check(outcomes, project):
+    """Fail unless exactly the listed steps differ."""
+    listed = {name: entry for name in outcomes if (entry := listed_difference(name, project, DRIVER))}
+    if unlisted := [name for name in outcomes if outcomes[name].differ and name not in listed]:
+        pytest.fail(report(outcomes, unlisted), pytrace=False)
+    for name, difference in listed.items():
+        assert outcomes[name].differ, f"{name} no longer differs: remove it from the list and from the manual"
+        assert difference.in_handler in outcomes[name].only_in_handler(), report(outcomes, [name])
 
 
 def is_mix(name):

@@ -72,7 +72,7 @@ def list_of_queries(db, dice):
 @STEPS.add()
 def single_percent_sign_in_upsert(db, dice):
     upsert = f"{INSERT} ON DUPLICATE KEY UPDATE note = DATE_FORMAT('2030-01-31', '%Y-%m')"
-    yield db.cursor.executemany(upsert, tuples(dice, 2) * 2)
+    yield attempt(db, db.cursor.executemany, upsert, tuples(dice, 2) * 2)
 
 
 @STEPS.add()

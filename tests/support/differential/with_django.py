@@ -38,6 +38,7 @@ class Application:
         from tests.support.differential import django_steps  # its model needs the settings
 
         self.steps = django_steps.STEPS.through("ORM")
+        self.kinds_of_handler = [self.plain_handler]
 
     def in_own_transaction(self, function):
         try:
@@ -46,8 +47,8 @@ class Application:
         finally:
             connection.close()
 
-    def in_handler(self, function, transaction):
-        function(Database(execute_later_of(transaction)))
+    def plain_handler(self, function):
+        return lambda transaction, _event: function(Database(execute_later_of(transaction)))
 
 
 class Database:

@@ -7,6 +7,7 @@ import sqlalchemy as sa
 from sqlalchemy.dialects import mysql
 from sqlalchemy.orm import Session, registry
 from sqlalchemy.orm.exc import StaleDataError
+from sqlalchemy.util import await_only, greenlet_spawn
 
 from tests.support.differential import later_steps, sql_steps
 from tests.support.differential.functions import Steps, attempt, caught, describe_error, execute_later_of
@@ -60,12 +61,22 @@ class Application:
         self.receiver_dsn = f"{url.render_as_string(hide_password=False)}?{urlencode(project.options | zone)}"
         self.steps = [*sql_steps.STEPS.through("text"), *CORE.through("Core"), *ORM.through("ORM")]
         self.steps += later_steps.STEPS.through("later")
+        self.kinds_of_handler = [self.plain_handler, self.async_handler]
 
     def in_own_transaction(self, function):
         with Session(self._engine) as session, session.begin():
-            self.in_handler(function, PlainTransaction(session))
+            self._run(function, PlainTransaction(session))
 
-    def in_handler(self, function, transaction):
+    def plain_handler(self, function):
+        return lambda transaction, _event: self._run(function, transaction)
+
+    def async_handler(self, function):
+        async def on_result(transaction, _event):
+            await greenlet_spawn(self._run, function, AwaitingTransaction(transaction))
+
+        return on_result
+
+    def _run(self, function, transaction):
         function(Database(transaction, self._engine.dialect.dbapi))
 
 
@@ -80,6 +91,22 @@ class PlainTransaction:
 
     def fetch(self, sql, parameters=None):
         return [tuple(row) for row in self.connection.execute(sa.text(sql), parameters)]
+
+
+class AwaitingTransaction:
+    """Lets the steps, which block, use an async handler's transaction from a greenlet."""
+
+    def __init__(self, transaction):
+        self._transaction = transaction
+        self.session, self.connection = transaction.session.sync_session, transaction.connection.sync_connection
+        if hasattr(transaction, "execute_later"):
+            self.execute_later = transaction.execute_later
+
+    def execute(self, *arguments):
+        return await_only(self._transaction.execute(*arguments))
+
+    def fetch(self, *arguments):
+        return await_only(self._transaction.fetch(*arguments))
 
 
 class Database:

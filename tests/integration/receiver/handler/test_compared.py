@@ -1,0 +1,11 @@
+"""The short run of tests/support/differential. ../test_handler_compared.py has Django, and further settings."""
+
+import pytest
+
+from tests.support.differential.comparison import check, compare
+
+pytestmark = [pytest.mark.lowest, pytest.mark.mysqlclient]
+
+
+def test_a_handler_does_what_the_applications_connection_does(mysql):
+    check(compare(mysql, "sqlalchemy"), "sqlalchemy")
