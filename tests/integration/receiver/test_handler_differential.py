@@ -57,6 +57,21 @@ def typed(value):
     return type(value), value
 
 
+def restore_escaping(dbapi_connection, _record):
+    """With PyMySQL 1.2.4, aiomysql can write neither bytes nor a tuple. This writes them as it did before."""
+    connection = dbapi_connection.driver_connection
+    escape_others = connection.escape
+
+    def escape(value):
+        if isinstance(value, bytes):
+            return f"_binary X'{value.hex()}'"
+        if isinstance(value, tuple):
+            return f"({','.join(map(escape, value))})"
+        return escape_others(value)
+
+    connection.escape = escape
+
+
 @pytest.fixture
 async def compare(receiver):
     """Run a program on both sides, each time on a new table. A program yields what it sees."""
@@ -64,6 +79,7 @@ async def compare(receiver):
     url = sa.URL.create("mysql+aiomysql", dsn.user, dsn.password, *dsn.hosts[0], dsn.database)
     # The zone of a handler is UTC, whatever that of the server is.
     engine = create_async_engine(url, connect_args={"init_command": "SET time_zone = '+00:00'"})
+    sa.event.listen(engine.sync_engine, "connect", restore_escaping)
 
     async def plainly(work):
         async with engine.begin() as connection, AsyncSession(connection) as session:
@@ -183,8 +199,7 @@ EXPRESSIONS = (
     "MONTHNAME('2024-03-01')",
     "@@sql_mode",
 )
-# No quotes in the bytes: aiomysql writes them wrongly with NO_BACKSLASH_ESCAPES.
-UNTYPED = (*TEXTS, *MOMENTS, date.max, time.max, timedelta(hours=-30), Decimal("1.10"), 0.1, True, None, b"\xffa")
+UNTYPED = (*TEXTS, *MOMENTS, date.max, time.max, timedelta(hours=-30), Decimal("1.10"), 0.1, True, None, b"\xff'")
 UNTYPED += (HTTPStatus.OK, HTTPMethod.GET, UUID(int=1))
 
 
