@@ -318,6 +318,12 @@ def coverage(session: nox.Session) -> None:
     session.run("python", "-m", "tests.support.coverage", *arguments)
 
 
+@nox.session(python=False, default=False)
+def mutation(session: nox.Session) -> None:
+    """Measure which share of a random sample of mutants `make test-inbox` catches. `-- --help` has the options."""
+    session.run("python", "-m", "tests.support.mutation", *session.posargs)
+
+
 @nox.session(default=False)
 def bench(session: nox.Session) -> None:
     """Measure Orbit against other systems, side by side; see docs/benchmarks.md."""

@@ -1,0 +1,132 @@
+"""Measures which share of a random sample of mutants `make test-inbox` catches. `nox -s mutation` calls this.
+
+mutmut leaves out decorated functions, and chooses its mutant by a variable that the tests' `receiver` processes do not
+inherit. cosmic-ray changes the files in place, runs all tests for each mutant, and cannot drop a call.
+"""
+
+import os
+import random
+import shutil
+import subprocess
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from queue import SimpleQueue
+
+import click
+from tabulate import tabulate
+
+from orbit.sandbox import mysql_server
+from orbit.sandbox.mysql.cache import CACHE_VARIABLE, cache_root
+from tests.support.checkout import ROOT
+from tests.support.database.in_memory import cache_in_memory
+from tests.support.mutation.measuring import BrokenTests, Recording, catcher, must_pass
+from tests.support.mutation.mutants import PACKAGES, instrument_packages
+from tests.support.mutation.runner import Runner, file_of
+
+OPTIONS = ["--size=inbox"]
+
+
+def copy_code(commit, copy):
+    """Copy that commit, or the working tree without what git ignores."""
+    copy.mkdir()
+    if commit:
+        archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
+        subprocess.run(["tar", "-x"], input=archive, cwd=copy, check=True)
+        return
+    listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+    for name in subprocess.check_output(listing, cwd=ROOT, text=True).split("\0"):
+        if (ROOT / name).is_file():
+            (copy / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(ROOT / name, copy / name)
+
+
+@contextmanager
+def workplace(commit, jobs):
+    """Yield the mutants of a copy, and a `map` whose function also gets a free runner."""
+    os.environ[CACHE_VARIABLE] = str(cache_in_memory(cache_root(os.environ)))
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="mutation-", ignore_cleanup_errors=True)))
+        copy_code(commit, folder / "code")
+        mutants = instrument_packages(folder / "code")
+        free = SimpleQueue()
+        for job in range(jobs):
+            mysql = stack.enter_context(mysql_server(own=True))
+            free.put(Runner(folder / str(job), folder / "code", len(mutants), mysql))
+        threads = ThreadPoolExecutor(jobs)
+        stack.callback(threads.shutdown, cancel_futures=True)
+
+        def with_runner(function, item):
+            runner = free.get()
+            try:
+                return function(runner, item)
+            finally:
+                free.put(runner)
+
+        yield mutants, lambda function, items: threads.map(lambda item: with_runner(function, item), items)
+
+
+def run_intact(each, tests, jobs):
+    """Run the tests without a mutant, with their files dealt out to the runners, and return the journal."""
+    files = list(dict.fromkeys(map(file_of, tests)))
+    shares = [[test for test in tests if file_of(test) in files[job::jobs]] for job in range(min(jobs, len(files)))]
+    runs = each(lambda runner, share: must_pass(runner.run(OPTIONS, share)), shares)
+    return [fact for run in runs for fact in run.journal]
+
+
+def record(each, jobs):
+    (run,) = each(lambda runner, options: must_pass(runner.run(options)), [[*OPTIONS, "--collect-only"]])
+    return Recording(run_intact(each, run.facts("collected")[0], jobs))
+
+
+def try_mutants(each, recording, sample):
+    """Print each mutant's fate, and return the caught ones with their tests."""
+    catchers = {}
+    found = each(lambda runner, mutant: catcher(runner, OPTIONS, mutant, recording.tests_for(mutant)), sample)
+    for mutant, test in zip(sample, found, strict=True):
+        if test:
+            catchers[mutant] = test
+            print(f"caught     {mutant.path}:{mutant.line} by {test}", flush=True)
+        else:
+            print("SURVIVED  " if recording.tests_for(mutant) else "UNREACHED ", mutant, flush=True)
+    return catchers
+
+
+def print_shares(mutants, recording, sample, caught):
+    reached = [mutant for mutant in mutants if recording.reaching[mutant.number]]
+    rows = []
+    for name in (*PACKAGES, "all"):
+        counts = [sum(name in (m.package, "all") for m in group) for group in (mutants, reached, sample, caught)]
+        rows.append([name, *counts, 100 * counts[-1] / counts[-2] if counts[-2] else None])
+    print(tabulate(rows, ["package", "mutants", "reached", "sample", "caught", "% caught"], floatfmt=".0f"))
+
+
+@click.command()
+@click.option("--seed", type=int, default=lambda: random.randrange(10**6), help="By default, a new one.")
+@click.option("--sample", "count", default=60, show_default=True, help="How many mutants to try.")
+@click.option("--commit", help="Measure this commit with its own tests, instead of the working tree.")
+@click.option("--only", default="", help="Take only mutants whose PATH:LINE: contains this, such as guard.py:57:.")
+@click.option("--unreached", is_flag=True, help="Also list all mutants that no test reaches.")
+@click.option("--jobs", default=3, show_default=True, help="How many runs of pytest at once, each with its MySQL.")
+def main(seed, count, commit, only, unreached, jobs):
+    """Disable one `if` or drop one call at a time, and run the inbox's tests that reach it."""
+    with workplace(commit, jobs) as (population, each):
+        mutants = [mutant for mutant in population if only in f"{mutant.path}:{mutant.line}:"]
+        sample = random.Random(seed).sample(mutants, min(count, len(mutants)))
+        print(f"seed {seed}: {len(sample)} of {len(mutants)} mutants; first, all tests run without any", flush=True)
+        try:
+            recording = record(each, jobs)
+            for mutant in mutants:
+                if unreached and not recording.reaching[mutant.number]:
+                    print("unreached ", mutant)
+            catchers = try_mutants(each, recording, sample)
+            # A failure proves nothing if the test also fails without the mutant, or if a server has broken.
+            run_intact(each, sorted(set(catchers.values())), jobs)
+        except BrokenTests as error:
+            raise click.ClickException(f"these tests fail without a mutant:\n{error}") from None
+    print_shares(mutants, recording, sample, catchers)
+
+
+if __name__ == "__main__":
+    main()

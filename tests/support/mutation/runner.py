@@ -1,0 +1,83 @@
+"""Runs tests on the instrumented copy, with one mutant or none."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import sysconfig
+import venv
+from dataclasses import dataclass
+from pathlib import Path
+
+from orbit.sandbox.mysql.cache import CACHE_VARIABLE, cache_root
+
+HERE = Path(__file__).parent
+TEST_LIMIT_S = 90
+"""A test that takes longer hangs. It is three times the deadline of the tests' own waits."""
+
+
+@dataclass
+class Run:
+    passed: bool
+    journal: list[dict]
+    output: str
+
+    def facts(self, name):
+        return [fact[name] for fact in self.journal if name in fact]
+
+    @property
+    def last_test(self):
+        """The test at which the run has stopped, or None if it has not come that far."""
+        return next(reversed(self.facts("started")), None)
+
+
+class Runner:
+    """An environment with this one's packages, the copy's code, and its own switches. It runs one pytest at a time."""
+
+    def __init__(self, folder, copy, mutant_count, mysql):
+        self._folder, self._copy, self._mutant_count = folder, copy, mutant_count
+        self._variables = {
+            **os.environ,
+            "PATH": os.pathsep.join([str(folder / "bin"), os.environ["PATH"]]),
+            "ORBIT_SANDBOX_MYSQL_DSN": mysql.admin.render(),
+            CACHE_VARIABLE: str(cache_root(os.environ)),
+        }
+        venv.create(folder, symlinks=True)
+        packages = folder / Path(sysconfig.get_path("purelib")).relative_to(sys.prefix)
+        shutil.copy(HERE / "switches.py", packages / "mutation_switches.py")
+        shutil.copy(HERE / "plugin.py", packages / "mutation_plugin.py")
+        (packages / "mutation.pth").write_text(f"{copy}\n{sysconfig.get_path('purelib')}\nimport mutation_switches\n")
+
+    def run(self, options, tests=(), mutant=None):
+        """Run these tests in this order, or all that `options` select, until one fails."""
+        (self._folder / "active").write_text(str(mutant.number if mutant else -1))
+        (self._folder / "reached").write_bytes(bytes(self._mutant_count))
+        (self._folder / "tests").write_text(json.dumps(list(tests)))
+        (journal := self._folder / "journal").write_text("")
+        files = dict.fromkeys(file_of(test) for test in tests)
+        command = [self._folder / "bin/python", "-m", "pytest", "-p", "mutation_plugin", "-p", "no:cacheprovider"]
+        command += ["--exitfirst", "--quiet", f"--timeout={TEST_LIMIT_S}", f"--basetemp={self._folder / 'tmp'}"]
+        command += [*options, *files, *(["--tb=no"] if mutant else [])]
+        with (output := self._folder / "output").open("w") as stream:
+            process = subprocess.Popen(command, cwd=self._copy, env=self._variables, stdout=stream, stderr=stream)
+        _wait_while_growing(process, journal)
+        facts = [json.loads(line) for line in journal.read_text().splitlines()]
+        return Run(process.returncode == 0, facts, output.read_text())
+
+
+def _wait_while_growing(process, journal):
+    """pytest's own limit does not cover a hang in the clean-up after a failure, or at the exit."""
+    size = None
+    while size != (size := journal.stat().st_size):
+        try:
+            process.wait(TEST_LIMIT_S + 10)
+        except subprocess.TimeoutExpired:
+            continue
+        return
+    process.kill()
+    process.wait()
+
+
+def file_of(test):
+    return test.partition("::")[0]
