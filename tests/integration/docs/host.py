@@ -1,4 +1,4 @@
-"""A folder that stands for the hosts of docs/separate.md, with the real nginx, openssl, pip and MySQL client.
+"""A folder that stands for the hosts of the production guides, with the real nginx, openssl, pip and MySQL client.
 
 Only `apt-get` and `systemctl` are replaced. Paths lead into the folder, and addresses to free ports on loopback.
 """
@@ -22,7 +22,7 @@ from tests.support.checkout import ROOT
 from tests.support.database.local import need_apt
 from tests.support.processes.waiting import wait_until
 
-_PATHS = re.compile(r"/opt/|/etc/(?:result-inbox|mysql|nginx|systemd)\b")
+_PATHS = re.compile(r"/opt/|/root/for-|/etc/(?:result-inbox|mysql|nginx|systemd)\b")
 _SOURCES = ("pyproject.toml", "README.md", "LICENSE", "schema.sql", "orbit", "receiver")
 
 
@@ -56,6 +56,8 @@ class Host:
             "listen 8443": f"listen 127.0.0.1:{self._proxy_port}",
             "127.0.0.1:8080": f"127.0.0.1:{free_port()}",
             "127.0.0.1:9465": f"127.0.0.1:{free_port()}",
+            "127.0.0.1:9464": f"127.0.0.1:{free_port()}",
+            "127.0.0.1:9480": f"127.0.0.1:{free_port()}",
             "DNS:$name.example.com": "IP:127.0.0.1",
             "install -o mysql": "install",  # this MySQL runs as the user of the tests
         }
@@ -101,10 +103,6 @@ class Host:
             (programs / name).write_text(f'#!/bin/sh\nexec {shlex.quote(str(own / name))} "$@"\n')
             (programs / name).chmod(0o755)
 
-    def remove_installation(self) -> None:
-        """Make room for another installation. Units that run with the lent one go on."""
-        shutil.rmtree(self.root / "opt/result-inbox")
-
     def run(self, commands: str) -> str:
         """Run commands in a new shell in the checkout, and return their output.
 
@@ -133,8 +131,10 @@ class Host:
                         self._start_unit(name)
                 case ["disable", "--now", *names] | ["stop", *names]:
                     for name in names:
-                        self._units[name].terminate()
-                        assert self._units[name].wait(90) == 0
+                        self._stop_unit(name)
+                case ["restart", name]:
+                    self._stop_unit(name)
+                    self._start_unit(name)
                 case ["reload", "nginx"]:
                     self._start_nginx()
                 case _:
@@ -150,6 +150,10 @@ class Host:
         process = self._stack.enter_context(subprocess.Popen(command, env=variables, cwd="/", stdin=subprocess.DEVNULL))
         self._stack.callback(process.kill)
         return process
+
+    def _stop_unit(self, name: str) -> None:
+        self._units[name].terminate()
+        assert self._units[name].wait(90) == 0
 
     def _start_unit(self, name: str) -> None:
         """Start a unit's command with only the variables and credentials that the unit gives it."""

@@ -120,7 +120,7 @@ def shop(tmp_path_factory):
         host = Host(tmp_path_factory.mktemp("host"), server.admin, stack)
         (host.checkout / "shop.py").write_text(SHOP)
         host.lend_installation()  # test_separate.py runs the first step, which installs the package
-        for commands in blocks("separate.md", "## Install")[1:-2]:
+        for commands in blocks("separate.md", "## Install")[1:-1] + blocks("separate.md", "## Run an App")[:-2]:
             host.run(commands)
         host.run("mysql results -e 'CREATE TABLE steps (step VARCHAR(16), order_key VARCHAR(32))'")
         yield Shop(host, server)

@@ -25,7 +25,8 @@ def blocks(heading):
     return re.findall(r"^```sh\n(.*?)^```$", section, re.DOTALL | re.MULTILINE)
 
 
-*INSTALL, SUBMIT, LOOK = blocks("Install")
+*ORBIT, _FOR_AN_INBOX = blocks("Install")
+*APP, SUBMIT, LOOK = blocks("Run an App")
 SHOP, _ = Page("trial.md").blocks("A first task")
 
 
@@ -41,7 +42,7 @@ def host(server, tmp_path_factory):
     with ExitStack() as stack:
         installed = Host(tmp_path_factory.mktemp("host"), server.admin, stack)
         (installed.checkout / "shop.py").write_text(SHOP)
-        for commands in INSTALL:
+        for commands in [*ORBIT, *APP]:
             installed.run(commands)
         yield installed
 
