@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from bench.benchmarks import NAMES
 from bench.harness.agent import ROOT
-from bench.harness.figures import Spread, lines, spread
+from bench.harness.figures import BESIDE, Spread, lines, spread
 from bench.harness.requests import P99, REQUESTS, failures
 
 if TYPE_CHECKING:
@@ -31,6 +31,11 @@ def read(folder: Path) -> dict[str, dict[str, Any]]:
     """Read the file of each benchmark that has one."""
     paths = {name: folder / f"{name}.json" for name in NAMES}
     return {name: json.loads(path.read_text()) for name, path in paths.items() if path.exists()}
+
+
+def without_other_commits(file: Mapping[str, Any]) -> dict[str, Any]:
+    """Leave out what `--beside` has measured, because the manual only describes the present code."""
+    return {**file, "results": [result for result in file["results"] if BESIDE not in result["case"]]}
 
 
 def table(file: Mapping[str, Any]) -> str:
@@ -140,7 +145,7 @@ def updated(page: str, files: Mapping[str, Mapping[str, Any]]) -> str:
     """Return the page with the figures of these files. A benchmark only needs its marks once it has results."""
     for name in NAMES:
         if name in files:
-            page = insert(page, name, table(files[name]))
+            page = insert(page, name, table(without_other_commits(files[name])))
         elif BEGIN.format(name) in page:
             page = insert(page, name, "Nothing has been measured yet.\n")
     return insert(page, SETUP, setup(files))

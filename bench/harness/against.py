@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from bench.harness.agent import ROOT, Agent
+from bench.harness.figures import BESIDE
 from bench.harness.peer import Missing
 from bench.harness.rounds import Run, Sample, Side
 from orbit.sandbox.mysql.cache import CACHE_VARIABLE, Cache, cache_root
@@ -57,7 +58,7 @@ class Against(Run):
             raise RuntimeError(f"the other code measures {ready!r}, but this code measures {case!r}")
         old = Side(f"{subject.name} at {self._commit}", lambda: Sample(**self._code.call("measure")))
         if self._keep_reference:
-            self._compare(case, subject, {case: reference, f"{case}, beside {self._commit}": old})
+            self._compare(case, subject, {case: reference, f"{case}{BESIDE}{self._commit}": old})
         else:
             self._compare(case, subject, {case: old})
 

@@ -7,12 +7,15 @@ an application's p99 is that of all rounds' requests.
 from __future__ import annotations
 
 from statistics import median
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from bench.harness.requests import P99, pooled_p99
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+
+BESIDE: Final = ", beside "
+"""It stands between a case's name and the commit that `--beside` has compared it with."""
 
 
 class Spread(NamedTuple):

@@ -89,6 +89,12 @@ def test_only_what_is_between_the_marks_is_replaced():
         insert(f"a\n{begin}old\n{END}b\n", "steady", "new\n")
 
 
+def test_the_page_leaves_out_a_comparison_with_another_commit():
+    file = saved(subject=[2], reference=[1])
+    with_commit = file | {"results": [*file["results"], file["results"][0] | {"case": "busy, beside abc"}]}
+    assert updated(PAGE.read_text(), {"steady": with_commit}) == updated(PAGE.read_text(), {"steady": file})
+
+
 def test_the_page_is_up_to_date():
     page = PAGE.read_text()
     assert page == updated(page, read(RESULTS))

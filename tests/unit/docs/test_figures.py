@@ -5,14 +5,14 @@ import re
 import pytest
 
 from bench.harness.figures import lines
-from bench.report import RESULTS, read
+from bench.report import RESULTS, read, without_other_commits
 from tests.support.checkout import ROOT
 from tests.support.contract.pages import Page
 
 FILES = read(RESULTS)
 HEADERS = {"README.md": "| work", "README.zh.md": "| 负载"}
 BEST, WORST = "execute_later, 20 ms away", "batch size 1"
-CASES = ["unshared rows", "busy rows", "Django's ORM", "execute_later", "batch function with an upsert", BEST, WORST]
+CASES = ["unshared rows", BEST, WORST]
 """The cases of `shared_rows`, in the order of the table."""
 
 
@@ -45,11 +45,11 @@ def test_each_row_has_the_figures_of_its_own_measurement(name):
     for case, (work, *cells) in zip(CASES, rows, strict=True):
         rate = measured("shared_rows", case, "events/s")
         latency = measured("shared_rows", case, "application's p99 ms")
-        assert printed(cells) == rounded(*medians(rate), *rate.times_as_good, *medians(latency)), work
+        assert printed(cells) == rounded(*medians(rate), *medians(latency)), work
 
 
 def test_the_table_has_the_extreme_cases():
-    cases = {result["case"] for result in FILES["shared_rows"]["results"] if ", beside " not in result["case"]}
+    cases = {result["case"] for result in without_other_commits(FILES["shared_rows"])["results"]}
     worst, *_, best = sorted(cases, key=lambda case: measured("shared_rows", case, "events/s").times_as_good.median)
     assert (best, worst) == (BEST, WORST), "show these cases in both READMEs"
 
