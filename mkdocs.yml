@@ -34,19 +34,3 @@ markdown_extensions:
 
 plugins:
   - search
-  - mkdocstrings:
-      handlers:
-        python:
-          options:
-            docstring_style: null
-            filters: ["!^_"]
-            merge_init_into_class: true
-            separate_signature: true
-            show_if_no_docstring: true
-            show_root_heading: true
-            show_signature_annotations: true
-            show_source: false
-            signature_crossrefs: true
-            heading_level: 3
-            line_length: 80
-            show_root_full_path: false

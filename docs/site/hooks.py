@@ -8,19 +8,20 @@ from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 from mkdocs.structure.pages import Page
 
-from docs.site import names, operations, pages, schemas, tables
+from docs.site import operations, pages, schemas, tables
 
 ROOT = Path(__file__).parents[2]
 GENERATED: dict[str, Callable[[], str]] = {
-    "docs/reference/api.md": partial(names.render, names.RECEIVER),
-    "docs/reference/api-sdk.md": partial(names.render, names.SDK),
     "docs/reference/http-operations.md": operations.render,
     "docs/reference/messages-worker.md": partial(schemas.render, "worker.schema.json"),
     "docs/reference/messages-events.md": partial(schemas.render, "events.schema.json"),
 }
 """The pages that only the site fills. `lists` has those that are committed."""
 
-LONG_LISTS = {*GENERATED, "docs/reference/cli.md", "docs/reference/log-events.md", "docs/reference/metrics-list.md"}
+LONG_LISTS = {
+    *GENERATED,
+    *(f"docs/reference/{name}.md" for name in ("api", "api-sdk", "cli", "log-events", "metrics-list")),
+}
 
 
 def on_config(config: MkDocsConfig) -> None:

@@ -6,10 +6,11 @@ Each page has one list, between the lines `START` and `END`.
 import ast
 import inspect
 from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
-from docs.site import commands, log_events, metrics
+from docs.site import commands, log_events, metrics, names
 from orbit.mysql.checks.profiles import OCEANBASE, profile_of
 from orbit.sdk.runner.outcome import REASONS
 from receiver.repair.verify.rules import Problem
@@ -65,6 +66,8 @@ def _table(header: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> str:
 
 
 PAGES: dict[str, Callable[[], str]] = {
+    "api.md": partial(names.render, names.RECEIVER),
+    "api-sdk.md": partial(names.render, names.SDK),
     "cli.md": commands.render,
     "log-events.md": log_events.render,
     "metrics-list.md": metrics.render,
