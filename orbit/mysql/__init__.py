@@ -7,7 +7,7 @@ allowance                          a limit on the connections that several lanes
 group_commit, batch_line           commands that arrive together share one transaction
 statement, rows, literals          statements that are compiled once and sent as text
 errors                             what an error means at each stage of a transaction
-explanations                       what an error means for a person, and what to do about it
+explanations                       what an error means for an operator, and what to do about it
 dsn, dsn_forms                     the address of a database, also in the forms of other tools
 login                              where each new connection gets a user and a password that can change
 connection/                        opening a connection to a server that accepts writes, with fixed session settings
@@ -15,5 +15,5 @@ sampling/                          reading the session settings of the applicati
 checks/                            the server's settings and the tables' structure, checked before use
 
 The receiver and Orbit commit only through `lane`, except in Orbit's migrations. Of this project, the
-package imports only `orbit.network` and `orbit.files`.
+package imports only `orbit.network`, `orbit.files` and `orbit.backoff`.
 """

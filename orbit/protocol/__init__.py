@@ -17,5 +17,5 @@ encrypted             what can be known of an encrypted task without its key
 assignment_v1, attempt_v1, event, history_v1, http_v1, worker_v1  import paths for programs of an earlier release
 
 This code does no I/O and reads no clock. Client, server, receiver and the tests' fake peers all use it, so each rule of
-the protocols exists only once. All packages may import it. It imports none of them.
+the protocols exists only once. Of this project, it imports only `orbit.backoff`.
 """

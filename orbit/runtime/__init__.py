@@ -1,6 +1,6 @@
 """Code that every process of this project needs: logs, output, settings, signals and shutdown.
 
-All packages may import it. It imports no other package of this project.
+Of this project, it imports only `orbit.network` and `orbit.files`. `.importlinter` says who may import it.
 
 process/                a command's standard streams, signals, event loop and exit
 shutdown                turns SIGTERM and SIGINT into a drain or a stop
