@@ -7,6 +7,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from sqlalchemy import BindParameter, Insert, UpdateBase
+from sqlalchemy.exc import InvalidRequestError
 from sqlalchemy.sql import visitors
 
 from receiver.handler.defaults import fill_defaults
@@ -48,6 +49,9 @@ def queue_statement(
 
 
 def fetch_rows(connection: Connection, statement: str | Executable, parameters: Parameters) -> list[tuple[Any, ...]]:
+    if not isinstance(parameters, Mapping) and not isinstance(statement, UpdateBase):
+        # An empty list then means "no parameters". A query that is skipped would seem to have found nothing.
+        parameters = tuple(parameters)
     # For a whole list, the driver would only keep the rows of the last query.
     results = [connection.execute(_clause(statement), row) for row in _adapt_rows(connection, statement, parameters)]
     return [tuple(row) for result in results if result.returns_rows for row in result]
@@ -83,14 +87,22 @@ def _adapt_rows(connection: Connection, statement: str | Executable, parameters:
 def _means_no_parameters(connection: Connection, clause: Any, empty: Parameters) -> bool:
     """Whether an empty sequence says "no parameters", as it does to a driver, instead of "no rows".
 
-    That is so for `()` if the statement needs no values, and for a list if it has no place for any.
+    That is so for `()` if the statement needs no values, and for a list if it has no place for any, or says so itself.
     """
-    compiled = clause.compile(connection)
-    if any(parameter.required for parameter in compiled.binds.values()):
+    if _lacks_values(clause.compile(connection)):
         return False
-    if isinstance(empty, tuple):
+    if isinstance(empty, tuple) or getattr(clause, "takes_no_parameters", False):
         return True
     if isinstance(clause, Insert) and clause.select is None and not clause._multi_values:  # noqa: SLF001 - no public way
         return False  # dicts would add their columns to those of `values`
     # A literal value is a parameter too, but has a unique name that no dict can know.
     return all(element.unique for element in visitors.iterate(clause) if isinstance(element, BindParameter))
+
+
+def _lacks_values(compiled: Any) -> bool:
+    if any(parameter.required for parameter in compiled.binds.values()):
+        try:
+            compiled.construct_params()  # since SQLAlchemy 2.1, a parameter stays `required` after `params()`
+        except InvalidRequestError:
+            return True
+    return False

@@ -43,6 +43,8 @@ class TaskInsert(Insert):
     """
 
     inherit_cache = True
+    takes_no_parameters = True
+    """So a handler's `execute` runs it with an empty list, unlike another INSERT with `values`."""
     key: str
     awaited_keys: Sequence[str] = ()
     queue_id: str = ""
