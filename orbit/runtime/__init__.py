@@ -11,6 +11,7 @@ logs                    logs on stderr, by structlog
 records                 passes our records to the application's `logging`
 task_logs               which task is logging, and how its text is written
 exceptions              inspects an exception without running its code
+tracebacks              cuts the texts of an exception before they are formatted
 metrics, distribution   Prometheus metrics, and the counts behind a histogram
 monitor                 a small HTTP server for monitoring
 progress                marks the coroutines that must not hang

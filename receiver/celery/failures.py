@@ -12,6 +12,7 @@ from celery.utils.serialization import ensure_serializable
 from kombu.utils import json
 
 from orbit.runtime.exceptions import class_name, line_among, members, portable, traceback_of
+from orbit.runtime.tracebacks import cut_traceback
 
 REQUEUE_PAUSE_S: Final = 1.0
 """The delay before a task that has raised `Reject(requeue=True)` runs again. Without it, a task that is always rejected
@@ -36,7 +37,7 @@ class Discarded(Exception):
 
 def failure_details(error: BaseException) -> dict[str, str]:
     """Return what Orbit stores of an exception, to show it and to count the failures that have the same cause."""
-    described = traceback.TracebackException.from_exception(error)
+    described = cut_traceback(error)
     lines = "".join(line[:_MAX_MESSAGE_LENGTH].rstrip("\n") + "\n" for line in described.format())
     return {
         "exception": class_name(error),

@@ -12,7 +12,6 @@ import threading
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
-from traceback import format_exception
 from typing import TYPE_CHECKING, Any, Final
 
 from django.apps import apps
@@ -25,6 +24,7 @@ from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
 from orbit.protocol.http.tasks import LABELS_MAX
 from orbit.protocol.json.values import new_id
 from orbit.runtime.exceptions import class_name, portable_line
+from orbit.runtime.tracebacks import cut_traceback
 from orbit.sdk.runner.current import ATTEMPT, Stopped
 from orbit.sdk.runner.ending import call_to_end
 from orbit.sdk.usercode.definitions import warn
@@ -282,7 +282,7 @@ def _require_storable(outcome: AttemptOutcome) -> None:
 
 
 def _record_error(outcome: AttemptOutcome, error: BaseException) -> None:
-    text = "".join(format_exception(error)).encode(errors="backslashreplace").decode()
+    text = "".join(cut_traceback(error).format()).encode(errors="backslashreplace").decode()
     if len(text) > 2 * _TRACEBACK_EDGE_LENGTH:
         text = f"{text[:_TRACEBACK_EDGE_LENGTH]}\n[...]\n{text[-_TRACEBACK_EDGE_LENGTH:]}"
     outcome.error = error_fields(f"{type(error).__module__}.{type(error).__qualname__}", text)

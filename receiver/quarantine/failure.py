@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit.protocol.encrypted import ENCRYPTED
 from orbit.runtime.exceptions import class_name, members, traceback_of
+from orbit.runtime.tracebacks import shorten
 from orbit.sdk.usercode.exceptions import MESSAGE_MAX, TRACEBACK_MAX, traceback_text
 from receiver.handler.hand_backs import CELERY_ENCRYPTED, handed_back_versions
 
@@ -25,7 +26,6 @@ NOT_KEPT: Final = (
 )
 
 _CIPHERTEXT: Final = re.compile(rf'"{ENCRYPTED}":"[0-9a-f]{{8}}:')
-_GAP: Final = "[...]"
 _CAUSED: Final = "\n\nThe above exception was the direct cause of the following exception:\n\n"
 _DURING: Final = "\n\nDuring handling of the above exception, another exception occurred:\n\n"
 
@@ -90,10 +90,5 @@ def _is_encrypted(event: Event) -> bool:
 
 
 def _printable(text: str, most: int) -> str:
-    signs = (sign if sign.isprintable() or sign == "\n" else ascii(sign)[1:-1] for sign in _shorten(text, most))
-    return _shorten("".join(signs), most)
-
-
-def _shorten(text: str, most: int) -> str:
-    half = (most - len(_GAP)) // 2
-    return text if len(text) <= most else f"{text[:half]}{_GAP}{text[-half:]}"
+    signs = (sign if sign.isprintable() or sign == "\n" else ascii(sign)[1:-1] for sign in shorten(text, most))
+    return shorten("".join(signs), most)

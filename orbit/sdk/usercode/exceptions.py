@@ -12,6 +12,7 @@ from typing import Any, Final
 from orbit.runtime.exceptions import CLASS_NAME_MAX, class_name, is_a, line_of, members, traceback_of
 from orbit.runtime.records import DETAILS_VARIABLE, logs_details
 from orbit.runtime.settings import Environment, SettingsError
+from orbit.runtime.tracebacks import cut_traceback, shorten
 from orbit.sdk.errors import InvalidConfiguration
 
 __all__ = [
@@ -76,13 +77,13 @@ def own_text(error: BaseException) -> str | None:
 
 def traceback_text(error: BaseException) -> str:
     """Return the traceback with the exception's text, which may contain data. This never raises."""
-    trace = _written(lambda: "".join(traceback.format_exception(error)), "") or _written(
+    trace = _written(lambda: "".join(cut_traceback(error).format()), "") or _written(
         lambda: "".join(traceback.format_tb(traceback_of(error))) + class_name(error),
         class_name(error),
     )
     # Each line has its own limit, so that a long message does not push the frames out.
     lines = (_printable(line) for line in trace.rstrip("\n").split("\n"))
-    return _shorten("\n".join(lines), TRACEBACK_MAX)
+    return shorten("\n".join(lines), TRACEBACK_MAX)
 
 
 def _written(write: Callable[[], str], otherwise: str) -> str:
@@ -93,11 +94,5 @@ def _written(write: Callable[[], str], otherwise: str) -> str:
 
 
 def _printable(line: str) -> str:
-    signs = (sign if sign.isprintable() else ascii(sign)[1:-1] for sign in _shorten(line, MESSAGE_MAX))
-    return _shorten("".join(signs), MESSAGE_MAX)
-
-
-def _shorten(text: str, most: int) -> str:
-    """Leave out the middle: a traceback begins with the cause and ends with the exception."""
-    half = (most - len("[...]")) // 2
-    return text if len(text) <= most else f"{text[:half]}[...]{text[-half:]}"
+    signs = (sign if sign.isprintable() else ascii(sign)[1:-1] for sign in shorten(line, MESSAGE_MAX))
+    return shorten("".join(signs), MESSAGE_MAX)

@@ -57,6 +57,7 @@ OF_LIBRARIES = {
     "sqlalchemy.orm.session": "_Session__binds _connection_for_bind _flushing _prepare_impl",
     "sqlalchemy.sql.dml": "_multi_values _post_values_clause",
     "sqlalchemy.sql.selectable": "_for_update_arg",
+    "traceback": "_str",
     "uvicorn._types": "ASGISendEvent",
 }
 # These are imported, because Python may implement them in C.
@@ -94,7 +95,8 @@ def defined_in(node, owner=""):
 def source_of(module):
     """Nothing is imported, because Django's modules would need settings."""
     package, *rest = module.split(".")
-    return Path(PathFinder.find_spec(package).origin).parent.joinpath(*rest).with_suffix(".py").read_text()
+    origin = Path(PathFinder.find_spec(package).origin)
+    return (origin.parent.joinpath(*rest).with_suffix(".py") if rest else origin).read_text()
 
 
 def marks_of(module):
