@@ -93,6 +93,8 @@ class Statements(Protocol):
     first_sent_at: float | None
     bulk_s: float
     """The time of the first statement and of the multi-row INSERTs that follow it, or 0 if it shared its round trip."""
+    deadline: float
+    """The loop's time at which the running call is cancelled, for a call that queues statements and never waits."""
 
     @property
     def queued_count(self) -> int: ...
@@ -284,6 +286,7 @@ class HandlerCalls:
                 if self._short_s is not None:
                     self._allowed_s = min(self._allowed_s, sum(map(self._short_s, call_events)))
                     limit.reschedule(started_at + self._allowed_s)
+                statements.deadline = started_at + self._allowed_s
                 # A short try must find out whose statement waits, so it shares no round trip.
                 flushes = call_events is events_by_call[-1] or self._short_s is not None
                 with self._timing(call_events, statements, limit, started_at):
