@@ -21,6 +21,7 @@ the database, such as sending an e-mail. Make that a task, with `receiver.outbox
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -75,6 +76,9 @@ _MAX_MOVES: Final = 3
 
 Each function moves only once, but a handler that builds a new router in each call has new functions every time.
 """
+
+_AFTER_DUE_TIMERS_S: Final = 0.001
+"""Any sleep but that of 0 s is a timer, and so ends after those that are already due."""
 
 _LIBRARY_MODULES: Final = ("sqlalchemy.", "pymysql.", "aiomysql.", "django.db.", "receiver.handler.")
 """An error that was raised in one of these is reported at the definition of the user's function instead."""
@@ -258,6 +262,10 @@ async def _run_in_own_task(
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:  # noqa: BLE001 - SystemExit would end the event loop
+            if call.dbapi.was_overdue:
+                # The caller's timer is due, so it cancels this sleep. Only then does the caller see a timeout.
+                with suppress(asyncio.CancelledError):
+                    await asyncio.sleep(_AFTER_DUE_TIMERS_S)
             return error
         return None
 

@@ -54,6 +54,7 @@ class GuardedConnection(PoolProxiedConnection):
     - `on_late` is called for each statement that comes after `end`, to report that mistake of the handler.
     - `is_used_by_thread` is set when a plain function, in its thread, uses its argument `transaction`.
     - If `undoable` is true, a savepoint precedes the first statement, so that the call can be undone and repeated.
+    - `was_overdue` is set when `cancel_if_overdue` has cancelled the call.
     - `is_reporting_outcome` is true once the real transaction has ended, and SQLAlchemy and Django are being told so.
       `commit` is then accepted.
     """
@@ -73,6 +74,7 @@ class GuardedConnection(PoolProxiedConnection):
         self._info: dict[Any, Any] = {}
         self.dbapi_connection = self.driver_connection = self
         self.ended = self.is_used_by_thread = self.is_reporting_outcome = self.undoable = self._has_sent_sql = False
+        self.was_overdue = False
         self.failure: Exception | None = None
         self.on_late: Callable[[], object] = lambda: None
 
@@ -148,6 +150,12 @@ class GuardedConnection(PoolProxiedConnection):
                 self._pipeline.enqueue(statements, queued)
                 return
         self.refuse_late_use()
+
+    def cancel_if_overdue(self) -> None:
+        """Cancel async code whose time is up. No timer can, as long as that code does not wait for anything."""
+        if not self.ended and self.on_loop and self.loop.time() > self._pipeline.deadline:
+            self.was_overdue = True
+            raise asyncio.CancelledError
 
     def refuse_late_use(self) -> NoReturn:
         self.on_late()

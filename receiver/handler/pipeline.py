@@ -9,6 +9,7 @@ A *queued* statement waits here for the next one that needs an answer, which may
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from dataclasses import dataclass
 from itertools import chain, islice, takewhile
@@ -32,9 +33,11 @@ if TYPE_CHECKING:
     from receiver.handler.multirow import InsertStatement
     from receiver.handler.queued import Queued
 
-MAX_QUEUED_CHARACTERS: Final = 64 * 1024 * 1024
-"""As much as one statement may have by MySQL's default. `execute_later` cannot wait, so it refuses more."""
+MAX_QUEUED_BYTES: Final = 64 * 1024 * 1024
+"""As much as one statement may have by MySQL's default. `execute_later` cannot wait, so it refuses a call more."""
 
+_BYTES_BESIDE_TEXT: Final = 128
+"""The memory of an `Outgoing`, of its string's header and of its place in the queue."""
 _SYNTAX_ERROR: Final = 1064
 _AUTO_INCREMENT_CONFLICT: Final = 1869
 
@@ -67,10 +70,12 @@ class Pipeline:
         self.application = application
         self.first_sent_at: float | None = None
         self.bulk_s = 0.0
+        self.deadline = math.inf
         self._is_all_bulk = True
         self._guard = StatementGuard(application.sql_mode)
         self._queue: list[Outgoing] = []
         self._queued_characters = 0
+        self._bytes_of_last_call = 0
         self._stopped_at: Queued | None = None
         self._error: Exception | None = None
         self._column_types = ColumnTypes(transaction, self._guard.quoted_or_comment)
@@ -81,7 +86,7 @@ class Pipeline:
 
     @property
     def is_full(self) -> bool:
-        """Whether the queue fills a round trip. No call leaves more, because that would count against the next one."""
+        """Whether the queue fills a round trip. No call leaves more, so that a batch does not add up their memory."""
         return self._queued_characters >= JOINED_BYTES
 
     @property
@@ -97,10 +102,14 @@ class Pipeline:
         return error if self._stopped_at is None else self._stopped_at.locate(TimeoutError())
 
     def enqueue(self, statements: Sequence[Outgoing], queued: Queued) -> None:
+        if not self._queue or (last := self._queue[-1].queued) is None or last.owner is not queued.owner:
+            self._bytes_of_last_call = 0
+        self._bytes_of_last_call += queued.size_bytes
         for statement in statements:
-            self._queued_characters += len(statement.sql)
-            if self._queued_characters > MAX_QUEUED_CHARACTERS + JOINED_BYTES:  # see `is_full`
+            self._bytes_of_last_call += len(statement.sql) + _BYTES_BESIDE_TEXT
+            if self._bytes_of_last_call > MAX_QUEUED_BYTES + JOINED_BYTES:  # one statement of that size still fits
                 raise NotAllowed("execute_later() has queued more than 64 MiB: use execute()")
+            self._queued_characters += len(statement.sql)
             statement.queued = queued
             self._queue.append(statement)
 

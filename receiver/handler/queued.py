@@ -24,6 +24,8 @@ OPTION: Final = "receiver_queued"
 """The execution option in which a `Queued` passes through SQLAlchemy to the cursor."""
 
 _MAX_FRAMES: Final = 32
+_BYTES_WITHOUT_STACK: Final = 192
+_BYTES_PER_FRAME: Final = 96
 _RUNS_HANDLERS: Final = "receiver.handler.running"
 _NO_MATCH: Final = Advice("a statement with must_match=True has matched no row")
 
@@ -56,6 +58,11 @@ class Queued:
                 break
             if frame.f_globals.get("__package__") != __package__:
                 self._stack.append(_Place(module, frame.f_code, line))
+
+    @property
+    def size_bytes(self) -> int:
+        """About how much memory this object takes."""
+        return _BYTES_WITHOUT_STACK + _BYTES_PER_FRAME * len(self._stack)
 
     def locate(self, error: E) -> E:
         """Give an exception the traceback that it would have if `execute_later` had raised it."""

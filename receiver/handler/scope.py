@@ -156,6 +156,7 @@ class CallScope:
         return self._run(execute_statement, statement, parameters)
 
     def execute_later(self, statement: str | Executable, parameters: Parameters, *, must_match: bool) -> None:
+        self.dbapi.cancel_if_overdue()
         queued = Queued(self._owner, must_match=must_match)
         try:
             queue_statement(self._connection, statement, parameters, queued, must_match=must_match)
