@@ -337,16 +337,16 @@ async def test_an_ended_call_cannot_queue(receiver, lane, kind):
 
 
 async def test_each_call_has_the_whole_bound(lane, kind, monkeypatch):
-    monkeypatch.setattr("receiver.handler.pipeline.JOINED_BYTES", 1000)
-    monkeypatch.setattr("receiver.handler.pipeline.MAX_QUEUED_CHARACTERS", 5000)
+    monkeypatch.setattr("receiver.handler.pipeline.JOINED_BYTES", 10_000)
+    monkeypatch.setattr("receiver.handler.pipeline.MAX_QUEUED_BYTES", 50_000)
 
     async def handler(tx, event):
         with suppress(NotAllowed):
             tx.execute_later("DO :value", {"value": "x" * sizes[EVENTS.index(event)]})
 
-    sizes = 10, 7000, 10
+    sizes = 10, 70_000, 10
     assert (await Batch(lane, kind(handler)).failure()).exception == "NotAllowed"
-    sizes = 900, 4900, 4900
+    sizes = 9000, 55_000, 55_000
     await Batch(lane, kind(handler)).store()
 
 
