@@ -9,7 +9,7 @@ import pytest
 
 from orbit.sandbox import mysql_server
 from tests.compat.releases import TODAY, since
-from tests.support.differential.comparison import compare, report
+from tests.support.differential.comparison import compare, compare_variables, report
 from tests.support.differential.projects import PROJECTS
 
 pytestmark = pytest.mark.long
@@ -68,3 +68,8 @@ def test_what_was_equal_stays_equal(name, project, tree_of, outcomes_of):
 )
 def test_the_faults_of_7c9d5861_are_found(project, step, wrong, tree_of, outcomes_of):
     assert wrong in outcomes_of(tree_of("7c9d5861"), project)[step].only_in_handler()
+
+
+def test_the_session_variable_that_stops_acdf19e7_is_found(mysql, tree_of):
+    variables = compare_variables(mysql, "sqlalchemy", "options", source=tree_of("acdf19e7").root)
+    assert [name for name in variables if not variables[name].is_stored] == ["explicit_defaults_for_timestamp"]

@@ -43,8 +43,11 @@ _TAKEN_IF_SET: Final = (
 )
 """They keep our values, unless the application differs from the server.
 
-Any account can set the variables of both lists inside a transaction, and none decides whether it is whole.
+Any account can set the variables of both lists, and none decides whether a transaction is whole.
 """
+
+TAKEN_OVER: Final = (*_ALWAYS_TAKEN, *_TAKEN_IF_SET, "collation_connection")
+"""All variables that a user's statements can get from the application."""
 
 _WITHOUT_EFFECT: Final = frozenset(
     {
@@ -87,10 +90,14 @@ class Server(NamedTuple):
 
 
 class Sample(NamedTuple):
-    """The variables of a connection of the application, and the names of those that differ from the server's."""
+    """The variables of a connection of the application, and the names of those that differ from the server's.
+
+    The server does not accept the values of those in `refused` inside a transaction, where we switch the settings.
+    """
 
     variables: Mapping[str, str]
     changed: frozenset[str]
+    refused: frozenset[str] = frozenset()
 
 
 class Application(NamedTuple):
@@ -118,7 +125,7 @@ class Application(NamedTuple):
 
 def choose_session(server: Server, sample: Sample | None, dsn_zone: str | None) -> Application:
     """Return the session for a user's statements. The zone of the DSN goes before that of the sample."""
-    values = {"sql_mode": server.sql_mode} if sample is None else _taken_from(sample)
+    values = {"sql_mode": server.sql_mode} | ({} if sample is None else _taken_from(sample))
     if dsn_zone != SERVER_ZONE:
         values["time_zone"] = dsn_zone or UTC_ZONE
     assignments = dict.fromkeys(_ALWAYS_TAKEN, "DEFAULT") | {name: _as_sql(value) for name, value in values.items()}
@@ -141,7 +148,12 @@ def _taken_from(sample: Sample) -> dict[str, str]:
     # Statements are sent as utf8mb4. With another character set, MySQL would turn what that lacks into question marks.
     if sample.variables["collation_connection"].startswith("utf8mb4_"):
         names.append("collation_connection")
-    return {name: sample.variables[name] for name in names}
+    return {name: sample.variables[name] for name in names if name not in sample.refused}
+
+
+def trial_statements(sample: Sample) -> dict[str, bytes]:
+    """Return a statement for each changed variable that would be taken over. It sets the value that the sample has."""
+    return {name: _set({name: _as_sql(value)}) for name, value in _taken_from(sample).items() if name in sample.changed}
 
 
 def _left_out(sample: Sample, taken: Mapping[str, str]) -> tuple[str, ...]:

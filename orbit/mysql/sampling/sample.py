@@ -7,11 +7,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit.mysql.connection.application import ISOLATION, Sample
+from orbit.mysql.connection.application import ISOLATION, Sample, trial_statements
 from orbit.mysql.connection.blocking import connect_with_defaults
-from orbit.mysql.sampling.frameworks import SAMPLE_HOOKS
+from orbit.mysql.errors import means_outage
+from orbit.mysql.sampling.frameworks import SAMPLE_HOOKS, errno_of_any_driver
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from orbit.mysql.dsn import DSN
 
 _NO_LIMIT: Final = 2**64 - 1
@@ -52,7 +55,25 @@ def read_sample(cursor: Any) -> Sample:
     cursor.execute(f"SET sql_select_limit = {int(limit)}")
     # SHOW SESSION also lists global variables, of which those with GTIDs change with each commit.
     changed = {name for name, value in session.items() if server.get(name, value) != value}
-    return Sample(session, frozenset(name for name in changed if not name.startswith("gtid_")))
+    sample = Sample(session, frozenset(name for name in changed if not name.startswith("gtid_")))
+    return sample._replace(refused=_find_refused(cursor, trial_statements(sample)))
+
+
+def _find_refused(cursor: Any, trials: Mapping[str, bytes]) -> frozenset[str]:
+    """Ask the server which variables it refuses in a transaction, as MySQL does `explicit_defaults_for_timestamp`."""
+    if not trials:
+        return frozenset()
+    refused = set()
+    cursor.execute("START TRANSACTION")
+    for name, statement in trials.items():
+        try:
+            cursor.execute(statement.decode())
+        except Exception as error:
+            if means_outage(errno_of_any_driver(error)):
+                raise
+            refused.add(name)
+    cursor.execute("ROLLBACK")
+    return frozenset(refused)
 
 
 def _show_variables(cursor: Any, scope: str) -> dict[str, str]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary
 
 from orbit.mysql.errors import Kind, StatementFailed, means_outage
-from orbit.mysql.sampling.frameworks import SAMPLE_HOOKS
+from orbit.mysql.sampling.frameworks import SAMPLE_HOOKS, errno_of_any_driver
 
 if TYPE_CHECKING:
     from orbit.mysql.connection.application import Sample
@@ -84,7 +84,7 @@ async def _wait_for_renewal(finished: asyncio.Future[Exception | None], timeout_
 
 def _explain(error: Exception) -> StatementFailed:
     """Convert the error of any driver. Its message is left out, because it can quote the application's SQL."""
-    errno = next((number for number in error.args[:1] if isinstance(number, int)), None)
+    errno = errno_of_any_driver(error)
     cause = type(error).__name__ if errno is None else f"error {errno}"
     if errno is not None and means_outage(errno):
         return StatementFailed(None, Kind.BACK_OFF, f"{_UNREADABLE}, because its connection failed with {cause}")

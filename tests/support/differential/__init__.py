@@ -11,7 +11,8 @@ with_sqlalchemy   an application with SQLAlchemy, and steps with Core and the OR
 with_django       an application with Django
 django_steps      steps with Django's ORM
 __main__          the process of one application
-comparison        starts that process for a test
+variables         the same, for a process that changes each session variable
+comparison        starts these processes for a test
 
 To cover something new, add a step, a value or a project. DIFFERENTIAL_SEED=7 generates other functions.
 """

@@ -13,14 +13,8 @@ from sqlalchemy import make_url
 
 from tests.support.differential import cursor_steps, sql_steps, table
 from tests.support.differential.differences import listed_difference
-from tests.support.differential.functions import describe_error, mixes
+from tests.support.differential.functions import as_handler, describe_error, mixes
 from tests.support.differential.projects import PROJECTS
-
-
-def as_handler(application, handler_of, function):
-    from receiver.testing import apply_sync, make_event
-
-    apply_sync(handler_of(function), make_event({}), dsn=application.receiver_dsn, timeout_s=120)
 
 
 def observe(side, steps, seed, cursor):

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import pytest
 
+from orbit.mysql.connection.application import TAKEN_OVER
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sandbox.mysql.server import admin_cursor
 from tests.support.differential.differences import listed_difference
@@ -37,10 +38,21 @@ class Outcomes(NamedTuple):
         return "\n".join(line for line in self.diff().splitlines() if line.startswith("+"))
 
 
+class Variable(NamedTuple):
+    """The value that each side has stored or else its error, and whether the receiver's start warns of the variable."""
+
+    own: str
+    handler: str
+    is_named: bool
+
+    @property
+    def is_stored(self):
+        return not str(self.handler).startswith("not stored")
+
+
 def compare(server, project, *, seed=SEED, source=ROOT):
     """Return the outcomes of each function. A project that changes global variables needs a server of its own."""
-    database = server.create_database("differential")
-    dsn = server.create_account(database, [*PLATFORM_PRIVILEGES, "DROP"])
+    dsn = _new_database(server)
     options = [f"--seed={seed}", f"--source={source}"]
     command = [sys.executable, "-m", __package__, project, DRIVER, *options]
     with _global_variables(server, PROJECTS[project].server):
@@ -62,6 +74,15 @@ def check(outcomes, project):
         assert difference.in_handler in outcomes[name].only_in_handler(), report(outcomes, [name])
 
 
+def compare_variables(server, framework, place, names=TAKEN_OVER, *, together=False, source=ROOT):
+    """Return a `Variable` for each name that the application can change. Without names, try all of the server."""
+    options = [f"--source={source}", *(["--together"] if together else [])]
+    command = [sys.executable, "-m", f"{__package__}.variables", framework, DRIVER, place, *names, *options]
+    dsns = f"{_new_database(server).render()}\n{server.admin.render()}"
+    output = subprocess.check_output(command, input=dsns, cwd=ROOT, text=True)
+    return {name: Variable(*outcome) for name, outcome in json.loads(output.splitlines()[-1]).items()}
+
+
 def is_mix(name):
     return name.startswith("mix ")
 
@@ -69,6 +90,10 @@ def is_mix(name):
 def report(outcomes, names):
     """Describe how these functions differ, single steps first. In a mix, later lines follow from the first."""
     return "\n\n".join(f"{name}\n{outcomes[name].diff()[:1500]}" for name in sorted(names, key=is_mix))
+
+
+def _new_database(server):
+    return server.create_account(server.create_database("differential"), [*PLATFORM_PRIVILEGES, "DROP"])
 
 
 @contextmanager

@@ -74,6 +74,13 @@ def caught(function, *arguments):
         return describe_error(error)
 
 
+def as_handler(application, handler_of, function):
+    """Store a new result, with the handler that `handler_of` makes of a function."""
+    from receiver.testing import apply_sync, make_event  # not before the process has chosen its source
+
+    apply_sync(handler_of(function), make_event({}), dsn=application.receiver_dsn, timeout_s=120)
+
+
 def execute_later_of(transaction):
     """The application's own connection, and earlier releases, have only `execute`."""
     return getattr(transaction, "execute_later", transaction.execute)

@@ -40,6 +40,9 @@ class Application:
         self.steps = django_steps.STEPS.through("ORM")
         self.kinds_of_handler = [self.plain_handler]
 
+    def set_options(self, options):
+        settings.DATABASES["default"]["OPTIONS"].update(options)
+
     def in_own_transaction(self, function):
         try:
             with atomic(), connection.cursor() as cursor:

@@ -53,15 +53,19 @@ class VersionedThing:
 
 class Application:
     def __init__(self, project, driver, url):
-        dialect = {"PyMySQL": "mysql+pymysql", "mysqlclient": "mysql+mysqldb"}[driver]
-        own_url = url.set(drivername=dialect, query={"charset": "utf8mb4", **project.options})
-        self._engine = sa.create_engine(own_url, poolclass=sa.NullPool)
-        # The manual asks for this option if the application relies on the server's zone.
-        zone = {} if "time_zone" in project.options.get("init_command", "") else {"time_zone": "DEFAULT"}
-        self.receiver_dsn = f"{url.render_as_string(hide_password=False)}?{urlencode(project.options | zone)}"
+        self._url = url
+        self._dialect = {"PyMySQL": "mysql+pymysql", "mysqlclient": "mysql+mysqldb"}[driver]
+        self.set_options(project.options)
         self.steps = [*sql_steps.STEPS.through("text"), *CORE.through("Core"), *ORM.through("ORM")]
         self.steps += later_steps.STEPS.through("later")
         self.kinds_of_handler = [self.plain_handler, self.async_handler]
+
+    def set_options(self, options):
+        own_url = self._url.set(drivername=self._dialect, query={"charset": "utf8mb4", **options})
+        self._engine = sa.create_engine(own_url, poolclass=sa.NullPool)
+        # The manual asks for this option if the application relies on the server's zone.
+        zone = {} if "time_zone" in options.get("init_command", "") else {"time_zone": "DEFAULT"}
+        self.receiver_dsn = f"{self._url.render_as_string(hide_password=False)}?{urlencode(options | zone)}"
 
     def in_own_transaction(self, function):
         with Session(self._engine) as session, session.begin():
