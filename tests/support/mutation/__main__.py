@@ -26,6 +26,7 @@ from tests.support.mutation.mutants import PACKAGES, instrument_packages
 from tests.support.mutation.runner import Runner, file_of
 
 OPTIONS = ["--size=inbox"]
+INTACT_LIMIT_S = 240
 
 
 def copy_code(commit, copy):
@@ -71,7 +72,7 @@ def run_intact(each, tests, jobs):
     """Run the tests without a mutant, with their files dealt out to the runners, and return the journal."""
     files = list(dict.fromkeys(map(file_of, tests)))
     shares = [[test for test in tests if file_of(test) in files[job::jobs]] for job in range(min(jobs, len(files)))]
-    runs = each(lambda runner, share: must_pass(runner.run(OPTIONS, share)), shares)
+    runs = each(lambda runner, share: must_pass(runner.run(OPTIONS, dict.fromkeys(share, INTACT_LIMIT_S))), shares)
     return [fact for run in runs for fact in run.journal]
 
 
@@ -83,7 +84,7 @@ def record(each, jobs):
 def try_mutants(each, recording, sample):
     """Print each mutant's fate, and return the caught ones with their tests."""
     catchers = {}
-    found = each(lambda runner, mutant: catcher(runner, OPTIONS, mutant, recording.tests_for(mutant)), sample)
+    found = each(lambda runner, mutant: catcher(runner, OPTIONS, mutant, recording), sample)
     for mutant, test in zip(sample, found, strict=True):
         if test:
             catchers[mutant] = test

@@ -4,6 +4,12 @@ from collections import Counter, defaultdict
 
 from tests.support.mutation.runner import file_of
 
+HANG_S = 40
+"""A test hangs if it takes this much longer than SLOWDOWN times its usual time. Its own waits end after 30 s."""
+SUSPECTED_HANG_S = 10
+"""The same for the first run, which only finds a suspect."""
+SLOWDOWN = 5
+
 
 class BrokenTests(Exception):
     """Tests fail without any mutant."""
@@ -31,6 +37,9 @@ class Recording:
                 if fact["phase"] == "setup":  # later tests may share the fixture
                     self._files_reaching[number].add(file_of(fact["test"]))
 
+    def time_limits(self, tests, extra_s):
+        return {test: SLOWDOWN * self.seconds[test] + extra_s for test in tests}
+
     def tests_for(self, mutant):
         """The tests that could catch the mutant. The files with the quickest ones come first."""
         if not self.reaching[mutant.number]:
@@ -48,14 +57,15 @@ class Recording:
         return sorted(tests, key=lambda test: (seconds[file_of(test)] / counts[file_of(test)], file_of(test)))
 
 
-def catcher(runner, options, mutant, tests):
+def catcher(runner, options, mutant, recording):
     """Return the test that catches the mutant, or None. It must fail twice, because a stall can fail it once."""
+    tests = recording.tests_for(mutant)
     while tests:
-        run = runner.run(options, tests, mutant)
+        run = runner.run(options, recording.time_limits(tests, SUSPECTED_HANG_S), mutant)
         if run.passed:
             return None
         suspect = run.last_test or tests[0]
-        if not runner.run(options, [suspect], mutant).passed:
+        if not runner.run(options, recording.time_limits([suspect], HANG_S), mutant).passed:
             return suspect
         tests = tests[tests.index(suspect) + 1 :]
     return None

@@ -21,6 +21,8 @@ def pytest_collection_modifyitems(items):
     if wanted := json.loads(Path(sys.prefix, "tests").read_text()):
         by_id = {item.nodeid: item for item in items}
         items[:] = [by_id[test] for test in wanted]
+        for item in items:
+            item.add_marker(pytest.mark.timeout(wanted[item.nodeid]), append=False)
     write(collected=[item.nodeid for item in items])
 
 

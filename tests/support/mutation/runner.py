@@ -13,8 +13,8 @@ from pathlib import Path
 from orbit.sandbox.mysql.cache import CACHE_VARIABLE, cache_root
 
 HERE = Path(__file__).parent
-TEST_LIMIT_S = 90
-"""A test that takes longer hangs. It is three times the deadline of the tests' own waits."""
+START_LIMIT_S = 120
+"""For pytest's start, and for its end after the last test."""
 
 
 @dataclass
@@ -49,29 +49,30 @@ class Runner:
         shutil.copy(HERE / "plugin.py", packages / "mutation_plugin.py")
         (packages / "mutation.pth").write_text(f"{copy}\n{sysconfig.get_path('purelib')}\nimport mutation_switches\n")
 
-    def run(self, options, tests=(), mutant=None):
-        """Run these tests in this order, or all that `options` select, until one fails."""
+    def run(self, options, tests=None, mutant=None):
+        """Run all that `options` select, until one fails. `tests` chooses some, with their order and time limits."""
+        tests = tests or {}
         (self._folder / "active").write_text(str(mutant.number if mutant else -1))
         (self._folder / "reached").write_bytes(bytes(self._mutant_count))
-        (self._folder / "tests").write_text(json.dumps(list(tests)))
+        (self._folder / "tests").write_text(json.dumps(tests))
         (journal := self._folder / "journal").write_text("")
         files = dict.fromkeys(file_of(test) for test in tests)
         command = [self._folder / "bin/python", "-m", "pytest", "-p", "mutation_plugin", "-p", "no:cacheprovider"]
-        command += ["--exitfirst", "--quiet", f"--timeout={TEST_LIMIT_S}", f"--basetemp={self._folder / 'tmp'}"]
+        command += ["--exitfirst", "--quiet", f"--basetemp={self._folder / 'tmp'}"]
         command += [*options, *files, *(["--tb=no"] if mutant else [])]
         with (output := self._folder / "output").open("w") as stream:
             process = subprocess.Popen(command, cwd=self._copy, env=self._variables, stdout=stream, stderr=stream)
-        _wait_while_growing(process, journal)
+        _wait_while_growing(process, journal, max([START_LIMIT_S, *tests.values()]))
         facts = [json.loads(line) for line in journal.read_text().splitlines()]
         return Run(process.returncode == 0, facts, output.read_text())
 
 
-def _wait_while_growing(process, journal):
+def _wait_while_growing(process, journal, limit_s):
     """pytest's own limit does not cover a hang in the clean-up after a failure, or at the exit."""
     size = None
     while size != (size := journal.stat().st_size):
         try:
-            process.wait(TEST_LIMIT_S + 10)
+            process.wait(limit_s)
         except subprocess.TimeoutExpired:
             continue
         return
