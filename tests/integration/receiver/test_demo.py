@@ -11,13 +11,15 @@ import pytest
 
 from orbit.protocol.json.values import new_id
 from orbit.sdk import EventConsumer
+from receiver import Receiver
 from receiver.consume.demo import Demo, DemoFailed, demo
 from receiver.inbox.outcome import Applied
 from receiver.settings import load_settings
 from tests.support.database.admin import named_rows
 from tests.support.receiver.fixtures.commands import Commands
 from tests.support.receiver.fixtures.database import NAME, ReceiverDatabase
-from tests.support.receiver.fixtures.process import ReceiverProcess, deliveries, message, receiver_variables
+from tests.support.receiver.fixtures.process import ReceiverProcess, deliveries, message, receiver_variables, subscribe
+from tests.support.receiver.handlers import shop_handler
 from tests.support.timeouts import timing_out
 from toxiproxy.common.faults import DropCommitOk, DropFrame, HoldCommit
 from toxiproxy.mysql.proxy import MySQLProxy
@@ -29,7 +31,7 @@ if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
     from orbit.sdk import Delivery
     from tests.support.database.servers import ReceiverDSNs
-    from tests.support.platform.nodes import Node
+    from tests.support.platform.nodes import Api, Node
 
 LINES = re.compile(
     r"task=([0-9a-f]{32}) state=([A-Z_]+) inbox_duplicate=(true|false) applied_events=(\d+)\n"
@@ -118,7 +120,6 @@ async def test_a_lost_ok_of_commit_makes_the_demo_print_nothing_false(
     assert [row["state"] for row in await deliveries(platform_dsn, subscription["subscription_id"])] == ["ACKED"]
 
 
-@pytest.mark.long
 async def test_another_tasks_event_ends_the_demo_with_1_and_nothing_acknowledged(
     receiver: ReceiverDatabase, variables: dict[str, str], credentials: dict[str, Any], platform_dsn: DSN
 ) -> None:
@@ -160,6 +161,14 @@ async def test_a_demo_without_tables_fails_before_it_makes_anything(
     assert answer[:2] == (1, "")
     assert answer.said == ["error: receiver_task_views is absent, needed: a table (run: receiver init)"]
     assert await subscriptions(platform_dsn, credentials["queue_id"]) == []
+
+
+async def test_a_receiver_that_uses_a_handler_is_refused(variables: dict[str, str], api: Api) -> None:
+    given = {"ORBIT_SUBSCRIPTION_ID": await subscribe(api), "RECEIVER_HANDLER": f"{shop_handler.__name__}:on_result"}
+    async with Receiver(variables=variables | given):
+        pass
+    with pytest.raises(DemoFailed, match="uses a handler"):
+        await demo(load_settings(variables), asyncio.Event())
 
 
 async def test_a_demo_whose_event_never_comes_ends_after_20_s_and_leaves_everything(

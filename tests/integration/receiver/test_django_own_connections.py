@@ -29,7 +29,10 @@ async def run(receiver, lane, receiver_dsns):
 
 @pytest.mark.parametrize(
     "kind",
-    ["other_alias", *(pytest.param(kind, marks=pytest.mark.long) for kind in ("async", "own_loop", "after_commit"))],
+    [
+        pytest.param("other_alias", marks=pytest.mark.medium),
+        *(pytest.param(kind, marks=pytest.mark.long) for kind in ("async", "own_loop", "after_commit")),
+    ],
 )
 async def test_a_batch_needs_no_connection_for_each_call(run, kind):
     assert await run("callbacks", kind, "40") == 40
@@ -50,3 +53,7 @@ async def test_the_call_that_imports_django_is_reported(receiver, run, has_app, 
 async def test_a_router_refuses_the_write_of_that_call(receiver, run, has_app):
     assert await run("late_import", "router", has_app=has_app) == "NotAllowed"
     assert await notes(receiver) == set()
+
+
+async def test_a_write_of_a_site_without_the_app_is_reported(run):
+    assert await run("early_import", has_app=False) == 1

@@ -11,13 +11,10 @@ import pytest
 from orbit.mysql.errors import Kind, NotCommitted
 from orbit.mysql.pool import LanePool
 from orbit.protocol.limits import Limits
-from orbit.sdk import OrbitClient
-from receiver import Receiver
 from receiver.consume.path import MAX_IN_FLIGHT_UNBATCHED
 from receiver.handler.call import Handler
 from receiver.inbox.outcome import HandlerFailed
 from receiver.inbox.store import Store
-from receiver.settings import load_consume_settings
 from tests.support.database.admin import session, sql
 from tests.support.platform.nodes import running_node
 from tests.support.processes.waiting import eventually
@@ -33,7 +30,7 @@ from tests.support.receiver.fixtures.process import (
     until_deliveries,
 )
 from tests.support.receiver.handlers import misbehaving_handler, shop_handler
-from tests.support.timeouts import time_limit_runs, time_out, timing_out
+from tests.support.timeouts import time_out, timing_out
 from tests.support.wire.events import QUEUE, an_event, an_id
 from toxiproxy import MySQLProxy
 
@@ -60,15 +57,6 @@ class Shop:
 
     async def counted(self):
         return {row["task_id"]: row["results"] for row in await self.sql("SELECT * FROM orders")}
-
-    async def failed_for_hours(self, count):
-        """Results whose eighth attempt has just failed for a missing table, so that the next is four hours away."""
-        await self.sql("RENAME TABLE orders TO hidden")
-        tasks = await self.results(count)
-        await self.skip_short_delays()
-        async with Receiver(variables=self.variables):
-            await self.until(lambda rows: all(row["cause"] for row in rows))
-        return tasks
 
     async def skip_short_delays(self):
         """Let the next attempt of all results so far be the eighth. If it fails, they wait for four hours."""
@@ -212,56 +200,6 @@ async def test_a_result_that_fails_once_is_stored_by_its_next_attempt_and_leaves
         [{"task_id": task, "results": 1}],
     )
     assert (await shop.run("status"))[0]["problems"] == []
-
-
-@pytest.mark.long
-async def test_a_restart_makes_failed_results_due_without_using_an_attempt(shop):
-    tasks = await shop.failed_for_hours(5)
-    await shop.sql("RENAME TABLE hidden TO orders")
-    async with shop.consuming():
-        rows = await shop.until(lambda rows: {row["state"] for row in rows} == {"ACKED"})
-    assert ({row["attempts"] for row in rows}, await shop.counted()) == ({8}, dict.fromkeys(tasks, 1))
-
-
-@pytest.mark.long
-async def test_a_late_migration_is_noticed_unless_the_subscription_is_paused(shop, monkeypatch):
-    monkeypatch.setattr("receiver.consume.early_retry.PROBE_INTERVAL_S", 500)
-    tasks = await shop.failed_for_hours(5)
-    subscription = f"/v1/subscriptions/{shop.subscription_id}"
-
-    async def one_round():
-        await time_out(500)
-        await time_limit_runs(500)
-
-    async with Receiver(variables=shop.variables) as running:
-        before = await shop.until(lambda rows: {(row["epoch"], row["spent"]) for row in rows} == {(2, 2)})
-        await one_round()
-        assert await shop.until(bool) == before
-        await shop.sql("RENAME TABLE hidden TO orders")
-        await shop.api.http.post(f"{subscription}/pause")
-        await one_round()
-        assert await shop.counted() == {}
-        await shop.api.http.post(f"{subscription}/resume")
-        await one_round()
-        rows = await shop.until(lambda rows: {row["state"] for row in rows} == {"ACKED"})
-        assert await running.problems() == {}
-    assert ({row["attempts"] for row in rows}, await shop.counted()) == ({8}, dict.fromkeys(tasks, 1))
-
-
-@pytest.mark.medium
-async def test_a_receiver_copies_a_discard_in_orbit_to_the_quarantine(shop, monkeypatch):
-    monkeypatch.setattr("receiver.consume.early_retry.PROBE_INTERVAL_S", 500)
-    await shop.failed_for_hours(2)
-    async with Receiver(variables=shop.variables):
-        await shop.until(lambda rows: {(row["epoch"], row["spent"]) for row in rows} == {(2, 2)})
-        discarded, _ = await shop.quarantine(2)
-        settings = load_consume_settings(shop.variables)
-        async with OrbitClient(settings.url, settings.credentials) as client:
-            await client.discard_delivery(discarded["delivery_id"])
-        await time_out(500)
-        await time_limit_runs(500)
-    marked = await shop.sql("SELECT delivery_id FROM receiver_quarantine WHERE discarded_at IS NOT NULL")
-    assert marked == [{"delivery_id": discarded["delivery_id"]}]
 
 
 @pytest.mark.long

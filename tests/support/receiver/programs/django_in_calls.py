@@ -64,6 +64,18 @@ async def late_import(kind):
     return mistakes.count
 
 
+async def early_import():
+    set_up_django()
+    import django.db.backends.utils  # noqa: F401 - as the site's first query does
+
+    def handler(transaction, event):
+        transaction.fetch("SELECT 1 FROM notes")
+        execute("INSERT INTO notes VALUES (%s)", event.key)
+
+    await run_batch(handler, 1, mistakes := Mistakes())
+    return mistakes.count
+
+
 async def callbacks(kind, size):
     """Return how many callbacks have found their row."""
     set_up_django()
@@ -102,5 +114,5 @@ async def callbacks(kind, size):
 
 
 if __name__ == "__main__":
-    scenario = {"late_import": late_import, "callbacks": callbacks}[sys.argv[1]]
+    scenario = {"early_import": early_import, "late_import": late_import, "callbacks": callbacks}[sys.argv[1]]
     print(json.dumps(asyncio.run(scenario(*sys.argv[2:]))))
