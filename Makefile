@@ -76,8 +76,8 @@ lint: $(installed) ## Check style, types, imports, and the place of SQL
 	@lint-imports
 
 # With `exec`, a SIGTERM that make passes on reaches pytest.
-test-inbox: $(installed) ## Test only the inbox, with a lost COMMIT and SIGKILL
-	@exec pytest --numprocesses=2 --size=inbox
+test-inbox: $(installed) ## Test only the inbox and handlers, with a lost COMMIT and SIGKILL
+	@exec pytest --numprocesses=4 --size=inbox
 
 test: $(installed) ## Run the quick tests on a real MySQL
 	@exec pytest --numprocesses=4 --size=quick

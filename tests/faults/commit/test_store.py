@@ -95,7 +95,12 @@ async def proxied(receiver: ReceiverDatabase) -> AsyncIterator[Proxied]:
     "fault",
     [
         *(pytest.param(DropCommitOk(end), marks=pytest.mark.oceanbase if end is End.RST else ()) for end in End),
-        *(DropCommitOk(End.RST, keep_bytes=count) for count in range(1, 11)),
+        # These end in the packet's header, after it, and before the last byte.
+        *(DropCommitOk(End.RST, keep_bytes=count) for count in (1, 4, 10)),
+        *(
+            pytest.param(DropCommitOk(End.RST, keep_bytes=count), marks=pytest.mark.long)
+            for count in (2, 3, *range(5, 10))
+        ),
         DropCommitOk(End.FIN, keep_bytes=5),
         DropCommitOk(End.SILENCE, keep_bytes=7),
         ReplaceCommitOk(1180),

@@ -89,7 +89,7 @@ WAYS = {
 
 
 @pytest.mark.older_mysql
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", [pytest.param(way, marks=() if way == "execute" else pytest.mark.long) for way in WAYS])
 async def test_a_list_equals_its_members(lane, way):
     dice = random.Random(way)
 

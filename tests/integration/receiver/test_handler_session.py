@@ -25,6 +25,8 @@ from tests.support.receiver.fixtures.notes_table import add, apply, notes
 
 pytestmark = [pytest.mark.lowest, pytest.mark.older_mysql]
 
+OTHER_QUOTES = [pytest.param(mode, marks=pytest.mark.medium) for mode in ("ANSI_QUOTES", "NO_BACKSLASH_ESCAPES")]
+
 ALL_VARIABLES = Statement("SHOW SESSION VARIABLES WHERE Variable_name NOT RLIKE '^(timestamp|statement_id|gtid_)'")
 
 
@@ -162,7 +164,7 @@ def random_query(chance, value=1):
     return f"SELECT {fragment()} {value} {fragment()}{fragment()}"
 
 
-@pytest.mark.parametrize("sql_mode", ["", "ANSI_QUOTES", "NO_BACKSLASH_ESCAPES"])
+@pytest.mark.parametrize("sql_mode", ["", *OTHER_QUOTES])
 def test_the_guard_passes_no_text_that_mysql_splits(receiver, sql_mode):
     chance, ran = random.Random(1), 0
 
@@ -181,7 +183,9 @@ def test_the_guard_passes_no_text_that_mysql_splits(receiver, sql_mode):
 
 
 @pytest.mark.oceanbase
-@pytest.mark.parametrize("sql_mode", ["", "ANSI_QUOTES", "NO_BACKSLASH_ESCAPES", "ANSI_QUOTES,NO_BACKSLASH_ESCAPES"])
+@pytest.mark.parametrize(
+    "sql_mode", ["", *OTHER_QUOTES, pytest.param("ANSI_QUOTES,NO_BACKSLASH_ESCAPES", marks=pytest.mark.long)]
+)
 async def test_joined_statements_run_as_they_do_alone(receiver, sql_mode):
     chance, guard = random.Random(1), StatementGuard(sql_mode)
 
