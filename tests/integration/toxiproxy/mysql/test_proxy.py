@@ -66,7 +66,7 @@ async def test_pymysql_logs_in_in_plain_text_though_it_would_have_tls(table: Tab
         connection = pymysql.connect(database=table.dsn.database, **table.options(port))
         encrypted = bool(connection._secure)
         with connection.cursor() as cursor:
-            cursor.execute("INSERT INTO t VALUES (%s)", number)
+            cursor.execute("INSERT INTO t VALUES (%s)", [number])
         connection.commit()
         connection.close()
         return encrypted
