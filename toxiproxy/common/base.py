@@ -150,6 +150,7 @@ class Peer:
         self._reader = reader
         self._writer = writer
         self._slice = slice_bytes
+        self._has_finished = False
         self.was_reset = self.sent_into_the_dark = False
 
     def has_unread(self) -> bool:
@@ -170,12 +171,16 @@ class Peer:
             return b""
 
     async def send(self, data: bytes) -> bool:
-        """Send bytes; return False if the peer has disconnected. After a cancellation, a part may have been sent."""
-        if self._writer.is_closing():
-            return False
+        """Send bytes; return False if either side has ended this direction.
+
+        Then, or after a cancellation, a part may have been sent.
+        """
         try:
             step = self._slice or max(len(data), 1)
             for start in range(0, len(data), step):
+                # The task of the other direction can end this one during any await.
+                if self._has_finished or self._writer.is_closing():
+                    return False
                 self._writer.write(data[start : start + step])
                 await self._writer.drain()
                 if self._slice:
@@ -187,6 +192,7 @@ class Peer:
 
     def finish(self) -> None:
         """Close the sending direction (FIN). Data from the peer can still be read."""
+        self._has_finished = True
         with contextlib.suppress(OSError):
             if not self._writer.is_closing() and self._writer.can_write_eof():
                 self._writer.write_eof()

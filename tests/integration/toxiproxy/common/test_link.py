@@ -18,9 +18,11 @@ from pymysql.err import OperationalError
 from tests.support.database.proxied import DEADLINE_S, Table, query
 from tests.support.processes.waiting import until
 from toxiproxy import (
+    CutAtFrame,
     CutBeforeCommit,
     DropCommitOk,
     End,
+    FrameRelay,
     HoldCommit,
     MySQLProxy,
     Point,
@@ -36,6 +38,9 @@ if TYPE_CHECKING:
 GREETING = b"\x0a9.7.4\x00\x07\x00\x00\x00abcdefgh\x00\xff\xff\xff\x02\x00\xff\xff\x15"
 GREETING += bytes(10) + b"ijklmnopqrst\x00plugin\x00"
 TIME_WAIT = "06"  # proc_net_tcp(5) has the states of the kernel's tcp_states.h
+UPGRADE = b"GET / HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
+UPGRADED = b"HTTP/1.1 101 Switching Protocols\r\n\r\n"
+CLIENT_FRAME = b'\x81\x8f\x00\x00\x00\x00{"type":"work"}'
 
 
 @asynccontextmanager
@@ -123,6 +128,40 @@ async def test_the_upstream_is_not_ended_before_it_has_answered() -> None:
         client_left.set()
         await asyncio.wait_for(still_open.wait(), DEADLINE_S)
         await proxy.journal.wait_for(lambda e: e.point is Point.SERVER_CLOSED, DEADLINE_S)
+
+
+async def test_a_frame_that_is_due_after_the_proxys_fin_is_dropped() -> None:
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.read()  # until the FIN, while the relay keeps the frame for after the upgrade
+        writer.write(UPGRADED)
+        writer.close()
+
+    async with fake_server(serve) as port, FrameRelay("127.0.0.1", port) as relay:
+        reader, writer = await asyncio.open_connection("127.0.0.1", relay.port)
+        writer.write(UPGRADE + CLIENT_FRAME)
+        writer.write_eof()
+        assert await asyncio.wait_for(reader.read(), DEADLINE_S) == UPGRADED
+        writer.close()
+    assert relay.journal.at(Point.CLIENT_FRAME)
+
+
+async def test_a_cut_ends_a_frame_that_is_under_way_in_the_other_direction() -> None:
+    long_frame = b"\x82\x7e\xff\xff" + bytes(0xFFFF)
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(UPGRADED + long_frame)
+        await reader.read()
+        writer.close()
+
+    async with fake_server(serve) as port, FrameRelay("127.0.0.1", port, slice_bytes=1) as relay:
+        relay.arm(CutAtFrame("work", direction="client", when="before", end=End.FIN))
+        reader, writer = await asyncio.open_connection("127.0.0.1", relay.port)
+        writer.write(UPGRADE)
+        await asyncio.wait_for(reader.readexactly(len(UPGRADED) + 1), DEADLINE_S)
+        writer.write(CLIENT_FRAME)
+        assert len(await asyncio.wait_for(reader.read(), DEADLINE_S)) < len(long_frame) - 1
+        writer.close()
 
 
 async def test_a_client_that_vanishes_has_its_transaction_rolled_back(table: Table) -> None:
