@@ -15,6 +15,7 @@ handling         which exception a task is handling, also in its threads and asy
 reasons          no I/O: which exceptions a task has declared as its reasons to end an attempt
 added_keys       notices that a deploy has given a key to a function that has committed without one
 functions        names a function in a note, and tells whether the application has it, or had it
+callers          which lines of a task have called `once`, and whether their code is unchanged
 statements       no I/O: table names and MySQL's error numbers, shared with `first_time`
 transaction      the interface of a call's transaction
 atomic           that transaction on Django's connection

@@ -7,7 +7,7 @@ A task can also call one function both with and without keys. Any of these facts
 
 - This attempt has made the call without a key.
 - An earlier attempt has called the function with a key too.
-- The function calls `first_time` on another line, and its code has not changed.
+- `once` or `first_time` is called on another line of a function whose code has not changed.
 - The call without a key has answered a failure that ended its attempt, and this one answers none.
 """
 
@@ -17,6 +17,7 @@ from functools import cache
 from logging import getLogger
 from typing import TYPE_CHECKING, Final
 
+from receiver.receipts.callers import is_other_call
 from receiver.receipts.functions import defined_key_of, is_other_line, short_name
 from receiver.receipts.handling import handled_exception
 from receiver.receipts.notes import NO_NOTE, Note
@@ -85,4 +86,4 @@ class AddedKeys:
             return self._is_new_name(call, earlier)
         if earlier.function in self._answered_failures and handled_exception() is None:
             return False
-        return not is_other_line(earlier.line, call.line)
+        return not (is_other_line(earlier.line, call.line) or is_other_call(earlier.callers, call.callers))

@@ -73,15 +73,23 @@ def _warn_of_unstorable_value(name: str, loss: str) -> None:
 class OnceCall:
     """One call of `once` that needs a receipt.
 
-    `key` is the text of the key that the user has given to this step, or is empty.
+    `key` is the text of the key that the user has given to this step, or is empty. `callers` is from `callers_from`.
     """
 
     def __init__(
-        self, run: Run, transaction: Transaction, function: Callable[..., Any], key: str, note: Note = NO_NOTE
+        self,
+        run: Run,
+        transaction: Transaction,
+        function: Callable[..., Any],
+        key: str,
+        note: Note,
+        *,
+        callers: str | None,
     ) -> None:
         self._run, self._transaction, self._function = run, transaction, function
         self._keyless_function = note.function
         self._keyed_function = identity_of(function) if key else None
+        self._callers = callers
         self._added_keys = KeylessCalls.of(run).added_keys
         self._select_receipt(Choice(key), note)
         self._has_sent_commit = False
@@ -201,7 +209,7 @@ class OnceCall:
             # after the INSERT.
             self._run.check_before_commit()
             if self._keyed_function is not None:
-                self._added_keys.check_new_step(Note(self._keyed_function), self._key)
+                self._added_keys.check_new_step(Note(self._keyed_function, callers=self._callers), self._key)
             # Give up only here, because only the successful INSERT proves that the last call has not committed.
             if len(failures) == MAX_CALLS:
                 raise failures[-1]

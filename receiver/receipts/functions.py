@@ -55,7 +55,7 @@ def is_gone(identity: str) -> bool:
 def note_wrapped(function: Callable[..., Any], key: str) -> None:
     if not key:
         identity = identity_of(function)
-        _wrapped_without_key[identity] = _digest(identity)
+        _wrapped_without_key[identity] = short_digest(identity)
     elif ATTEMPT.get() is None:
         _defined_keys[identity_of(function)] = key
 
@@ -77,13 +77,13 @@ def digests_of_others(identity: str) -> str:
 
 def is_among(identity: str, digests: str) -> bool:
     """Whether a value of `digests_of_others` has this function."""
-    wanted = {_digest(identity), _digest(identity.partition(":")[2])}
+    wanted = {short_digest(identity), short_digest(identity.partition(":")[2])}
     return any(digests[start : start + _DIGEST_LENGTH] in wanted for start in range(0, len(digests), _DIGEST_LENGTH))
 
 
 def line_of_frame(frame: FrameType) -> str:
     """Return a digest of the running function's code, and the current line within that function."""
-    return f"{_digest_of_code(frame.f_code)} {frame.f_lineno - frame.f_code.co_firstlineno}"
+    return f"{digest_of_bytecode(frame.f_code)} {frame.f_lineno - frame.f_code.co_firstlineno}"
 
 
 def is_other_line(first: str | None, second: str | None) -> bool:
@@ -106,16 +106,17 @@ def _digests_in_module_of(identity: str) -> tuple[str, ...]:
         return ()
     if own_name not in names:  # a deploy has already replaced the file of this running process
         return ()
-    return tuple(_digest(name) for name in names if name != own_name)
+    return tuple(short_digest(name) for name in names if name != own_name)
 
 
 @lru_cache(256)
-def _digest_of_code(code: CodeType) -> str:
+def digest_of_bytecode(code: CodeType) -> str:
+    """Return a digest of a function's instructions and their lines, without its names and constants."""
     lines = [(start, line - code.co_firstlineno) for start, _, line in code.co_lines() if line]
-    return _digest(repr((code.co_code, lines)))
+    return short_digest(repr((code.co_code, lines)))
 
 
-def _digest(text: str) -> str:
+def short_digest(text: str) -> str:
     """Stored notes depend on this formula."""
     return b64encode(hashlib.sha256(text.encode()).digest()).decode()[:_DIGEST_LENGTH]
 

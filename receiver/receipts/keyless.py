@@ -62,7 +62,7 @@ class KeylessCalls:
             calls = run.attempt.state[cls] = cls(run)
         return calls
 
-    def begin(self, function: str, content: str | None, line: str | None = None) -> Note:
+    def begin(self, function: str, content: str | None, line: str | None = None, *, callers: str | None = None) -> Note:
         """Return the note for a call, and warn if it is this attempt's second function."""
         self._first_function = self._first_function or function
         if function != self._first_function:
@@ -76,6 +76,7 @@ class KeylessCalls:
             also_with_key=function in self.added_keys.called_with_key,
             line=line,
             others=None if follows_failure else digests_of_others(function),
+            callers=callers,
         )
 
     def note_rollback(self, function: str, error: BaseException) -> None:

@@ -30,6 +30,8 @@ class Note(NamedTuple):
     """Where the function has called `first_time`; see `functions.line_of_frame`."""
     others: str | None = None
     """Which other functions the application had; see `functions.digests_of_others`."""
+    callers: str | None = None
+    """Where the task has passed the function to `once`; see `callers.callers_from`."""
 
     @classmethod
     def parse(cls, text: str | None) -> Note:

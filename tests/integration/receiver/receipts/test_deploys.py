@@ -37,7 +37,7 @@ def deploy(shop, tmp_path, monkeypatch):
             (tmp_path / f"{module}.py").write_text(versions[self.request.retries])
             sys.modules.pop(module, None)
             importlib.invalidate_caches()
-            importlib.import_module(module).work(sessions.once)
+            importlib.import_module(module).work(sessions.once, self.request.retries)
             if not self.request.retries:
                 raise self.retry()
 
@@ -50,7 +50,7 @@ def deploy(shop, tmp_path, monkeypatch):
 def version(functions, calls):
     """Return a module whose functions each write the first letter of their name."""
     definitions = [f"def {name}(session): session.add(Word(word='{name[0]}'))" for name in functions.split()]
-    return "\n".join([f"from {Word.__module__} import Word", *definitions, f"def work(once): {calls}"])
+    return "\n".join([f"from {Word.__module__} import Word", *definitions, f"def work(once, retries): {calls}"])
 
 
 @pytest.mark.parametrize(
@@ -85,6 +85,64 @@ def test_a_known_function_of_another_module_is_no_new_name(shop, deploy):
 )
 def test_a_function_can_be_called_with_and_without_keys(deploy, first, second):
     assert deploy(version("save", first), version("save", second)) == ("SUCCEEDED", "sss")
+
+
+def branches(first, retry):
+    """Return a module whose first attempt and retry make different calls."""
+    return version("save", f"\n if not retries:\n  {first}\n else:\n  {retry}")
+
+
+@pytest.mark.parametrize(
+    ("first", "retry"),
+    [
+        pytest.param("once(save)", "once(save, key=1)", id="one function"),
+        pytest.param(
+            "once(lambda session: save(session))", "once(lambda session: save(session=session), key=1)", id="lambdas"
+        ),
+    ],
+)
+def test_only_the_retry_has_a_key_in_unchanged_code(deploy, first, retry):
+    assert deploy(branches(first, retry), branches(first, retry)) == ("SUCCEEDED", "ss")
+
+
+def test_unchanged_code_may_move_within_its_file(deploy):
+    code = branches("once(save)", "once(save, key=1)")
+    assert deploy(code, f"import os\n{code}") == ("SUCCEEDED", "ss")
+
+
+def test_the_branch_of_the_retry_gains_a_key(deploy):
+    before, after = branches("once(save)", "once(save)"), branches("once(save)", "once(save, key=1)")
+    assert deploy(before, after) == ("NEEDS_REVIEW", "s")
+
+
+def test_a_changed_constant_chooses_the_line_with_a_key(deploy):
+    code = version("save", "\n steps = 1\n if steps < 5:\n  once(save)\n else:\n  once(save, key=1)")
+    assert deploy(code, code.replace("steps = 1", "steps = 9")) == ("NEEDS_REVIEW", "s")
+
+
+def test_a_setting_adds_a_key_to_unchanged_code(deploy):
+    code = version("save", "once(save, **OPTIONS)")
+    assert deploy(f"{code}\nOPTIONS = {{}}", f"{code}\nOPTIONS = {{'key': 1}}") == ("NEEDS_REVIEW", "s")
+
+
+def test_a_helper_of_unchanged_code_gains_a_key(deploy):
+    code = branches("helper(once)", "helper(once)") + "\ndef helper(once):\n once(save)"
+    assert deploy(code, code.replace("once(save)", "once(save, key=1)")) == ("NEEDS_REVIEW", "s")
+
+
+@pytest.mark.parametrize("is_decorated", [False, True])
+def test_a_task_adds_a_key_itself_after_a_crash(shop, is_decorated):
+    sessions = Sessions("maker", shop.dsn)
+    decorated = once(write, session=sessions.factory)
+
+    @shop.task(acks_late=True)
+    def work():
+        if shop.words():
+            return once(write, session=sessions.factory, key=1)()
+        (decorated if is_decorated else once(write, session=sessions.factory))()
+        return crash_first()
+
+    assert (last_state(shop, sessions, work), shop.words()) == ("SUCCEEDED", "ww")
 
 
 def test_alternatives_gain_the_same_key(shop, monkeypatch):
