@@ -46,6 +46,7 @@ FIRST_WITH_FLOWS = "f4855225"
 FIRST_WITH_ONCE = "15a7c2ee"
 FIRST_WITH_MESSAGES = "2e6f1b38"
 FIRST_WITH_WEBHOOKS = "7c9d5861"
+FIRST_WITH_SETTINGS = "acdf19e7"
 
 SCRIPTS = ("orbit", "orbit-admin", "receiver")
 PROGRAMS = Path(__file__).parent / "programs"
