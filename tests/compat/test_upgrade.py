@@ -16,6 +16,7 @@ from tests.compat.releases import PROGRAMS, RELEASES, TODAY, for_programs
 # All that the oldest release knows.
 ACCESS = ("--worker-access", "--event-access", "--queue-access", "--task-access")
 SCHEDULES = "0036"
+FAILURES = 15
 # A receiver with a handler, beside the one of fill.py.
 SHOP = {"RECEIVER_NAME": "subscribed", "RECEIVER_HANDLER": "shop:picky", "PYTHONPATH": str(PROGRAMS)}
 # These show what 52492b9 was the first to store.
@@ -146,11 +147,19 @@ def fill_further(release, environ, site):
     consume(release, environ, site.inbox, f"SELECT EXISTS({stored}) AND EXISTS(SELECT 1 FROM receiver_quarantine)")
     site.reprocessed = release.run(environ, *REPROCESS)
     site.shown = looks(release, environ)
+    if RELEASES[release.root.name].receiver >= FAILURES:
+        site.failure = failure(release, environ)
 
 
 def looks(tree, environ):
     lines = (*LOOKS, f"orbit sub show {environ['ORBIT_SUBSCRIPTION_ID']} --json")
     return [json.loads(tree.run(environ, *line.split())) for line in lines]
+
+
+def failure(tree, environ):
+    """Return the only quarantined event, with its handler's exception."""
+    delivery = json.loads(tree.run(environ, "receiver", "quarantine", "list", "--json"))["delivery_id"]
+    return json.loads(tree.run(environ, "receiver", "quarantine", "show", delivery, "--show-error", "--json"))
 
 
 def formats(platform, inbox):
@@ -197,6 +206,9 @@ def test_keys_schedules_binding_state_and_quarantine_open_whole(release, site):
         checks = [json.loads(line) for line in doctor.communicate(timeout=90)[0].splitlines()]
     assert [one["check"] for one in checks if one["state"] == "failed"] == ["binding"]
     assert refused["reason"] == "handler_failed"
+    if RELEASES[release.root.name].receiver >= FAILURES:
+        assert "no shop in 北" in str(site.failure)
+        assert site.failure.items() <= failure(TODAY, environ).items()
     retry = ("receiver", "quarantine", "retry", refused["delivery_id"])
     assert "outcome=applied" in TODAY.run(environ | {"RECEIVER_HANDLER": "shop:nothing"}, *retry)
 

@@ -1,4 +1,4 @@
-"""What the manuals of 0.9.0 and 0.10.0 promise about functions without keys. All tasks share a database and a worker.
+"""What the manuals since 0.9.0 promise about functions without keys. All tasks share a database and a worker.
 
 An outcome is a task's last state, followed by its rows.
 """
@@ -9,7 +9,7 @@ import pytest
 
 from orbit.protocol.celery_names import OTHER_QUEUE_HANDLER
 from tests.compat.embedded import EmbeddedShop
-from tests.compat.releases import FIRST_WITH_MESSAGES, FIRST_WITH_WEBHOOKS, PROGRAMS, TODAY
+from tests.compat.releases import FIRST_WITH_MESSAGES, FIRST_WITH_SETTINGS, FIRST_WITH_WEBHOOKS, PROGRAMS, TODAY
 
 IN_BOTH = {
     # A whole task is retried without a review, and that of an app also after an exception.
@@ -60,6 +60,10 @@ IN_0_10 = IN_BOTH | {
     # A new key runs a function again, and after a rename, another function can be skipped.
     "key_for_committed": "SUCCEEDED booked booked",
     "other_after_rename": "SUCCEEDED saved",
+    # Without a deploy, a function can also be called with a key.
+    "with_and_without_key": "SUCCEEDED booked booked reserved",
+    "key_in_retry": "SUCCEEDED booked reserved",
+    "first_time_key_in_retry": "SUCCEEDED booked reserved",
     # Two functions log a warning, and two in a row raise an error.
     "warned": "SUCCEEDED booked logged",
     "two_in_a_row": "FAILED reserved",
@@ -70,8 +74,18 @@ CORRECTED = {
     "key_for_committed": "NEEDS_REVIEW booked",
     "other_after_rename": "NEEDS_REVIEW saved",
 }
+TODAYS = IN_0_9 | IN_0_10 | CORRECTED
+# Its receipts do not say where `once` was called.
+IN_0_11 = TODAYS | {"key_in_retry": "NEEDS_REVIEW reserved"}
 
-WAITING_FOR_DEPLOY = {"renamed", "other_after_rename", "key_for_committed"}
+WAITING_FOR_DEPLOY = {
+    "renamed",
+    "other_after_rename",
+    "key_for_committed",
+    "with_and_without_key",
+    "key_in_retry",
+    "first_time_key_in_retry",
+}
 RETRIED_BY_OPERATOR = {"raised", "other_after_operator", "key_for_other"}
 DEPLOYED = "def {name}(session, note): note(session, 'saved')\nsaving = {name}\nKEY = {key}\n"
 TASKS = (
@@ -83,8 +97,11 @@ UNFINISHED = (
 )
 
 
-def run_tasks(tree, mysql, folder, names):
-    """Return the outcomes of these tasks, and whether an eager task with two functions gets a warning."""
+def run_tasks(tree, mysql, folder, names, *, deployed=None):
+    """Return the outcomes of these tasks, and whether an eager task with two functions gets a warning.
+
+    `deployed` is the version that the deploy brings, if it is another one.
+    """
     shop = EmbeddedShop(tree, mysql, folder, django=False)
     shop.environ |= {"RECEIVER_HANDLER": "without_keys:app", "PYTHONPATH": f"{PROGRAMS}{os.pathsep}{folder}"}
     work = ("work", "-c", "2", "-l", "warning", "-Q")
@@ -96,9 +113,15 @@ def run_tasks(tree, mysql, folder, names):
     (folder / "deployed.py").write_text(DEPLOYED.format(name="save", key={}))
     warns = tree.run(shop.environ, PROGRAMS / "without_keys.py", *names).strip() == "True"
     with shop.running(tree, *work, "default,first"):
-        shop.wait_for(UNFINISHED, ((0, len(WAITING_FOR_DEPLOY & set(names))),))
+        waiting = tuple(WAITING_FOR_DEPLOY & set(names))
+        # A task that has not begun is unfinished too.
+        shop.wait_for(f"SELECT COUNT(DISTINCT name) FROM runs WHERE name IN {(*waiting, '')}", ((len(waiting),),))
+        shop.wait_for(UNFINISHED, ((0, len(waiting)),))
 
     (folder / "deployed.py").write_text(DEPLOYED.format(name="save_order", key={"key": "book"}))
+    if deployed:
+        tree = deployed
+        shop.migrate(tree)
     with shop.running(tree, *work, "default,first,second"):
         for name, (task_id, _) in last_runs().items():
             if name in RETRIED_BY_OPERATOR:
@@ -116,16 +139,21 @@ def run_tasks(tree, mysql, folder, names):
 
 
 def test_the_promises_hold_today(mysql, tmp_path):
-    expected = IN_0_9 | IN_0_10 | CORRECTED
-    outcomes, has_warned = run_tasks(TODAY, mysql, tmp_path, expected)
-    assert outcomes == expected
+    outcomes, has_warned = run_tasks(TODAY, mysql, tmp_path, TODAYS)
+    assert outcomes == TODAYS
     assert has_warned
+
+
+@pytest.mark.parametrize("release", [FIRST_WITH_SETTINGS], indirect=True)
+def test_todays_worker_decides_by_the_releases_notes(release, mysql, tmp_path):
+    outcomes, _ = run_tasks(release, mysql, tmp_path, WAITING_FOR_DEPLOY, deployed=TODAY)
+    assert outcomes == {name: IN_0_11[name] for name in WAITING_FOR_DEPLOY}
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("release", "expected", "warns"),
-    [(FIRST_WITH_MESSAGES, IN_0_9, False), (FIRST_WITH_WEBHOOKS, IN_0_10, True)],
+    [(FIRST_WITH_MESSAGES, IN_0_9, False), (FIRST_WITH_WEBHOOKS, IN_0_10, True), (FIRST_WITH_SETTINGS, IN_0_11, True)],
     indirect=["release"],
 )
 def test_a_release_kept_its_promises(release, expected, warns, mysql, tmp_path):

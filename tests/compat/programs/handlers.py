@@ -211,6 +211,48 @@ async def no_parameters(tx, _, see):
 
 
 @handler
+async def queued_writes(tx, _, see):
+    values = {"id": 1, "note": TEXT}
+    returned = tx.execute_later("INSERT INTO things (id, note, number) VALUES (:id, :note, 1)", values)
+    values["note"] = "too late"
+    tx.execute_later(defaults.insert(), [{"id": 2}, {"id": 3, "number": 3}])
+    tx.execute_later("UPDATE things SET number = 1 WHERE id = 1", must_match=True)
+    see((returned, await tx.fetch("SELECT id, number FROM things ORDER BY id")))
+    tx.execute_later(things.update().where(things.c.id == 2).values(moment=IN_SHANGHAI, document={"a": 1}))
+
+
+@handler
+async def a_queued_write_in_a_savepoint(tx, _, _see):
+    tx.execute_later("INSERT INTO things (id) VALUES (1)")
+    with suppress(LookupError):
+        async with tx.session.begin_nested():
+            tx.execute_later("INSERT INTO things (id) VALUES (2)")
+            raise LookupError
+
+
+async def failing_later(statement, parameters, tx, _event, see):
+    tx.execute_later("INSERT INTO things (id) VALUES (1)")
+    tx.execute_later(statement, parameters, must_match=True)
+    see("queued")
+
+
+for name, statement in {
+    "a duplicate": "INSERT INTO things (id) VALUES (:id)",
+    "a missing row": "UPDATE things SET number = 1 WHERE id = :id",
+}.items():
+    HANDLERS[f"{name} in the queue"] = partial(failing_later, statement, [{"id": 1}, {"id": 2}])
+
+
+@handler
+async def corrected_values_and_counts(tx, _, see):
+    """Before 0.11.0, the first statement fails, so the wrong results of the others are not compared."""
+    tx.execute_later("INSERT INTO things (id) VALUES (1), (2)")
+    await tx.execute("UPDATE things SET clock = :clock", {"clock": timedelta(minutes=-30)})
+    see(await tx.fetch("SELECT ROW_COUNT(), :text", {"text": "a;b"}))
+    see(await tx.execute(things.insert().values(id=3), []))
+
+
+@handler
 async def the_session_changes_a_row(tx, _, see):
     await tx.connection.execute(things.insert().values(id=1, number=1, document={"a": 1}))
     row = await tx.session.get(Row, 1, with_for_update=True)

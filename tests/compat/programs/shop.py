@@ -28,7 +28,7 @@ async def on_result(transaction, event):
 
 async def picky(_transaction, event):
     if event.key == "refused":
-        raise ValueError
+        raise ValueError("no shop in 北")
 
 
 async def broken(_transaction, _event):

@@ -1,4 +1,4 @@
-"""A task for each promise that the manuals of 0.9.0 and 0.10.0 make about functions without keys.
+"""A task for each promise that the manuals since 0.9.0 make about functions without keys.
 
 The arguments name the tasks to send. The test writes the module `deployed`, and replaces it before a worker serves the
 queue "second".
@@ -289,6 +289,22 @@ def key_for_other(self):
 
 
 @task
+def key_in_retry(self):
+    if is_first_run():
+        once(note, session=Session)("reserved")
+        self.retry(queue="second")
+    once(note, session=Session, key=1)("booked")
+
+
+@task
+def with_and_without_key(self):
+    once(note, session=Session, key=self.request.retries)("booked")
+    once(note, session=Session)("reserved")
+    if is_first_run():
+        self.retry(queue="second")
+
+
+@task
 def resolved(self):
     if is_first_run():
         reserve()
@@ -318,6 +334,18 @@ def first_time_in_two_places(self):
     with Session.begin() as session:
         if first_time(session):
             note(session, "reserved")
+
+
+@task
+def first_time_key_in_retry(self):
+    if is_first_run():
+        with Session.begin() as session:
+            if first_time(session):
+                note(session, "reserved")
+        self.retry(queue="second")
+    with Session.begin() as session:
+        if first_time(session, key=1):
+            note(session, "booked")
 
 
 @task
