@@ -16,7 +16,11 @@ pytestmark = pytest.mark.long
 
 CORRECTED = {
     "sqlalchemy": {"cursor: single_percent_sign_in_upsert"},
-    "django": {"cursor: single_percent_sign_in_upsert", "cursor: value: bytes as a number"},
+    "django": {
+        "cursor: single_percent_sign_in_upsert",
+        "cursor: value: bytes as a number",
+        "cursor: value: bytes as JSON",
+    },
     "sqlalchemy-collation": {"text: setting: collation", "cursor: setting: collation"},
 }
 """In these steps, the releases have shared a fault with PyMySQL or SQLAlchemy."""
