@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from orbit.protocol.json.values import new_id
-from orbit.sdk import EventConsumer
+from orbit.sdk import EventConsumer, OrbitError
 from receiver import Receiver
 from receiver.consume.demo import Demo, DemoFailed, demo
 from receiver.inbox.outcome import Applied
@@ -75,6 +75,8 @@ async def test_every_printed_field_is_what_both_databases_hold(
     (delivery,) = await deliveries(platform_dsn, subscription["subscription_id"])
     assert (delivery["state"], delivery["attempts"], delivery["task_id"]) == ("ACKED", 1, task_id)
 
+    (stored,) = filter(message("stored twice"), process.log)
+    assert (stored["first"], stored["then"]) == ("applied", "duplicate")
     (row,) = await receiver.inbox()
     (event,) = await named_rows(platform_dsn, "SELECT * FROM events WHERE event_id = %s", row["event_id"])
     assert event["task_id"] == task_id
@@ -168,6 +170,31 @@ async def test_a_receiver_that_uses_a_handler_is_refused(variables: dict[str, st
     async with Receiver(variables=variables | given):
         pass
     with pytest.raises(DemoFailed, match="uses a handler"):
+        await demo(load_settings(variables), asyncio.Event())
+
+
+async def test_an_invalid_event_fails_the_demo(
+    variables: dict[str, str], platform_dsn: DSN, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Damaged(Demo):
+        async def submit_and_cancel(self) -> str:
+            task_id = await super().submit_and_cancel()
+            damage = "UPDATE events SET event = REPLACE(event, 'CANCELLED', 'SUCCEEDED') WHERE task_id = %s"
+            await named_rows(platform_dsn, damage, task_id)
+            return task_id
+
+    monkeypatch.setattr("receiver.consume.demo.Demo", Damaged)
+    with pytest.raises(DemoFailed, match="has an invalid event"):
+        await demo(load_settings(variables), asyncio.Event())
+
+
+async def test_a_refused_consumer_fails_the_demo(variables: dict[str, str], monkeypatch: pytest.MonkeyPatch) -> None:
+    class Unsubscribed(Demo):
+        async def subscribe(self) -> str:
+            return new_id()
+
+    monkeypatch.setattr("receiver.consume.demo.Demo", Unsubscribed)
+    with pytest.raises(OrbitError):
         await demo(load_settings(variables), asyncio.Event())
 
 

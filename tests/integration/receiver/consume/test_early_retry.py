@@ -192,7 +192,8 @@ async def test_a_requested_retry_stores_and_acknowledges_the_result(shop):
         assert (await one_round(REQUESTS_S))["requested retry stored"]["delivery_id"] == delivery_id
         await shop.until_acknowledged()
     assert await shop.orders() == [1]
-    assert not (await shop.entry(delivery_id)).is_retry_requested
+    await shop.sql("UPDATE receiver_quarantine SET last_seen_at = UTC_TIMESTAMP()")  # ends a lease on the request
+    assert [request async for request in shop.quarantine.requested_retries()] == []
 
 
 async def test_a_requested_retry_that_fails_records_its_new_cause(shop):
@@ -277,3 +278,17 @@ async def test_only_a_lasting_refusal_of_a_redelivery_is_logged(shop, monkeypatc
         monkeypatch.setattr("receiver.repair.results.redeliver", refused)
         log = await one_round(REQUESTS_S)
     assert (await shop.orders(), "Orbit not told of a stored event" in log) == ([1], not is_temporary)
+
+
+async def test_a_request_for_a_replayed_event_tells_orbit_that_it_is_stored(shop, monkeypatch):
+    async def note_replayed(_client, _subscription_id, event_ids):
+        noted.extend(event_ids)
+
+    noted = []
+    monkeypatch.setattr(OrbitClient, "note_replayed", note_replayed)
+    async with shop.failing() as (delivery_id,):
+        event_id = (await shop.entry(delivery_id)).event_id
+        await shop.sql("UPDATE receiver_quarantine SET delivery_id = event_id")  # as a replay writes it
+        await shop.quarantine.request_retry([event_id])
+        await one_round(REQUESTS_S)
+    assert (noted, await shop.orders()) == ([event_id], [1])

@@ -162,19 +162,18 @@ async def test_an_outage_pauses_the_receiver_until_the_database_works(
 ):
     monkeypatch.setattr("receiver.inbox.health.FIRST_PROBE_S", 0.02)
     monkeypatch.setattr("receiver.inbox.health.LONGEST_PROBE_S", 0.1)
+    monkeypatch.setattr("receiver.inbox.health.IDLE_S", 0.05)
     subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]
     async with running(variables) as process:
         await process.logged("consuming")
-        await receiver.sql("RENAME TABLE receiver_task_views TO hidden")
-        await cancelled_task(api)
+        await receiver.sql("RENAME TABLE receiver_inbox TO hidden")
         await process.logged("database refused")
         await cancelled_task(api)
         probes = len(process.named("database refused"))
         await until(lambda: len(process.named("database refused")) > probes + 1)
-        assert (await deliveries(platform_dsn, subscription_id))[1]["epoch"] == 0
-        await receiver.sql("RENAME TABLE hidden TO receiver_task_views")
-        await until_deliveries(platform_dsn, subscription_id, lambda rows: rows[1]["state"] == "ACKED")
-    assert process.named("database available again")
+        await receiver.sql("RENAME TABLE hidden TO receiver_inbox")
+        (row,) = await until_deliveries(platform_dsn, subscription_id, lambda rows: rows[0]["state"] == "ACKED")
+    assert (row["epoch"], process.named("event unavailable")) == (1, [])
 
 
 async def test_a_worker_applies_the_retention(variables, receiver, monkeypatch):

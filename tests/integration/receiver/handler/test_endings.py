@@ -1,7 +1,10 @@
 """What becomes of a call's session, listeners and threads after the function has returned."""
+# ruff: noqa: F811 - the imported fixture is an argument
 
 import asyncio
+import gc
 import threading
+import weakref
 from contextlib import suppress
 
 import pytest
@@ -11,11 +14,13 @@ from structlog.testing import capture_logs
 
 from orbit.mysql.errors import CommitUnconfirmed
 from receiver.handler import ending, threads
+from receiver.handler.call import Handler
 from receiver.handler.mistakes import Mistakes
 from receiver.inbox.outcome import HandlerFailed
 from tests.support.processes.waiting import DEADLINE_S, until
+from tests.support.receiver.fixtures.django_connections import connections  # noqa: F401 - a fixture
 from tests.support.receiver.fixtures.manual_examples import engine_of
-from tests.support.receiver.fixtures.notes_table import Note, add, apply, notes
+from tests.support.receiver.fixtures.notes_table import BUDGET_S, Note, add, apply, event_of, notes
 from tests.support.timeouts import time_out
 from toxiproxy import DropCommitOk, MySQLProxy
 
@@ -196,3 +201,40 @@ async def test_an_integration_hears_of_the_start_and_the_end_of_a_call(lane, mon
     await apply(lane, lambda *_: heard.append("call"))
     assert heard == ["before", "call", "end"]
     await until(lambda: not used[0].is_alive())
+
+
+async def test_a_thread_that_waits_for_the_commit_keeps_no_connection_of_django(lane, connections):
+    still_open = []
+
+    def handler(tx, _):
+        connections.open()
+        event.listen(tx.session, "after_commit", lambda _: still_open.append(len(connections.still_open)))
+
+    await apply(lane, handler)
+    assert still_open == [0]
+
+
+async def test_a_plain_function_is_flushed_in_its_own_thread(lane):
+    used = []
+
+    def handler(tx, _):
+        used.append(threading.current_thread())
+        event.listen(tx.session, "before_flush", lambda *_: used.append(threading.current_thread()))
+        tx.session.add(Note(name="flushed"))
+
+    await apply(lane, handler)
+    called_in, flushed_in = used
+    assert flushed_in is called_in
+
+
+async def test_the_commit_sends_what_is_still_queued_and_frees_the_queue(receiver, lane):
+    handler = Handler(lambda tx, _: tx.execute_later(add("queued")))
+
+    async def work(transaction):
+        await handler.invoke(transaction, [event_of(1)], [])
+        return weakref.ref(await handler.statements_of(transaction))
+
+    statements = await lane.run(work, budget_s=BUDGET_S)
+    assert await notes(receiver) == {"queued"}
+    gc.collect()
+    assert statements() is None

@@ -1,6 +1,7 @@
 """A handler's failure names MySQL's error and a reason, but nothing of the data."""
 
 import asyncio
+import traceback
 from contextlib import suppress
 
 import pytest
@@ -89,3 +90,9 @@ async def test_a_caught_error_of_a_flush_fails_the_event(lane):
 
     with pytest.raises(HandlerFailed, match="failed flush"):
         await apply(lane, handler)
+
+
+async def test_the_traceback_of_a_queued_statement_has_only_the_users_lines(lane):
+    with pytest.raises(HandlerFailed) as failed:
+        await apply(lane, lambda tx, _: tx.execute_later("DELETE FROM missing"))
+    assert [frame.filename for frame in traceback.extract_tb(failed.value.error.__traceback__)] == [__file__]

@@ -90,3 +90,21 @@ async def test_uneven_dicts_follow_a_translated_schema(receiver, lane):
     translated = statement.execution_options(schema_translate_map={"tenant": receiver.dsns.admin.database})
     await apply(lane, lambda tx, _: tx.execute(translated, UNEVEN))
     assert await sizes(receiver) == [7, 2, 7, 4]
+
+
+async def test_a_list_leaves_its_id_on_the_cursor(receiver, lane):
+    def work(cursor):
+        cursor.executemany("INSERT INTO numbered (size) VALUES (%s)", [(1,), (2,)])
+        assert (cursor.rowcount, cursor.lastrowid) == (2, 1)
+
+    await receiver.sql("CREATE TABLE numbered (id INT AUTO_INCREMENT PRIMARY KEY, size INT)")
+    await with_cursor(lane, work)
+
+
+async def test_the_rows_before_a_wrong_one_are_written(receiver, lane):
+    def work(cursor):
+        with pytest.raises(Exception, match="not all arguments"):
+            cursor.executemany("INSERT INTO notes SELECT %s", [("first",), ("too", "many")])
+
+    await with_cursor(lane, work)
+    assert await notes(receiver) == {"first"}

@@ -1,5 +1,7 @@
 """A handler of the user's own that calls a router, or returns a coroutine."""
 
+import asyncio
+import threading
 from contextvars import ContextVar
 
 import pytest
@@ -71,3 +73,18 @@ async def test_a_returned_coroutine_sees_the_variables_of_its_wrapper(receiver, 
 
     await apply(lane, wrapper)
     assert await notes(receiver) == {"acme"}
+
+
+async def test_a_wrapper_that_is_moved_to_the_loop_starts_without_its_variables(receiver, lane):
+    async def write(tx):
+        ((seen,),) = await tx.fetch("SELECT COALESCE(@first_try, 'clean')")
+        await tx.execute(add(str(seen)))
+
+    def wrapper(tx, _):
+        if threading.current_thread() is not threading.main_thread():
+            tx.execute("SET @first_try = 1")
+        asyncio.get_running_loop()
+        return write(tx)
+
+    await apply(lane, wrapper)
+    assert await notes(receiver) == {"clean"}

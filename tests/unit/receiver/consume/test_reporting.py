@@ -3,12 +3,18 @@
 import asyncio
 
 import pytest
+from structlog.testing import capture_logs
 
 from orbit.protocol.celery_names import DJANGO_TASK_HANDLER, TASK_LABEL
-from orbit.sdk import InvalidDelivery, RetryLater
-from receiver.inbox.outcome import Discarded, HandlerFailed, NoRoute
+from orbit.sdk import Delivery, InvalidDelivery, RetryLater
+from receiver.consume.reporting import FailureReporter
+from receiver.inbox.decision import Release
+from receiver.inbox.entry import Entry
+from receiver.inbox.health import Health
+from receiver.inbox.outcome import Discarded, EventConflict, HandlerFailed, NoRoute, Outcome
+from receiver.observe.tally import Tally
 from tests.support.processes.waiting import until
-from tests.support.receiver.stores.scripted_store import LOCKED, TOO_LONG
+from tests.support.receiver.stores.scripted_store import DENIED, DOUBT, FULL, LOCKED, TOO_LONG
 from tests.support.wire.events import an_event, an_id
 from tests.unit.receiver.consume.test_deliveries import FIRST, Rig
 
@@ -122,3 +128,25 @@ async def test_the_spans_of_a_cancelled_delivery_end(spans):
         handling.cancel()
         await asyncio.wait([handling])
     assert [span["attributes"]["error.type"] for span in spans.ended()] == ["CancelledError"] * 2
+
+
+def test_a_slow_call_is_named_as_the_reason():
+    slow = Release(Outcome.UNAVAILABLE, FULL, uses_attempt=False, delay_s=1)
+    delivery = Delivery(delivery_id="d", event=an_event(), attempt=1, attempt_budget=10, deadline=0)
+    with capture_logs() as lines:
+        reporter = FailureReporter(Health(), Tally(), print)
+        reporter.report_failures([delivery], [Entry(event=delivery.event, deadline=0)], slow, none_applied=True)
+    assert "unusually slow" in lines[0]["reason"]
+
+
+async def test_each_further_try_and_the_outage_are_logged():
+    rig = Rig(DOUBT, DOUBT, DOUBT, DENIED)
+    await rig.handle()
+    names = [line["event"] for line in rig.lines if line["log_level"] == "warning"]
+    assert {"commit unconfirmed", "trying event again", "database does not confirm commits"} <= set(names)
+
+
+async def test_a_refusal_ends_the_doubt_about_an_event():
+    rig = Rig(DOUBT, EventConflict(an_id(1), "1", "2"))
+    await rig.handle()
+    assert rig.queue.health.in_doubt == {}

@@ -80,3 +80,12 @@ def test_a_subscription_with_any_other_event_is_refused(other: EventType) -> Non
 def test_a_subscription_of_another_queue_is_refused() -> None:
     with pytest.raises(SubscriptionRefused, match=f"is for queue {'f' * 32}, but the configured queue is {QUEUE}"):
         check_subscription(a_subscription(EventType.CANCELLED, queue_id="f" * 32), queue_id=QUEUE)
+
+
+@pytest.mark.parametrize(("signals", "finishes"), [(1, True), (2, False)])
+async def test_only_a_drain_lets_the_relay_finish(signals: int, finishes: bool) -> None:
+    relay, shutdown = AsyncMock(), Shutdown()
+    for event in (shutdown.drain, shutdown.hard)[:signals]:
+        event.set()
+    await asyncio.wait_for(_run(cast("EventConsumer", Stopped()), relay, [], shutdown), 10)
+    assert relay.finish.called is finishes

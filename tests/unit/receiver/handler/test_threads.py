@@ -1,14 +1,14 @@
 """The thread of one call: which jobs share it, and when it ends."""
+# ruff: noqa: F811 - the imported fixture is an argument
 
 import asyncio
-import sys
 import threading
-from types import SimpleNamespace
 
 import pytest
 
 from receiver.handler.threads import HandlerThread
 from tests.support.processes.waiting import DEADLINE_S, until
+from tests.support.receiver.fixtures.django_connections import connections  # noqa: F401 - a fixture
 
 
 @pytest.fixture
@@ -21,35 +21,6 @@ def thread():
 def go():
     yield (go := threading.Event())
     go.set()
-
-
-class DjangoConnections(threading.local):
-    """Stands in for `django.db.connections`: each thread has one connection, which is closed at first."""
-
-    connection, autocommit, in_atomic_block = None, True, False
-
-    def __init__(self, still_open):
-        self.still_open = still_open
-
-    def open(self):
-        self.connection = object()
-        self.still_open.add(threading.current_thread())
-
-    def close(self):
-        self.connection = None
-        self.still_open.discard(threading.current_thread())
-
-    close_all = close
-
-    def all(self, initialized_only):
-        return [self]
-
-
-@pytest.fixture
-def connections(monkeypatch):
-    connections = DjangoConnections(set())
-    monkeypatch.setitem(sys.modules, "django.db", SimpleNamespace(connections=connections))
-    return connections
 
 
 async def answer(awaitable):
