@@ -40,12 +40,21 @@ class CannotConnect(pymysql.OperationalError):  # type: ignore[misc]  # - the dr
 
 
 def connect(
-    dsn: DSN, *, autocommit: bool, row_lock_s: int, metadata_lock_s: int, answer_s: int | None = None
+    dsn: DSN,
+    *,
+    autocommit: bool,
+    row_lock_s: int,
+    metadata_lock_s: int,
+    answer_s: int | None = None,
+    tries_tls: bool = True,
 ) -> pymysql.Connection[pymysql.cursors.Cursor]:
     """Connect to the first host that answers. If there are several, it must also accept writes.
 
     `answer_s` is the time limit for each answer. None is for DDL, which can take hours: the answers of the login then
     have CONNECT_S, and later ones may take for as long as the server's machine acknowledges TCP's keepalive.
+
+    PyMySQL 1.2 tries TLS even if the DSN does not ask for it, and loads the system's certificates for each connection.
+    That takes much longer than a local login, so `tries_tls` can turn it off.
 
     Raises the last host's pymysql.MySQLError. This is CannotConnect if there was no connection, or if the file in
     ssl_ca cannot be used.
@@ -54,7 +63,8 @@ def connect(
     def settings(version: str) -> str:
         return set_statement(idle_s=IDLE_S, row_lock_s=row_lock_s, metadata_lock_s=metadata_lock_s, version=version)
 
-    return _connect_to_primary(dsn, partial(_settle, settings=settings, autocommit=autocommit), answer_s)
+    settle = partial(_settle, settings=settings, autocommit=autocommit)
+    return _connect_to_primary(dsn, settle, answer_s, tries_tls=tries_tls)
 
 
 def connect_with_defaults(dsn: DSN) -> pymysql.Connection[pymysql.cursors.Cursor]:
@@ -63,7 +73,7 @@ def connect_with_defaults(dsn: DSN) -> pymysql.Connection[pymysql.cursors.Cursor
 
 
 def _connect_to_primary(
-    dsn: DSN, settle: Callable[[Any], None], answer_s: int | None, client_flag: int = 0
+    dsn: DSN, settle: Callable[[Any], None], answer_s: int | None, client_flag: int = 0, *, tries_tls: bool = True
 ) -> pymysql.Connection[pymysql.cursors.Cursor]:
     dsn = dsn.now()
     try:
@@ -83,6 +93,7 @@ def _connect_to_primary(
                 autocommit=None,
                 client_flag=client_flag,
                 ssl=context,
+                ssl_disabled=context is None and not tries_tls,
                 read_timeout=answer_s or CONNECT_S,
                 write_timeout=answer_s or CONNECT_S,
             )
