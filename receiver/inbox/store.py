@@ -65,10 +65,10 @@ class _Conflicts(Exception):
 
 
 class Admit(Protocol):
-    """Checks in each transaction that storing is still safe, without a round trip of its own."""
+    """Checks in each transaction that storing is still safe."""
 
     def begin(self, transaction: Transaction) -> Sequence[BoundStatement]:
-        """Return the queries that must run after the inbox and the views were written."""
+        """Return the queries that must run after the inbox and the views were written. It may refuse like `judge`."""
 
     def judge(self, answers: Sequence[Answer], events: Sequence[Event]) -> Mapping[str, Exception]:
         """Refuse the whole transaction with NotCommitted, or return errors for single events, by their ids."""

@@ -3,10 +3,12 @@
 A dump replaces one table after the other. So a result that is stored meanwhile can end up twice or not at all. To
 prevent that, there is the table `0_receiver_fence`, which a dump replaces first because its name sorts first. It has
 one row for each receiver, the *fence*. That holds a time, `raised_at`, which receivers keep moving forward ("raising
-the fence"). Each transaction that stores events begins by reading the fence. If the row exists, and is not lower than
-this process has seen it before, no restore has begun. Nor can one begin before the transaction ends, because the
-query's metadata lock makes the dump wait at its first table. So a restore replaces all of the transaction's rows or
-none. A query takes no such lock in OceanBase, so there the fence is read again before COMMIT.
+the fence"). Each transaction that stores events reads the fence after its last write. If the row exists, and is not
+lower than this process has seen it before, no restore had begun when the transaction wrote. So a restore replaces all
+of the transaction's rows or none.
+
+A reading before the handler would save a round trip, but is not enough: DELETE and INSERT do not wait for its metadata
+lock. It would even hide a parallel loader, which waits for that lock with the fence, and replaces the other tables.
 
 Nothing in the database shows when a restore is over. An operator declares that, by starting a receiver or running a
 replay. Until then the process pauses, whatever happens to the row or the server. `receiver.restore.fence_state` has the
@@ -133,24 +135,19 @@ class Fence:
         transaction.require(Precondition((fence.READ, self._scope), halt_if_restored))
 
     def require(self, transaction: Transaction) -> None:
-        """Make the transaction raise Refusal if a restore begins before it commits. It locks no row.
-
-        The fence is read with the next statement. That should be the first, so that the transaction locks the tables in
-        the same order as a dump.
-        """
+        """Make the transaction raise Refusal if a restore begins before its last write. It locks no row."""
         transaction.when_over(lambda _: self._events_stored.set())
-        self._read_with_next_statement(transaction)
+        if self._can_pause and self.went_back:
+            raise Refusal(_RESTORING_REASON)
         transaction.check_last(partial(self._check_before_commit, transaction, self._state))
 
     async def _check_before_commit(self, transaction: Transaction, fence_state: FenceState | None) -> None:
-        if transaction.is_oceanbase:
-            self._read_with_next_statement(transaction)
-        # The loss check may have noticed a restore that does not touch the fence.
-        if self._can_pause and fence_state is not None and fence_state.restoring:
-            raise Refusal(_RESTORING_REASON)
+        self._read_with_next_statement(transaction, fence_state)
+        if transaction.ran_application:  # a handler's call can last for seconds
+            self.guard(transaction)
 
-    def _read_with_next_statement(self, transaction: Transaction) -> None:
-        if not self._can_pause or (fence_state := self._state) is None:
+    def _read_with_next_statement(self, transaction: Transaction, fence_state: FenceState | None) -> None:
+        if not self._can_pause or fence_state is None:
             return
         before = fence_state.seen  # see `_read_and_note`
 
@@ -166,8 +163,9 @@ class Fence:
         transaction.require(Precondition((fence.READ, self._scope), refuse_if_restored, note_error))
 
     async def check(self, transaction: Transaction) -> None:
-        """Like `require`, but read the fence now."""
+        """Like `require`, but also read the fence now."""
         self.require(transaction)
+        self._read_with_next_statement(transaction, self._state)
         await transaction.check_precondition()
 
     async def check_server(self, transaction: Transaction) -> None:

@@ -118,7 +118,7 @@ class Admission:
         self._judge_notes(await transaction.together(*self.begin(transaction)))
 
     def begin(self, transaction: Transaction) -> list[BoundStatement]:
-        """Put the fence ahead of the transaction's next statement, and return the queries for `judge`."""
+        """Have the fence checked before COMMIT, and return the queries for `judge`."""
         self._require_fence(transaction)
         if transaction.is_oceanbase and self._settings.handler is not None:
             transaction.check_last(partial(self.check_notes, transaction))

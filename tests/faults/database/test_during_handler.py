@@ -1,4 +1,4 @@
-"""The fence and the notes are read before the handler. These things begin after that, while the handler runs."""
+"""Restores, renames, pruning and backups that begin while the handler runs."""
 
 import asyncio
 from contextlib import asynccontextmanager, suppress
@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from orbit.mysql.errors import NotCommitted
+from orbit.sandbox.mysql.server import admin_cursor
 from receiver.handler.call import Handler
 from receiver.inbox.outcome import InvalidEvent
 from receiver.inbox.store import Store
@@ -18,7 +19,7 @@ from receiver.setup.admission import Admission, Refusal
 from receiver.setup.binding import HANDLER_NOTE
 from receiver.setup.names import ReceiverNames, record_names
 from tests.support.database import admin
-from tests.support.database.dump import client
+from tests.support.database.dump import client, dump, load_table
 from tests.support.processes.waiting import DEADLINE_S, eventually
 from tests.support.receiver.fixtures.database import NAME, PATIENT
 from tests.support.receiver.fixtures.restores import HANDLER
@@ -34,10 +35,10 @@ WAITING_FOR_TABLE = (
 class Instance:
     """A receiver's store with its checks. The handler can be held before it credits the account."""
 
-    def __init__(self, receiver, variables):
+    def __init__(self, receiver, variables, halt=None):
         self.settings = load_consume_settings(variables)
         self.lane = receiver.lane(times=PATIENT)
-        self.fence = fence.Fence(self.settings)
+        self.fence = fence.Fence(self.settings, halt)
         self._admission = Admission(self.settings, self.fence.require)
         handler = self.settings.handler and Handler(self._credit)
         self._store = Store(receiver.lane(times=PATIENT), **self._admission.for_store | {"on_result": handler})
@@ -97,23 +98,56 @@ async def backup(receiver, instance):
 
 
 @pytest.mark.oceanbase
-async def test_a_restore_leaves_none_of_the_rows(receiver, instance, mysql):
+async def test_a_restore_leaves_none_of_the_rows(receiver, instance):
     text = await backup(receiver, instance)
-    async with instance.in_handler(1) as storing:
-        if mysql.way == "seekdb":  # nothing holds the dump back before it reaches the inbox
-            await run(receiver, "mysql", given=text[: text.index(b"DROP TABLE IF EXISTS `receiver_")])
-        else:
-            loading = run(receiver, "mysql", given=text)
-            (waiting,) = await eventually(lambda: receiver.sql(WAITING_FOR_TABLE))
-            assert "0_receiver_fence" in waiting["info"]
-    if mysql.way == "seekdb":
-        with pytest.raises(Refusal):
-            await storing
-    else:
-        await asyncio.gather(storing, loading)
+    async with instance.in_handler(1) as storing:  # the rest of the dump would wait for the inbox
+        await run(receiver, "mysql", given=text[: text.index(b"DROP TABLE IF EXISTS `receiver_")])
+    with pytest.raises(Refusal):
+        await storing
     with pytest.raises(Refusal):
         await instance.store(2)
     assert (await cents(receiver), await receiver.inbox(), await receiver.views()) == (0, [], [])
+
+
+def replace_rows(dsn, table, rows):
+    """Unlike DROP and LOCK TABLES, this waits for no metadata lock."""
+    with admin_cursor(dsn) as cursor:
+        cursor.execute(f"DELETE FROM {table}")
+        for row in rows:
+            cursor.execute(f"INSERT INTO {table} VALUES %s", (row,))
+
+
+@pytest.mark.parametrize("load", [replace_rows, load_table])
+async def test_a_restore_of_all_tables_at_once_doubles_no_row(receiver, instance, load):
+    dsn = receiver.dsns.admin
+    tables = await asyncio.to_thread(dump, dsn)
+    await instance.fence.advance(instance.lane)
+    async with instance.in_handler(1) as storing:
+        loading = {
+            table: asyncio.create_task(asyncio.to_thread(load, dsn, table, tables[table]))
+            for table in ("0_receiver_fence", "accounts", "receiver_inbox", "receiver_task_views")
+        }
+        await asyncio.wait_for(asyncio.gather(loading["0_receiver_fence"], loading["accounts"]), DEADLINE_S)
+    await asyncio.gather(storing, return_exceptions=True)
+    await asyncio.gather(*loading.values())
+    await instance.fence.resume(instance.lane)  # as a replay does
+    await instance.store(1)
+    assert await cents(receiver) == 1
+
+
+async def test_a_restore_ends_an_embedded_receiver_before_its_commit(receiver, variables, instance):
+    class Halted(Exception):
+        pass
+
+    def halt():
+        raise Halted
+
+    embedded = await Instance(receiver, variables | HANDLER, halt).start()
+    async with embedded.in_handler(1) as storing:
+        await receiver.sql("DELETE FROM 0_receiver_fence")
+    with pytest.raises(Halted):
+        await storing
+    assert await cents(receiver) == 0
 
 
 @pytest.mark.oceanbase
@@ -189,7 +223,7 @@ async def test_a_pruning_does_not_repeat_a_result(receiver, instance):
 
 @asynccontextmanager
 async def insert_waiting_for_removal(receiver, instance):
-    """Store an event again while its rows are being deleted. Its transaction has read the fence, and waits."""
+    """Store an event again while its rows are being deleted. Its transaction waits for that."""
     await instance.store(1)
     async with admin.session(receiver.dsns.admin) as other:
         for statement in ("BEGIN", "DELETE FROM receiver_inbox", "DELETE FROM receiver_task_views"):

@@ -50,7 +50,7 @@ async def _trips(proxy: MySQLProxy, store: Store, event: Event) -> tuple[int, Ap
 
 @pytest.mark.parametrize(("text", "options"), [("plain", ""), ("a;b", "?sql_mode=TRADITIONAL")])
 async def test_the_round_trips_that_a_receiver_adds_to_its_handler(receiver, api, variables, text, options):
-    """They are the INSERTs with the checks, and COMMIT."""
+    """They are the INSERTs with the notes, the fence, and COMMIT."""
     tasks, transactions = [], []
 
     async def handler(transaction, _):
@@ -67,5 +67,5 @@ async def test_the_round_trips_that_a_receiver_adds_to_its_handler(receiver, api
                 await eventually(receiver.inbox, lambda rows: len(rows) == len(tasks))
         connection, number = transactions[-1]
         trace = proxy.transactions(connection)[number]
-    # The statements are the fence, two INSERTs, the notes, SET, and the handler's own.
-    assert (trace.round_trips, trace.statements, trace.ended) == (1 + 2, 6, "COMMIT")
+    # The statements are two INSERTs, the notes, SET, the handler's own, SET, and the fence.
+    assert (trace.round_trips, trace.statements, trace.ended) == (1 + 3, 7, "COMMIT")
