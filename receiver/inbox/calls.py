@@ -303,7 +303,7 @@ class HandlerCalls:
             locked_at = ended_at if is_batch_function or statements.queued_count > queued_before else started_at
         elif is_batch_function:
             # One statement for many events is the quickest way to write them. Smaller batches would halve its rate,
-            # and not help the application. The base time does include it, because a list of one is one statement too.
+            # and not help the application. A single event is not exempt, so that its statement counts as base time.
             exempt_s = statements.bulk_s if len(events) > 1 else 0.0
             locked_at = max(started_at, statements.first_sent_at + exempt_s)
         else:
@@ -337,15 +337,20 @@ class HandlerCalls:
         self.current = ()
         self.took_s += took_s
 
+    @property
+    def has_reached_batch_limit(self) -> bool:
+        return self._overrun is not None and self._limit_s == BATCH_LIMIT_S and self._short_s is None
+
     def was_stuck(self, error: Exception) -> bool:
         """Whether the failed call was stuck: it has hit MySQL's lock timeout, or has run out of time.
 
-        This is never true in a short try, or after a timeout for which earlier calls had used up most of the time.
+        This is never true in a short try. Nor is it after a timeout for which earlier calls had used up most of the
+        time, or of a call for several events, which may only have been too many.
         """
         if not self.current or self._short_s is not None:
             return False
         if self._overrun is not None:
-            return self._allowed_s > self.took_s  # it had more time than all earlier calls have taken together
+            return len(self.current) == 1 and self._allowed_s > self.took_s
         return isinstance(error, NotCommitted) and error.errno == LOCK_WAIT_TIMEOUT
 
     async def _kill_abandoned_session(self, lane: Lane | LanePool) -> bool:

@@ -6,6 +6,9 @@ takes them in no particular order. The application waits for these rows, and can
 So there is one rule for every kind of function: a batch may hold locks for HOLD_TARGET_S longer than a single event
 would. What shared work takes even for one event is its *base time*. That has the round trips of a batch function or of
 queued statements, and no smaller batch would shorten it.
+
+Only a transaction that commits is measured. So each type of task begins with single events, which BATCH_LIMIT_S does
+not interrupt, and returns to them after an interruption.
 """
 
 from __future__ import annotations
@@ -28,9 +31,7 @@ HOLD_TARGET_S: Final = 0.025
 """About what a web request takes, so a wait for a batch does not stand out. The batch's own waits for locks count, so
 batches shrink when their rows are busy."""
 BATCH_TARGET_S: Final = BATCH_LIMIT_S / 4
-"""Time without locks harms nobody. It only counts as much as keeps a batch this far below its limit."""
-FIRST_BATCH: Final = 8
-"""The size for a type that is not measured yet. So many calls of a tenth of a second still end within BATCH_LIMIT_S."""
+"""The target for a batch's time without locks. Such time delays no request, so it only has to stay below the limit."""
 SHORT_TRY_S: Final = 0.05
 """The least time for an event in a short try. Our timer enforces it, because MySQL's lock timeout is at least 1 s."""
 SHORT_TRY_FACTOR: Final = 4
@@ -42,6 +43,8 @@ _DECAY: Final = 7 / 8
 """How much of the earlier batches still counts after each new one, so that one wait for a lock does not decide."""
 _OVERRUNS_TO_MEASURE: Final = 32
 """After so many batches above the target, an event runs alone to measure the base time, which a backlog never shows."""
+_SINGLES_AFTER_PAIR: Final = 16
+"""If a batch function cannot even take two events in time, so many run alone. Only a try shows whether it can again."""
 _MAX_TYPES: Final = 10_000
 """Anybody who submits a task chooses its type, so the times by type need a bound."""
 
@@ -74,15 +77,16 @@ class _Cost:
     seconds: float = 0.0
     base_s: float = 0.0
     overruns_left: int = 1
-    last_s: float = 0.0
-    """The time from the latest event's call to the answer of its last statement."""
+    singles_left: int = 0
+    each_s: float = 0.0
+    """The time of the latest transaction's calls and statements, divided by its events."""
 
     @property
     def largest_batch(self) -> int:
-        if self.overruns_left <= 0:
+        if self.overruns_left <= 0 or self.each_s >= BATCH_LIMIT_S:
             return 1
         # Small batches say little about much larger ones.
-        size = FIRST_BATCH + self.events
+        size = 1 + self.events
         if self.seconds:
             size = min(size, 1 + HOLD_TARGET_S * self.events / self.seconds)
         return int(size)
@@ -100,14 +104,25 @@ class _Cost:
         else:
             self.overruns_left -= shared_s - self.base_s > HOLD_TARGET_S
             seconds += (shared_s - self.base_s) * max(count / len(span.events) for span, count in shared)
-        self.events = _DECAY * self.events + events
-        self.seconds = _DECAY * self.seconds + seconds
-        self.last_s = self.base_s + sum(_total_s(span) * count / len(span.events) for span, count in spans) / events
+        if self.singles_left:
+            self.singles_left -= 1
+        else:
+            # A batch function's first event only shows its base time, and nothing about what further ones would add.
+            first_call, _ = spans[0]
+            self.events = max(1.0, _DECAY * self.events + (events - 1 if first_call.is_shared else events))
+            self.seconds = _DECAY * self.seconds + seconds
+        self.each_s = sum(_total_s(span) * count / len(span.events) for span, count in spans) / events
 
     def note_failure(self) -> None:
         """Count the earlier events only half, which shrinks large batches: a failure undoes all calls before it."""
         self.events /= 2
         self.seconds /= 2
+
+    def note_interruption(self, events_of_call: int) -> None:
+        """Forget the earlier events, because the function is no longer as quick as it was for them."""
+        self.events = self.seconds = 0.0
+        if events_of_call == 2:
+            self.singles_left += _SINGLES_AFTER_PAIR
 
 
 def _weighted_s(span: Span) -> float:
@@ -134,14 +149,18 @@ class BatchSizer:
 
     def short_try_s(self, event: Event) -> float:
         """Return the time after which the call for an event is unusually long."""
-        return max(SHORT_TRY_S, SHORT_TRY_FACTOR * self._cost_of(event).last_s)
+        cost = self._cost_of(event)
+        return max(SHORT_TRY_S, SHORT_TRY_FACTOR * (cost.base_s + cost.each_s))
 
     def update(self, calls: HandlerCalls, error: Exception | None) -> None:
         if error is None and calls.spans:
             self._note(calls.spans)
             self.deadlock_limit.note_commit()
         for name in self._by_type.keys() & {event.handler for event in calls.current}:
-            self._by_type[name].note_failure()
+            if calls.has_reached_batch_limit:
+                self._by_type[name].note_interruption(len(calls.current))
+            else:
+                self._by_type[name].note_failure()
 
     def _cost_of(self, event: Event) -> _Cost:
         return self._by_type.get(event.handler, _UNMEASURED)

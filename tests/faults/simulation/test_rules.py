@@ -51,7 +51,7 @@ def test_a_slow_first_batch_is_not_taken_for_blocked():
 
 def test_a_function_that_begins_to_fail_wastes_few_calls():
     results = [Result(task, QUEUEING, flaw=Flaw.CALL_RAISES if task > 200 else None) for task in range(500)]
-    assert run(results).calls < 3 * len(results)
+    assert run(results).calls.total() < 3 * len(results)
 
 
 @pytest.mark.parametrize("function", [QUEUEING, BATCH], ids=["queueing", "batch"])

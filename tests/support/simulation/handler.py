@@ -33,7 +33,7 @@ class Functions:
     async def invoke(self, transaction, events, waiting, *, undoable):
         results = [self._history.results[event.event_id] for event in events]
         function, flaws = results[0].function, [result.flaw for result in results]
-        self._history.calls += 1
+        self._history.calls.update(event.event_id for event in events)
         self._history.note(transaction.session.name, "calls", function.name, *(event.event_id for event in events))
         await asyncio.sleep(function.call_s + sum(result.extra_s for result in results))
         steps = [step for result in results for step in _steps(result)]

@@ -19,15 +19,24 @@ class History:
         """The name of the first check that has failed, and the details."""
         self.fired = Counter()
         self.acknowledged_at = {}
+        self.discarded = set()
+        self.calm_at = max(
+            [result.at for result in scenario.results] + [fault.until for fault in scenario.faults], default=0
+        )
+        """When the last fault ends, or a wait that one has caused."""
         self.attempts_lost = Counter()
         """Of good results, by event id."""
         self.batches = []
         """The number of results in each committed transaction."""
-        self.calls = 0
+        self.calls = Counter()
+        """How often a function has got each result, by event id."""
         self.deadlocks = 0
         self.lock_holds_s = []
         """For how long each of the receivers' transactions has locked shared rows."""
         self.application_waits_s = []
+
+    def is_good(self, event_id):
+        return not self.results[event_id].flaw and event_id not in self.discarded
 
     def note(self, *words):
         if not self.over.is_set():

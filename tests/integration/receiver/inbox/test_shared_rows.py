@@ -97,8 +97,8 @@ async def test_the_batch_size_limits_the_transactions_of_a_receiver(receiver, ap
     async def note_size(transaction, events):
         await transaction.execute("INSERT INTO batches VALUES (:size)", {"size": len(events)})
 
-    for _ in range(6):
+    for _ in range(12):
         await cancelled_task(api)
     async with Receiver(router, variables=variables | {"RECEIVER_BATCH_SIZE": "2"}):
-        await eventually(receiver.inbox, lambda rows: len(rows) == 6)
+        await eventually(receiver.inbox, lambda rows: len(rows) == 12)
     assert await receiver.sql("SELECT MAX(size) AS size FROM batches") == [{"size": 2}]

@@ -33,6 +33,8 @@ class Scripted:
         self.budgets: list[float] = []
 
     async def apply_batch(self, events, deadline, calls):
+        if not events:  # all were discarded, so no transaction begins
+            return []
         self.groups.append([one.event_id for one in events])
         self.budgets.append(deadline - asyncio.get_running_loop().time())
         if not self._answers:
