@@ -12,10 +12,11 @@ from contextlib import aclosing
 from typing import TYPE_CHECKING, Protocol
 
 from orbit import tracing
-from orbit.mysql.errors import DatabaseError
+from orbit.mysql.errors import DatabaseError, Kind
 from orbit.sdk import RetryLater, Unavailable
 from orbit.sdk.events.handling import NeverAtOnce
 from receiver.consume.reporting import FailureReporter, report_stored
+from receiver.inbox.cause import CONNECTION_LOST
 from receiver.inbox.decision import Acknowledge, Pause, Release, retry_delay
 from receiver.inbox.entry import Entry
 from receiver.inbox.outcome import (
@@ -143,7 +144,8 @@ class DeliveryHandler:
 
 def _exception_for_sdk(decision: Release | Pause) -> Exception:
     """Return the exception that tells the SDK how to end the delivery: pause, retry later, or let the lease end."""
-    if isinstance(decision, Pause):
+    # `Unavailable` takes no delay. With one, the consumer is paused a moment later, by the outage that has begun.
+    if isinstance(decision, Pause) and decision.delay_s is None:
         # For the SDK, `started` means that the delivery uses up an attempt.
         return Unavailable(started=decision.uses_attempt)
     if decision.delay_s is None:
@@ -154,13 +156,16 @@ def _exception_for_sdk(decision: Release | Pause) -> Exception:
     return retry_class(decision.delay_s, started=decision.uses_attempt, cause=_release_cause(decision))
 
 
-def _release_cause(decision: Release) -> str | None:
+def _release_cause(decision: Release | Pause) -> str | None:
     """Return the text by which Orbit groups failed deliveries. It has nothing of the event or of an error's message."""
     if isinstance(decision.error, HandlerFailed):
         return f"{decision.outcome}: {decision.error.signature}"
     if isinstance(decision.error, Discarded):
         return DISCARDED
-    return decision.outcome.value if decision.uses_attempt else None
+    if not decision.uses_attempt:
+        return None
+    is_lost = isinstance(decision.error, DatabaseError) and decision.error.kind is Kind.RECONNECT
+    return CONNECTION_LOST if is_lost and decision.outcome is Outcome.UNAVAILABLE else decision.outcome.value
 
 
 def _end_spans(delivery: tracing.Span, storage: tracing.Span, decision: FinalDecision) -> None:

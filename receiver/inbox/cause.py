@@ -1,14 +1,17 @@
 """Writes and parses the cause of a failed delivery, which is the text that Orbit keeps about why an event has failed.
 
 The format is `OUTCOME`, the receiver's verdict such as `version_conflict`. If the user's handler has raised an
-exception, it is `handler_failed: CLASS[ with MySQL error NUMBER] at FILE:LINE`. Receivers of other releases read it,
-and users' scripts pass it to `receiver quarantine --cause`. So it must not be reworded.
+exception, it is `handler_failed: CLASS[ with MySQL error NUMBER] at FILE:LINE`. CONNECTION_LOST is the only other one
+with a detail. Receivers of other releases read a cause, and users' scripts pass it to `receiver quarantine --cause`. So
+it must not be reworded.
 """
 
 from __future__ import annotations
 
 import re
 from typing import Final, NamedTuple
+
+CONNECTION_LOST: Final = "unavailable: connection lost"
 
 _ERRNO: Final = " with MySQL error "
 

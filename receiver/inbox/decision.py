@@ -58,13 +58,15 @@ class TryResult(NamedTuple):
     - 0: a call was running for other events;
     - 1 or more: a call was running for so many events, and this was one of them.
 
-    `has_later_event` is true if a later event of the same task waits in the queue.
+    `has_later_event` is true if a later event of the same task waits in the queue. `reached_handler` is true if the
+    transaction has made any call, so that the database had worked until then.
     """
 
     verdict: Applied | Exception
     batch_size: int = 1
     suspect: int | None = None
     has_later_event: bool = False
+    reached_handler: bool = False
 
     @property
     def is_batch_failure(self) -> bool:
@@ -164,6 +166,8 @@ class Pause(NamedTuple):
     outcome: Outcome
     error: CommitUnconfirmed | NotCommitted
     uses_attempt: bool
+    delay_s: float | None = None
+    """As in `Release`. It is None unless an attempt is used."""
 
 
 FinalDecision = Acknowledge | Release | Pause
@@ -182,9 +186,9 @@ def decide(state: RetryState, result: TryResult, conditions: Conditions) -> Deci
     if result.is_batch_failure:
         return TryAgain(delay_s=0, largest_batch=_smaller_batch(state, result))
     if isinstance(verdict, QueueTimeout):
-        return _give_up(state, verdict)
+        return _give_up(state, verdict, conditions)
     if isinstance(verdict, CommitUnconfirmed | NotCommitted):
-        return _after_database_failure(state, verdict, conditions)
+        return _after_database_failure(state, verdict, result, conditions)
     return _release_refused(state, verdict)
 
 
@@ -230,16 +234,21 @@ def _smaller_batch(state: RetryState, result: TryResult) -> int:
 
 
 def _after_database_failure(
-    state: RetryState, failure: CommitUnconfirmed | NotCommitted, conditions: Conditions
+    state: RetryState, failure: CommitUnconfirmed | NotCommitted, result: TryResult, conditions: Conditions
 ) -> Decision:
     if failure.kind is Kind.DATA or conditions.forbid_retry(state):
-        return _give_up(state, failure)
-    # BACK_OFF, DEFECT and CONFIGURATION, which are not in `_BACKOFF_S`, would hit every event, and so would a
-    # connection that keeps failing. This event only loses an attempt if one of its tries has reached the database.
-    if failure.kind not in _BACKOFF_S or (failure.kind is Kind.RECONNECT and state.tries >= CONNECTION_TRIES):
-        return Pause(
-            Outcome.UNCONFIRMED if state.in_doubt else Outcome.UNAVAILABLE, failure, uses_attempt=state.started
-        )
+        return _give_up(state, failure, conditions)
+    keeps_breaking = failure.kind is Kind.RECONNECT and state.tries >= CONNECTION_TRIES
+    # A database that works until the handler is called has no outage. A watchdog, for example, ends only those sessions
+    # that are idle during a slow call. So the event backs off like one whose handler fails, once it has failed alone.
+    may_be_call = keeps_breaking and result.reached_handler and not state.in_doubt
+    if may_be_call and result.batch_size == 1:
+        return Release(Outcome.UNAVAILABLE, failure, uses_attempt=True, delay_s=retry_delay(state.attempt))
+    # BACK_OFF, DEFECT and CONFIGURATION, which are not in `_BACKOFF_S`, would hit every event, and so would any other
+    # connection that keeps breaking. This event only loses an attempt if one of its tries has reached the database.
+    if failure.kind not in _BACKOFF_S or (keeps_breaking and not may_be_call):
+        outcome = Outcome.UNCONFIRMED if state.in_doubt else Outcome.UNAVAILABLE
+        return Pause(outcome, failure, state.started, _delay_beyond_lease(state, conditions) if state.started else None)
     first_s, longest_s = _BACKOFF_S[failure.kind]
     delay_s = backoff(state.tries - 1, first_s, longest_s, jitter=conditions.jitter)
     was_working = isinstance(failure, NotCommitted) and failure.stage is Stage.WORKING
@@ -248,22 +257,31 @@ def _after_database_failure(
     can_wait_in_orbit = state.epoch and not state.in_doubt
     needed_s = STORE_TIMEOUT_S if waited_for_lock and can_wait_in_orbit else SHORTEST_TRY_S
     if conditions.now + delay_s + needed_s > state.deadline:
-        return _give_up(state, failure)
+        return _give_up(state, failure, conditions)
     if isinstance(failure, CommitUnconfirmed):
         return TryAgain(delay_s, largest_batch=LARGEST_BATCH)
-    return TryAgain(delay_s, largest_batch=1 if waited_for_lock else state.largest_batch)
+    return TryAgain(delay_s, largest_batch=1 if waited_for_lock or may_be_call else state.largest_batch)
 
 
-def _give_up(state: RetryState, failure: CommitUnconfirmed | NotCommitted) -> Release:
+def _give_up(state: RetryState, failure: CommitUnconfirmed | NotCommitted, conditions: Conditions) -> Release:
     if state.in_doubt:
-        return Release(Outcome.UNCONFIRMED, failure, uses_attempt=True, delay_s=None)
+        return Release(Outcome.UNCONFIRMED, failure, uses_attempt=True, delay_s=_delay_beyond_lease(state, conditions))
     if failure.kind is Kind.DATA:
         return Release(Outcome.INVALID, failure, uses_attempt=True, delay_s=retry_delay(state.attempt))
     # An event that has only waited, for a lock (RETRY) or in the queue, is not at fault, and keeps its attempt. Any
     # other failure after it has reached the database, such as a broken connection, may be caused by the event.
     if state.started and failure.kind is not Kind.RETRY:
-        return Release(Outcome.UNAVAILABLE, failure, uses_attempt=True, delay_s=None)
+        return Release(Outcome.UNAVAILABLE, failure, uses_attempt=True, delay_s=_delay_beyond_lease(state, conditions))
     return Release(Outcome.UNAVAILABLE, failure, uses_attempt=False, delay_s=0)
+
+
+def _delay_beyond_lease(state: RetryState, conditions: Conditions) -> float | None:
+    """Return the wait after an attempt that the database has cost: the rest of the lease, or the backoff if longer.
+
+    With leases alone, a fault that the probe does not see would use up all attempts within minutes.
+    """
+    delay_s = retry_delay(state.attempt)
+    return delay_s if conditions.now + delay_s > state.deadline else None
 
 
 def _failure_kind(failure: NotCommitted) -> Kind:

@@ -266,11 +266,16 @@ class InboxQueue:
             for entry in (*batch, *self._waiting):
                 # A sole suspect is the stuck event itself, and not one of those behind it.
                 entry.short_try = not entry.low_priority and suspects != {entry.event.event_id}
-        results = []
-        for entry in batch:
-            suspect = _count_fellow_suspects(entry, suspects)
-            has_later_event = entry.event.task_id in waiting_task_ids
-            results.append(TryResult(error, batch_size=len(batch), suspect=suspect, has_later_event=has_later_event))
+        results = [
+            TryResult(
+                error,
+                batch_size=len(batch),
+                suspect=_count_fellow_suspects(entry, suspects),
+                has_later_event=entry.event.task_id in waiting_task_ids,
+                reached_handler=calls is not None and bool(calls.durations),
+            )
+            for entry in batch
+        ]
         self._decide(batch, results)
         self._expire_waiting_entries()  # if an outage has begun, no other event is tried
 

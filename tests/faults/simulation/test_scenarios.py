@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.simulation import planted
 from tests.support.simulation.run import simulate
-from tests.support.simulation.scenario import Fault, Result, Scenario, Trouble
+from tests.support.simulation.scenario import Fault, Function, Result, Scenario, Style, Trouble
 
 
 def test_a_lock_that_outlasts_leases_is_no_outage():
@@ -18,18 +18,20 @@ def test_a_lock_that_outlasts_leases_is_no_outage():
 
 @pytest.mark.parametrize("count", [1, 6])
 def test_a_locked_row_after_a_lost_commit_is_no_outage(count):
+    earlier = [Result(100 + task) for task in range(20)]  # so that the others share one COMMIT
     results = [Result(task, at=1, rows=[task]) for task in range(count)]
     lost = Fault(Trouble.COMMIT_LOST, at=1, lasts_s=0.03)
-    history = simulate(Scenario(results, [lost, Fault(Trouble.LOCKED_ROWS, lost.until, lasts_s=60, rows=range(count))]))
+    locked = Fault(Trouble.LOCKED_ROWS, lost.until, lasts_s=60, rows=range(count))
+    history = simulate(Scenario(earlier + results, [lost, locked], receivers=1))
     assert history.violation is None
     assert history.fired[Trouble.COMMIT_LOST]
-    assert min(history.latencies_s.values()) > 60
+    assert min(history.latencies_s[result.event_id] for result in results) > 60
     assert not history.attempts_lost
     assert "pauses" not in history.trace_text()
 
 
 def test_the_pause_keeps_a_result_from_expiring(monkeypatch):
-    scenario = Scenario([Result(1, at=2)], [Fault(Trouble.DISK_FULL, at=1, lasts_s=600)])
+    scenario = Scenario([Result(1, at=2)], [Fault(Trouble.DISK_FULL, at=1, lasts_s=10 * 3600)], receivers=1)
     assert simulate(scenario).violation is None
     planted.never_pause(monkeypatch)
     assert simulate(scenario).violation == ("good result expired", "t1v1")
@@ -44,11 +46,21 @@ def test_a_lock_wait_counts_towards_the_time_limit(call_s, violation):
     assert (history.violation and history.violation[0]) == violation
 
 
-def test_lasting_connection_losses_can_use_up_all_attempts():
-    """This is a limit: while probes pass, a result whose connections keep breaking may itself be the cause."""
-    faults = [Fault(Trouble.CONNECTION_CUT, at=1, lasts_s=3600, share=0.5)]
+@pytest.mark.parametrize("trouble", [Trouble.CONNECTION_CUT, Trouble.COMMIT_LOST])
+def test_a_result_outlasts_an_hour_of_lost_connections(trouble):
+    faults = [Fault(trouble, at=1, lasts_s=3600, share=0.5 if trouble is Trouble.CONNECTION_CUT else 1)]
     history = simulate(Scenario([Result(1, at=2, rows=range(20))], faults))
-    assert history.violation == ("good result expired", "t1v1")
+    assert history.violation is None
+    assert history.attempts_lost
+
+
+@pytest.mark.parametrize("style", Style)
+def test_a_watchdog_only_delays_the_slow_result(style):
+    results = [Result(task, Function(style=style), at=1, extra_s=0.9 * (task == 50)) for task in range(100)]
+    history = simulate(Scenario(results, [Fault(Trouble.WATCHDOG, lasts_s=400)], receivers=1))
+    assert history.violation is None
+    assert list(history.attempts_lost) == ["t50v1"]
+    assert "pauses" not in history.trace_text()
 
 
 def test_the_search_for_discarded_results_ends_with_its_try():

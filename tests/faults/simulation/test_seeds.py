@@ -11,19 +11,24 @@ from tests.support.simulation import planted
 from tests.support.simulation.run import CI_SEEDS, explain, failures, simulate
 from tests.support.simulation.scenario import Trouble, draw_scenario
 
-PARTS = 4
+QUICK_SEEDS, _OTHER_SEEDS = CI_SEEDS[:120], CI_SEEDS[120:]
 
 
-@pytest.mark.parametrize("part", range(PARTS))
-def test_seeds_pass(part):
+@pytest.mark.parametrize(
+    "seeds",
+    [QUICK_SEEDS, *(pytest.param(_OTHER_SEEDS[part::3], marks=pytest.mark.medium) for part in range(3))],
+    ids=str,
+)
+def test_seeds_pass(seeds):
     fired = Counter()
-    for seed in CI_SEEDS[part::PARTS]:
+    for seed in seeds:
         history = simulate(draw_scenario(seed))
         assert history.violation is None, explain(history)
         fired += history.fired
     assert set(fired) == set(Trouble)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("plant", "check"),
     [
@@ -33,6 +38,8 @@ def test_seeds_pass(part):
         (planted.call_for_stale_events, "out of order"),
         (planted.never_pause, "attempt lost without a fault"),
         (planted.charge_for_waiting, "attempt lost without a fault"),
+        (planted.store_discarded, "stored although discarded"),
+        (planted.never_back_off, "good result expired"),
         (planted.never_end_an_outage, "undecided"),
     ],
 )
@@ -43,6 +50,7 @@ def test_a_planted_defect_is_found(monkeypatch, plant, check):
     assert history.violation[0] == check
 
 
+@pytest.mark.medium
 def test_another_process_has_the_same_traces(pytestconfig):
     seeds = range(25)
     program = (

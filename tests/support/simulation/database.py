@@ -52,6 +52,7 @@ class Database:
             history.check(result.version >= max(versions, default=0), "out of order", result.event_id)
             versions.append(result.version)
         for result in map(history.results.get, stored):
+            history.check(result.event_id not in history.discarded, "stored although discarded", result.event_id)
             view = self.rows.get(("views", str(result.task)))
             is_stale = view is not None and view["task_version"] > result.version
             has_effect = result.function is None or result.version in self.effects[result.task]

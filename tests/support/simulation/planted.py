@@ -49,17 +49,25 @@ def call_for_stale_events(monkeypatch):
 def never_pause(monkeypatch):
     def decide(state, result, conditions):
         decided = decision.decide(state, result, conditions)
-        return decision.Release(*decided, delay_s=None) if isinstance(decided, decision.Pause) else decided
+        return decision.Release(*decided) if isinstance(decided, decision.Pause) else decided
 
     monkeypatch.setattr(queue, "decide", decide)
 
 
 def charge_for_waiting(monkeypatch):
-    def give_up(state, failure):
-        return original(state, failure)._replace(uses_attempt=True, delay_s=None)
+    def give_up(*arguments):
+        return original(*arguments)._replace(uses_attempt=True, delay_s=None)
 
     original = decision._give_up
     monkeypatch.setattr(decision, "_give_up", give_up)
+
+
+def store_discarded(monkeypatch):
+    monkeypatch.setattr(queue, "mark_discarded", lambda *_, **__: asyncio.sleep(0))
+
+
+def never_back_off(monkeypatch):
+    monkeypatch.setattr(decision, "retry_delay", lambda _: 1)
 
 
 def never_end_an_outage(monkeypatch):

@@ -68,6 +68,9 @@ class Process:
             self._leases_by_task[lease.delivery.event.task_id][lease.delivery.delivery_id, lease.delivery.epoch] = lease
         self._handling.append(self._start(self._handler(deliveries, self._end)))
 
+    def holds(self, event):
+        return not self._has_stopped and any(name == event.event_id for name, _ in self._leases_by_task[event.task_id])
+
     def pause(self):
         self._history.note(self._name, "pauses")
         self._is_paused = True
@@ -118,9 +121,9 @@ class Process:
         return task
 
     async def _find_discarded(self, event_ids, budget_s):
-        """Nothing is discarded, but the query takes its time, and can fail."""
+        """The quarantine is not modelled, but another query takes the same time, and can fail too."""
         await self._store.recorded(event_ids, budget_s=budget_s)
-        return set()
+        return self._history.discarded.intersection(event_ids)
 
     def _keep(self, delivery_id, event, outcome, error):
         self._history.check(isinstance(error, EventRefused | DatabaseError), "unexpected exception", repr(error))

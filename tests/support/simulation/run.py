@@ -19,7 +19,7 @@ from tests.support.simulation.clock import SimulatedLeaseClock, SimulatedLoop, l
 from tests.support.simulation.database import Database, ServerError, Session
 from tests.support.simulation.history import History
 from tests.support.simulation.process import Process
-from tests.support.simulation.scenario import Flaw, Trouble, draw_scenario
+from tests.support.simulation.scenario import WATCHDOG_S, Flaw, Trouble, draw_scenario
 from tests.support.simulation.subscription import ATTEMPTS, LEASE_S, Subscription
 
 CI_SEEDS = range(1000)
@@ -67,8 +67,6 @@ class _World:
         self._database = Database(history)
         self._subscription = Subscription(history, self._database)
         self._processes = self._subscription.receivers
-        scenario = history.scenario
-        self._calm_at = max([result.at for result in scenario.results] + [fault.until for fault in scenario.faults])
 
     async def run(self):
         history, scenario = self._history, self._history.scenario
@@ -93,12 +91,12 @@ class _World:
 
     def _require_decisions_in_time(self):
         def check():
-            if self._calm_at > calm_at:
+            if self._history.calm_at > calm_at:
                 self._require_decisions_in_time()
             else:
                 self._history.check(False, "undecided", *self._subscription.undecided)
 
-        calm_at = self._calm_at
+        calm_at = self._history.calm_at
         later(calm_at + _time_to_decide_s(self._history.scenario) - now(), check)
 
     def _start_process(self, number):
@@ -115,12 +113,23 @@ class _World:
                 session = Session(self._database, "application")
                 session.start(self._lock_rows(session, fault))
                 session.disconnect()
+            case Trouble.WATCHDOG:
+                await self._watch(fault)
             case Trouble.SUSPEND:
                 self._history.fire(fault.trouble)
                 self._clock.suspended_s += 2 * LEASE_S
                 self._subscription.expire_leases()
             case Trouble.DRAIN | Trouble.CRASH:
                 await self._restart(fault)
+
+    async def _watch(self, fault):
+        while now() < fault.until:
+            for session in list(self._database.sessions.values()):
+                if session.writes and not session.is_busy and now() - session.idle_since >= WATCHDOG_S:
+                    self._history.fire(fault.trouble, session.name)
+                    self._database.failed_at = now()
+                    session.kill()
+            await asyncio.sleep(WATCHDOG_S / 2)
 
     async def _lock_rows(self, session, fault):
         with suppress(ServerError):  # it has lost a deadlock
@@ -129,7 +138,7 @@ class _World:
                 await session.lock(key, timeout_s=None)
             self._history.fire(fault.trouble, session.name)
             self._history.application_waits_s.append(now() - fault.at)
-            self._calm_at = max(self._calm_at, now() + fault.lasts_s)  # it may have waited for its rows
+            self._history.calm_at = max(self._history.calm_at, now() + fault.lasts_s)  # it may have waited for its rows
             await asyncio.sleep(fault.lasts_s)
 
     async def _restart(self, fault):

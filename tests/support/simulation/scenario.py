@@ -6,6 +6,8 @@ from enum import StrEnum, auto
 from functools import cached_property
 from random import Random
 
+WATCHDOG_S = 0.5
+
 
 class Style(StrEnum):
     PLAIN = auto()
@@ -67,6 +69,8 @@ class Trouble(StrEnum):
     COMMIT_LATE = auto()
     """COMMITs wait, with their locks, until the fault ends."""
     CONNECTION_CUT = auto()
+    WATCHDOG = auto()
+    """It ends each session that is idle for WATCHDOG_S in a transaction."""
     DEADLOCK = auto()
     DATABASE_DOWN = auto()
     DATABASE_SILENT = auto()
@@ -74,6 +78,8 @@ class Trouble(StrEnum):
     ACKNOWLEDGEMENT_LOST = auto()
     DUPLICATE = auto()
     """Orbit delivers a result again while a receiver still has it."""
+    DISCARD = auto()
+    """An operator discards a result just before Orbit delivers it, for the first time or again."""
     LOCKED_ROWS = auto()
     """A transaction of the application locks `rows`. Many short ones are its ordinary requests."""
     LOCKED_VIEWS = auto()
@@ -173,6 +179,12 @@ def _draw_fault(random, trouble, results, rows):
         case Trouble.DEADLOCK:
             fault = replace(fault, lasts_s=min(fault.lasts_s, 3))  # longer ones only repeat themselves
         case Trouble.DATABASE_DOWN | Trouble.DATABASE_SILENT | Trouble.DISK_FULL | Trouble.COMMIT_LATE:
-            # Ten minutes outlast the leases of all attempts.
-            return replace(fault, lasts_s=600) if random.random() < 0.2 else fault
+            return _sometimes_lasting(random, fault)
+        case Trouble.CONNECTION_CUT | Trouble.WATCHDOG | Trouble.COMMIT_LOST:
+            fault = _sometimes_lasting(random, fault)
     return replace(fault, share=random.choice([0.2, 0.5, 1]))
+
+
+def _sometimes_lasting(random, fault):
+    """Ten minutes outlast the leases of all attempts."""
+    return replace(fault, lasts_s=600) if random.random() < 0.2 else fault

@@ -4,8 +4,10 @@ from collections import Counter, deque
 from dataclasses import dataclass, replace
 
 from orbit.sdk import Delivery, RetryLater, Unavailable
+from receiver.inbox.cause import read_cause
+from receiver.inbox.outcome import Outcome
 from tests.support.simulation.clock import later, now
-from tests.support.simulation.scenario import Flaw, Trouble
+from tests.support.simulation.scenario import Trouble
 from tests.support.wire.events import an_event
 
 LEASE_S = 30
@@ -14,6 +16,7 @@ ATTEMPTS = 10
 DELIVERY_S = 0.005
 
 _EVENT = an_event(1)
+_DATABASE_OUTCOMES = {Outcome.UNAVAILABLE, Outcome.UNCONFIRMED}
 
 
 def event_of(result):
@@ -72,11 +75,21 @@ class Subscription:
             deadline=now() + LEASE_S - SAFETY_MARGIN_S,
             epoch=self._epochs[event_id],
         )
+        if self._can_discard(delivery) and self._history.strikes(Trouble.DISCARD, event_id):
+            self._history.discarded.add(event_id)
         lease = self._leases[event_id] = Lease(delivery, now())
         later(LEASE_S, self._requeue, lease)
         if delivery.epoch <= 2 and self._history.strikes(Trouble.DUPLICATE, event_id):
             later(self._history.random.choice([0, 0.05, 1]), lambda: self._requeue(lease, uses_attempt=False))
         return lease
+
+    def _can_discard(self, delivery):
+        """A discard may come too late for a try that is under way. Without a function, it protects no rows."""
+        key = "inbox", delivery.delivery_id
+        is_under_way = key in self._database.owners or any(
+            receiver.holds(delivery.event) for receiver in self.receivers
+        )
+        return delivery.event.handler and not is_under_way and key not in self._database.rows
 
     def acknowledge(self, lease):
         history, event_id = self._history, lease.delivery.delivery_id
@@ -90,16 +103,18 @@ class Subscription:
 
     def release(self, lease, error):
         """Follow the SDK: with an attempt used and no delay, the delivery comes again when its lease ends."""
-        event_id, database = lease.delivery.delivery_id, self._database
+        event_id, history, database = lease.delivery.delivery_id, self._history, self._database
         uses_attempt = error.started if isinstance(error, RetryLater | Unavailable) else True
         # In an outage, only deliveries that have begun may lose an attempt.
         lease.is_excused |= min(database.failed_at, database.tried_at.get(event_id, -1)) >= lease.began_at
         if isinstance(error, RetryLater):
-            flaw = self._history.results[event_id].flaw
-            self._history.check(flaw or not uses_attempt, "good result blamed", event_id, error.cause)
+            is_refused = error.cause is not None and read_cause(error.cause).outcome not in _DATABASE_OUTCOMES
+            history.check(not (is_refused and history.is_good(event_id)), "good result blamed", event_id, error.cause)
             self._requeue(lease, uses_attempt=uses_attempt, delay_s=error.delay_s)
-            if uses_attempt or (flaw is Flaw.UNKNOWN_TYPE and error.cause):
+            if is_refused:
                 self._decide(event_id)
+            elif uses_attempt:  # the early retries, which would end this wait, are not modelled
+                history.calm_at = max(history.calm_at, now() + error.delay_s)
         elif not uses_attempt:
             self._requeue(lease, uses_attempt=False)
 
@@ -116,7 +131,7 @@ class Subscription:
         history.note("orbit requeues", event_id, "in", delay_s, *["and takes an attempt"] * uses_attempt)
         self._attempts_used[event_id] += uses_attempt
         has_expired = self._attempts_used[event_id] == ATTEMPTS
-        if uses_attempt and not history.results[event_id].flaw:
+        if uses_attempt and history.is_good(event_id):
             history.attempts_lost[event_id] += 1
             history.check(lease.is_excused, "attempt lost without a fault", event_id)
             history.check(not has_expired, "good result expired", event_id)

@@ -118,7 +118,20 @@ def test_in_an_outage_only_what_has_reached_the_database_goes_on():
 
 def test_the_tries_end_when_no_whole_one_fits_into_the_lease():
     assert after(DOUBT, deadline=0.56) == TryAgain(0.05, ANY)
-    assert after(DOUBT, deadline=0.54) == Release(UNCONFIRMED, DOUBT, True, None)
+    assert after(DOUBT, deadline=0.54) == Release(UNCONFIRMED, DOUBT, True, 16)
+
+
+def test_a_failure_of_the_database_backs_off_beyond_the_lease():
+    assert after(DISK_FULL, attempt=3) == Pause(UNAVAILABLE, DISK_FULL, True, None)
+    assert after(DISK_FULL, attempt=4) == Pause(UNAVAILABLE, DISK_FULL, True, 64)
+    assert after(DOUBT, TOO_LONG, attempt=4) == Release(UNCONFIRMED, TOO_LONG, True, 64)
+
+
+def test_connections_that_only_break_in_calls_are_no_outage():
+    in_batch, alone = (TryResult(LOST, size, reached_handler=True) for size in (8, 1))
+    assert after(*[in_batch] * 3) == TryAgain(0.2, 1)
+    assert after(*[in_batch] * 3, alone) == Release(UNAVAILABLE, LOST, True, 16)
+    assert after(alone, alone, REFUSED) == Pause(UNAVAILABLE, REFUSED, True)
 
 
 def test_jitter_spreads_the_wait_over_its_upper_half():
