@@ -87,6 +87,7 @@ async def test_every_printed_field_is_what_both_databases_hold(
     assert (view["last_event_id"], view["applied_events"]) == (row["event_id"], 1)
 
 
+@pytest.mark.medium
 async def test_a_second_demo_makes_new_identities_beside_the_first(
     ran: Commands, receiver: ReceiverDatabase, variables: dict[str, str]
 ) -> None:
@@ -284,6 +285,7 @@ async def test_an_ack_whose_answer_never_comes_is_not_printed_as_confirmed(
         ("consume", {"RECEIVER_NAME": "a b"}, "error: RECEIVER_NAME: must be"),
     ],
 )
+@pytest.mark.medium
 async def test_a_wrong_setting_exits_with_2_before_anything_is_opened(
     ran: Commands,
     receiver: ReceiverDatabase,
@@ -301,6 +303,7 @@ async def test_a_wrong_setting_exits_with_2_before_anything_is_opened(
     assert await subscriptions(platform_dsn, credentials["queue_id"]) == await receiver.inbox() == []
 
 
+@pytest.mark.medium
 async def test_no_output_holds_a_credential(
     ran: Commands, variables: dict[str, str], credentials: dict[str, Any], receiver: ReceiverDatabase
 ) -> None:

@@ -43,7 +43,10 @@ async def test_no_callback_of_a_backlog_fails(run):
     assert await run("callbacks", "on_commit", "300") == 300
 
 
-@pytest.mark.parametrize(("has_app", "outside_writes"), [(True, 1), pytest.param(False, 2, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    ("has_app", "outside_writes"),
+    [pytest.param(True, 1, marks=pytest.mark.medium), pytest.param(False, 2, marks=pytest.mark.long)],
+)
 async def test_the_call_that_imports_django_is_reported(receiver, run, has_app, outside_writes):
     assert await run("late_import", "function", has_app=has_app) == outside_writes
     assert await notes(receiver) == {"0", "1"}

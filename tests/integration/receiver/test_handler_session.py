@@ -164,6 +164,7 @@ def random_query(chance, value=1):
     return f"SELECT {fragment()} {value} {fragment()}{fragment()}"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("sql_mode", ["", *OTHER_QUOTES])
 def test_the_guard_passes_no_text_that_mysql_splits(receiver, sql_mode):
     chance, ran = random.Random(1), 0

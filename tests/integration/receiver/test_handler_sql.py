@@ -75,7 +75,7 @@ FAILING = {
 }
 
 
-@pytest.mark.parametrize("caught", [(Exception,), ()], ids=["caught", "raised"])
+@pytest.mark.parametrize("caught", [(Exception,), pytest.param((), marks=pytest.mark.medium)], ids=["caught", "raised"])
 async def test_what_could_store_an_event_without_its_rows_stores_nothing(receiver, lane, caught):
     await receiver.sql("CREATE PROCEDURE p() COMMIT")
     for name, mistake in (REFUSED | FAILING).items():

@@ -34,6 +34,7 @@ async def view_insert(receiver: ReceiverDatabase, key: dict[str, str]) -> None:
     )
 
 
+@pytest.mark.medium
 async def test_look_alikes_are_different_keys(receiver: ReceiverDatabase) -> None:
     tables = (("receiver_inbox", INBOX_KEY, inbox_insert), ("receiver_task_views", VIEW_KEY, view_insert))
     for table, names, insert in tables:
