@@ -193,8 +193,11 @@ class InboxQueue:
     def _start_transactions(self, *, overdue: bool = False) -> None:
         """Unless `overdue`, a small batch waits while another transaction runs."""
         loop, now = asyncio.get_running_loop(), self.clock.now()
+        turn_in_s = 0.0
         while self._waiting and not self._closed and len(self._running) < self._transactions:
             if self._running and not overdue and not self._waiting.has_enough_for_batch():
+                break
+            if turn_in_s := self._waiting.seconds_until_turn(self._running.values(), now):
                 break
             if not (batch := self._waiting.take_batch(self._running.values(), now)):
                 break
@@ -205,7 +208,7 @@ class InboxQueue:
             self._running[task] = batch
             self.tally.count(len(batch))
         if self._waiting and self._timer is None:
-            self._timer = loop.call_later(LIMITS.patience_s, self._on_timer)
+            self._timer = loop.call_later(turn_in_s or LIMITS.patience_s, self._on_timer)
 
     def _on_timer(self) -> None:
         self._timer = None

@@ -8,6 +8,8 @@ The rules for batches are:
    Such events share no transaction with the others, and get at most half of the transactions.
 4. After a deadlock, all batches are smaller, and grow slowly; see `sizing`.
 5. A queue that is `in_order` runs one transaction at a time, and no event overtakes another that is still undecided.
+6. Batches of queued writes take turns. Side by side, they would mostly wait for each other's rows, and a request of the
+   application for all of them. So a further one only begins once the newest transaction has run for `patience_s`.
 """
 
 from __future__ import annotations
@@ -63,6 +65,22 @@ class WaitingEntries:
         self._entries = deque(entry for entry in self._entries if entry not in late)
         return expired
 
+    def seconds_until_turn(self, running: Collection[list[Entry]], now: float) -> float:
+        """Return for how long rule 6 holds back the next batch. It only does if all waiting calls take turns."""
+        left_s = max((batch[0].sent_at + LIMITS.patience_s - now for batch in running), default=0.0)
+        if left_s <= 0:
+            return 0.0
+        with_call = [entry for entry in self._entries if entry.function is not None]
+        return left_s if with_call and all(map(self._takes_turns, with_call)) else 0.0
+
+    def _takes_turns(self, entry: Entry) -> bool:
+        """Single events, and batches that the user has limited, cannot make up for lost concurrency by growing.
+
+        A short try is there to get past many blocked events quickly.
+        """
+        can_grow = 1 < self._full_batch(entry) < self._batch_size
+        return self._sizer.only_queues(entry.event) and can_grow and not entry.short_try
+
     def has_enough_for_batch(self) -> bool:
         first = self._entries[0]
         if len(self._entries) >= min(first.largest_batch, self._full_batch(first), LIMITS.enough):
@@ -106,7 +124,7 @@ class WaitingEntries:
                     skipped.append(entry)
                     break
                 max_entries = min(max_entries, entry.largest_batch)
-                entry.sent = True
+                entry.sent, entry.sent_at = True, now
                 batch.append(entry)
             else:
                 skipped.append(entry)

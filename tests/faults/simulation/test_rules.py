@@ -98,3 +98,33 @@ def test_a_run_of_duplicates_is_not_inserted_first():
     results = [Result(task, None) for task in range(640)]
     history = run(results, [Fault(Trouble.ACKNOWLEDGEMENT_LOST, lasts_s=9)], batch_size=16)
     assert 0 < history.trace_text().count("DuplicateKey") <= history.scenario.transactions
+
+
+def test_batches_of_queued_writes_take_turns():
+    requests = [Fault(Trouble.LOCKED_ROWS, at=0.1 + number / 100, lasts_s=0, rows=[0]) for number in range(20)]
+    function = Function("queueing", Style.QUEUEING, statement_s=0.0003)
+    history = run([Result(task, function, rows=[0]) for task in range(1000)], requests, round_trip_s=0.001)
+    assert history.trace_text().count("waits for") < 2 * len(requests)
+
+
+def test_a_blocked_batch_holds_up_queued_writes_for_one_turn():
+    earlier = [Result(1000 + task, QUEUEING) for task in range(20)]
+    later = [Result(task, QUEUEING, at=1.01) for task in range(1, 101)]
+    blocked = Result(0, QUEUEING, at=1, rows=[0])
+    history = run([*earlier, blocked, *later], [Fault(Trouble.LOCKED_ROWS, lasts_s=60, rows=[0])])
+    assert max(history.latencies_s[result.event_id] for result in later) < 0.15
+
+
+@pytest.mark.parametrize(("function", "batch_size"), [(Function(), None), (QUEUEING, 1), (QUEUEING, 4)])
+def test_other_batches_keep_four_transactions(function, batch_size):
+    results = [Result(task, function, rows=[task]) for task in range(100)]
+    four, one = (run(results, round_trip_s=0.002, batch_size=batch_size, transactions=count).rate for count in (4, 1))
+    assert four > 2.5 * one
+
+
+@pytest.mark.parametrize(("call_s", "count"), [(0.05, 100), (1, 40)])
+def test_calls_under_one_lock_lose_no_attempt_and_little_time(call_s, count):
+    function = Function("locking", statement_s=call_s / 2)
+    history = simulate(Scenario([Result(task, function, at=task / 100, rows=[0]) for task in range(count)]))
+    assert history.violation is None
+    assert history.rate > 0.6 / call_s

@@ -33,10 +33,20 @@ FIRST_LEASE_S = 24
 class Kind(StrEnum):
     PLAIN = auto()
     QUEUEING = auto()
+    QUEUEING_ON_ONE_ROW = auto()
     BATCH_LOOP = auto()
     """A batch function that takes its time for each result."""
     BATCH_AT_ONCE = auto()
     """A batch function that takes its time once, however many results it gets."""
+
+
+_STYLES = {
+    Kind.PLAIN: Style.PLAIN,
+    Kind.QUEUEING: Style.QUEUEING,
+    Kind.QUEUEING_ON_ONE_ROW: Style.QUEUEING,
+    Kind.BATCH_LOOP: Style.BATCH,
+    Kind.BATCH_AT_ONCE: Style.BATCH,
+}
 
 
 class Load(StrEnum):
@@ -106,10 +116,10 @@ class Day:
         return [self._result(BACKLOG + number, call_s, at=10 * (number % bursts)) for number in range(bursts * burst)]
 
     def _result(self, task, call_s, at):
-        style = {Kind.PLAIN: Style.PLAIN, Kind.QUEUEING: Style.QUEUEING}.get(self.kind, Style.BATCH)
+        style, rows = _STYLES[self.kind], [0 if self.kind is Kind.QUEUEING_ON_ONE_ROW else task]
         if self.kind is Kind.BATCH_AT_ONCE:
-            return Result(task, Function(style=style, call_s=call_s), at, rows=[task])
-        return Result(task, Function(style=style, call_s=0), at, rows=[task], extra_s=call_s)
+            return Result(task, Function(style=style, call_s=call_s), at, rows)
+        return Result(task, Function(style=style, call_s=0), at, rows, extra_s=call_s)
 
 
 DAYS = [Day(*values) for values in product(Kind, CALLS_S, ROUND_TRIPS_S, Load, Past, [1, 3])]
