@@ -17,6 +17,7 @@ from sqlalchemy.util import greenlet_spawn
 
 from receiver.handler.guard import NotAllowed
 from receiver.handler.statements import Parameters
+from receiver.records import locks
 
 if TYPE_CHECKING:
     from sqlalchemy import Executable
@@ -88,6 +89,13 @@ class Transaction:
         """Run a query like `execute`, and return its rows."""
         return await greenlet_spawn(self._call.fetch, statement, parameters)
 
+    async def lock(self, name: str) -> None:
+        """Wait until no other transaction has this name, in any receiver on this database, and keep it until COMMIT.
+
+        Call it before you read what you will change. It is a row lock, and different names can share a row.
+        """
+        await self.execute(locks.LOCK, locks.parameters_for(name))
+
 
 class SyncTransaction:
     """The transaction of a plain function, which runs in a thread. It has the members of `Transaction`, and blocks.
@@ -144,6 +152,13 @@ class SyncTransaction:
     def fetch(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> list[tuple[Any, ...]]:
         """See `Transaction.fetch`."""
         return (self._async_transaction or self._call).fetch(statement, parameters)
+
+    def lock(self, name: str) -> None:
+        """See `Transaction.lock`."""
+        if transaction := self._async_transaction:
+            return cast("None", transaction.lock(name))  # a coroutine, for the async function that has this object
+        self._call.execute(locks.LOCK, locks.parameters_for(name))
+        return None
 
 
 class OnlyAsync(AttributeError):

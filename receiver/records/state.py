@@ -68,11 +68,13 @@ _NAMED_LIKE: Final = sql(
     "SELECT name, value, updated_at FROM receiver_state WHERE $scope AND name LIKE $pattern AND value <> ''"
     " ORDER BY name LIMIT $most"
 )
-RECEIVED_QUEUES: Final = sql(f"SELECT DISTINCT queue_id FROM receiver_state WHERE name = '{DATABASE_ID}' LIMIT 1000")
+_OF_RECEIVERS: Final = f"receiver_state WHERE consumer_name > '{SHARED_OWNER}' AND name = '{DATABASE_ID}'"
+"""The first condition keeps a scan away from the rows of `locks`, which are many, and often locked."""
+RECEIVED_QUEUES: Final = sql(f"SELECT DISTINCT queue_id FROM {_OF_RECEIVERS} LIMIT 1000")
 """The queues of all receivers that have ever started on this database. The table has a few rows for each."""
-QUEUE_OF_EACH_RECEIVER: Final = sql(f"SELECT queue_id FROM receiver_state WHERE name = '{DATABASE_ID}' LIMIT 1000")
+QUEUE_OF_EACH_RECEIVER: Final = sql(f"SELECT queue_id FROM {_OF_RECEIVERS} LIMIT 1000")
 """A queue appears once for each name under which a receiver of it has started."""
-FORGET_OTHER_QUEUES: Final = sql(f"DELETE FROM receiver_state WHERE name = '{DATABASE_ID}' AND queue_id <> $queue_id")
+FORGET_OTHER_QUEUES: Final = sql(f"DELETE FROM {_OF_RECEIVERS} AND queue_id <> $queue_id")
 OF_OWNERS: Final = sql(
     "SELECT consumer_name, name, value FROM receiver_state"
     " WHERE consumer_name IN ($owners) AND queue_id = $queue_id AND name IN ($names)"

@@ -20,6 +20,7 @@ from receiver.django.installed import database_alias, is_django_app_configured
 from receiver.handler.current import CURRENT_CALL
 from receiver.handler.statements import Parameters, execute_statement, fetch_rows, queue_statement
 from receiver.handler.values import expand_lists, has_list
+from receiver.records import locks
 
 if TYPE_CHECKING:
     from sqlalchemy import Engine, Executable
@@ -48,6 +49,9 @@ class EagerTransaction:
 
     def fetch(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> list[tuple[Any, ...]]:
         return fetch_rows(self.connection, statement, parameters)
+
+    def lock(self, name: str) -> None:
+        self.execute(locks.LOCK, locks.parameters_for(name))
 
 
 class _SavepointSession(Session):

@@ -46,16 +46,17 @@ async def shop(receiver, lane, tmp_path):
     return SimpleNamespace(app=app, db=db, Account=Account, Note=Note, Visit=Visit)
 
 
-def with_recipe(shop, book):
+def with_recipe(shop, book, *, lock=True):
     """The recipe's handler in a router, where any write outside the transaction fails the result."""
     recipe = {"app": shop.app, "db": shop.db, "book": book}
-    exec(*Page("reference/handlers.md").blocks("Flask-SQLAlchemy"), recipe)
+    (code,) = Page("reference/handlers.md").blocks("Flask-SQLAlchemy")
+    exec(code if lock else code.replace('transaction.lock("app")', ""), recipe)
     (router := Router()).on("*")(recipe["on_result"])
     return router
 
 
 def credit(shop):
-    shop.Account.query.with_for_update().one().credits += 1
+    shop.Account.query.one().credits += 1
 
 
 async def credits_of(receiver):
@@ -151,7 +152,7 @@ async def test_concurrent_calls_and_requests_stay_apart(receiver, lane, shop):
             session.add(shop.Note(name="dropped"))
         barrier.wait()
 
-    handler = with_recipe(shop, book)
+    handler = with_recipe(shop, book, lock=False)
     await asyncio.gather(
         apply(lane, handler, 1, key="stored"),
         apply(receiver.lane(receiver.dsns.admin), handler, 2, key="failed"),
