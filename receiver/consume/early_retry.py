@@ -61,6 +61,7 @@ if TYPE_CHECKING:
     from receiver.setup.admission import Admission
 
 PROBE_INTERVAL_S: Final = 15.0
+"""The wait between rounds of probing. It is also the deadline of an early try, which has no lease to give it one."""
 TAKE_OVER_INTERVAL_S: Final = 1.0
 EMBEDDED_TAKE_OVER_INTERVAL_S: Final = 10.0
 """Longer, because with an embedded Orbit, the application's database server also answers all of Orbit's queries."""

@@ -116,7 +116,10 @@ async def with_subscription(settings: ConsumeSettings, client: OrbitClient | Non
             reason += "; for an App, `receiver work` does that at its first start"
         if names:
             ids = ", ".join(f"{receiver} has {subscription_id}" for subscription_id, receiver in sorted(names.items()))
-            reason += f". That adds a receiver. To rename one instead, set it for `receiver bind` ({ids})"
+            reason += (
+                ". That adds a receiver. To rename an existing one instead, set ORBIT_SUBSCRIPTION_ID to its id and"
+                f" run `receiver bind` ({ids})"
+            )
     raise InvalidConfiguration(f"ORBIT_SUBSCRIPTION_ID: is not set, and {reason}")
 
 

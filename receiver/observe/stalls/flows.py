@@ -55,7 +55,7 @@ _UNREADABLE: Final = (
 
 
 class StalledFlow(NamedTuple):
-    """A flow that no live task leads to.
+    """A flow that still waits, although no task that it waits for, or that would send one, is live.
 
     `member` is the culprit, if it is known. For a chord, it is Celery's id of a task that has raised Celery's exception
     Ignore, and so has ended without reporting to the chord. Otherwise, it is the key of a task whose result will not

@@ -6,6 +6,7 @@ import pytest
 
 from orbit.sdk import OrbitClient
 from receiver import Receiver, Router
+from receiver.inbox import sizing
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
 
@@ -14,6 +15,12 @@ CALLS = "CREATE TABLE calls (place INT AUTO_INCREMENT PRIMARY KEY, name VARCHAR(
 
 async def note(tx, event):
     await tx.execute("INSERT INTO calls (name) VALUES (:name)", {"name": event.key})
+
+
+@pytest.fixture(autouse=True)
+def first_batch_of_eight(monkeypatch):
+    """A real replay begins with single results, which could not get out of order."""
+    monkeypatch.setattr(sizing, "_UNMEASURED", sizing._Cost(events=7))
 
 
 @pytest.fixture
