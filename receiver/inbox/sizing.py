@@ -87,12 +87,12 @@ class _Cost:
         if self.overruns_left <= 0 or self.each_s >= BATCH_LIMIT_S:
             return 1
         # Small batches say little about much larger ones.
-        size = 1 + self.events
+        size = max(1, 2 * self.events)
         if self.seconds:
             size = min(size, 1 + HOLD_TARGET_S * self.events / self.seconds)
         return int(size)
 
-    def note(self, events: int, spans: Sequence[tuple[Span, int]]) -> None:
+    def note(self, events: int, spans: Sequence[tuple[Span, int]], *, is_only_type: bool) -> None:
         """Add a transaction with so many events of this type. Each span comes with its number of them."""
         seconds = sum(_weighted_s(span) * count / len(span.events) for span, count in spans if not span.is_shared)
         shared = [(span, count) for span, count in spans if span.is_shared]
@@ -109,8 +109,10 @@ class _Cost:
             self.singles_left -= 1
         else:
             # A batch function's first event only shows its base time, and nothing about what further ones would add.
+            # Among other types it counts all the same, or their common batches could never grow.
             first_call, _ = spans[0]
-            self.events = max(1.0, _DECAY * self.events + (events - 1 if first_call.is_shared else events))
+            informative = events - 1 if first_call.is_shared and is_only_type else events
+            self.events = max(1.0, _DECAY * self.events + informative)
             self.seconds = _DECAY * self.seconds + seconds
         self.each_s = sum(_total_s(span) * count / len(span.events) for span, count in spans) / events
 
@@ -179,5 +181,5 @@ class BatchSizer:
                 spans_by_type[name].append((span, count))
         types = {event.event_id: event.handler for span in spans for event in span.events}
         for name, events in Counter(types.values()).items():
-            self._by_type[name].note(events, spans_by_type[name])
+            self._by_type[name].note(events, spans_by_type[name], is_only_type=len(spans_by_type) == 1)
             self._by_type[name].only_queues = has_only_queued

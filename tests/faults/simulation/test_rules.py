@@ -128,3 +128,9 @@ def test_calls_under_one_lock_lose_no_attempt_and_little_time(call_s, count):
     history = simulate(Scenario([Result(task, function, at=task / 100, rows=[0]) for task in range(count)]))
     assert history.violation is None
     assert history.rate > 0.6 / call_s
+
+
+@pytest.mark.parametrize("style", [Style.QUEUEING, Style.BATCH])
+def test_many_types_of_task_share_batches(style):
+    functions = [Function(f"type{number}", style) for number in range(12)]
+    assert len(run([Result(task, functions[task % 12]) for task in range(600)]).batches) < 80

@@ -20,7 +20,7 @@ async def note(tx, event):
 @pytest.fixture(autouse=True)
 def first_batch_of_eight(monkeypatch):
     """A real replay begins with single results, which could not get out of order."""
-    monkeypatch.setattr(sizing, "_UNMEASURED", sizing._Cost(events=7))
+    monkeypatch.setattr(sizing, "_UNMEASURED", sizing._Cost(events=4))
 
 
 @pytest.fixture
