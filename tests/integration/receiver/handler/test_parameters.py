@@ -108,3 +108,10 @@ async def test_the_rows_before_a_wrong_one_are_written(receiver, lane):
 
     await with_cursor(lane, work)
     assert await notes(receiver) == {"first"}
+
+
+async def test_uneven_dicts_work_beside_an_sql_expression(receiver, lane):
+    await receiver.sql("CREATE TABLE items (id INT PRIMARY KEY, size INT DEFAULT 7, at DATETIME)")
+    statement = sa.table("items", *map(sa.column, ("id", "size", "at"))).insert().values(at=sa.func.now())
+    await apply(lane, lambda tx, _: tx.execute(statement, UNEVEN))
+    assert await sizes(receiver) == [7, 2, 7, 4]

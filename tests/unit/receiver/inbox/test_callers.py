@@ -9,6 +9,7 @@ from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.runtime import lease_clock
 from receiver.handler.call import Handler
 from receiver.inbox.attempts import GivingUp, Retrying
+from receiver.inbox.decision import Conditions, TryAgain, TryResult, decide
 from receiver.inbox.entry import Entry
 from receiver.inbox.outcome import Applied, HandlerFailed
 from receiver.inbox.queue import InboxQueue
@@ -107,17 +108,9 @@ def test_a_functions_own_decision_can_be_copied():
     assert (retrying.delay_s, giving_up.end) == (5, {})
 
 
-async def test_a_functions_own_retry_is_not_repeated_at_once():
-    class Asking(Scripted):
-        on_result = Handler(lambda transaction, event: None)
-
-        async def apply_batch(self, events, deadline, calls):
-            self.groups.append([event.event_id for event in events])
-            if events[0].event_id != an_id(1):
-                return [FIRST] * len(events)
-            calls.current = events[:1]
-            raise HandlerFailed(an_id(1), "Retrying", "tasks.py:1", None, "", Retrying(KeyError(), 5))
-
-    async with InboxQueue(script := Asking()) as queue:
-        await put(queue, 1, 2)
-    assert sum(an_id(1) in group for group in script.groups) == 1
+@pytest.mark.parametrize(("error", "is_repeated"), [(KeyError(), True), (Retrying(KeyError(), 5), False)])
+def test_a_functions_own_retry_is_not_repeated_at_once(error, is_repeated):
+    failed = HandlerFailed(an_id(1), type(error).__name__, "tasks.py:1", None, "", error)
+    entry = Entry(event=an_event(), deadline=30, epoch=1)
+    decision = decide(entry, TryResult(failed, batch_size=2, suspect=1), Conditions(0, False, False, 0.5))
+    assert isinstance(decision, TryAgain) is is_repeated
