@@ -238,3 +238,14 @@ async def test_the_commit_sends_what_is_still_queued_and_frees_the_queue(receive
     assert await notes(receiver) == {"queued"}
     gc.collect()
     assert statements() is None
+
+
+async def test_a_listener_sees_the_thread_local_values_of_its_function(lane):
+    local, seen = threading.local(), []
+
+    def handler(tx, _):
+        local.tenant = "acme"
+        event.listen(tx.session, "after_commit", lambda _: seen.append(vars(local).copy()))
+
+    await apply(lane, handler)
+    assert seen == [{"tenant": "acme"}]
