@@ -83,15 +83,15 @@ def record(each, jobs):
 
 def try_mutants(each, recording, sample):
     """Print each mutant's fate, and return the caught ones with their tests."""
-    catchers = {}
-    found = each(lambda runner, mutant: catcher(runner, OPTIONS, mutant, recording), sample)
-    for mutant, test in zip(sample, found, strict=True):
-        if test:
-            catchers[mutant] = test
-            print(f"caught     {mutant.path}:{mutant.line} by {test}", flush=True)
+
+    def try_mutant(runner, mutant):
+        if test := catcher(runner, OPTIONS, mutant, recording):
+            click.echo(f"caught     {mutant.path}:{mutant.line} by {test}")
         else:
-            print("SURVIVED  " if recording.tests_for(mutant) else "UNREACHED ", mutant, flush=True)
-    return catchers
+            click.echo(f"{'SURVIVED ' if recording.tests_for(mutant) else 'UNREACHED'}  {mutant}")
+        return test
+
+    return {mutant: test for mutant, test in zip(sample, each(try_mutant, sample), strict=True) if test}
 
 
 def print_shares(mutants, recording, sample, caught):
@@ -109,7 +109,7 @@ def print_shares(mutants, recording, sample, caught):
 @click.option("--commit", help="Measure this commit with its own tests, instead of the working tree.")
 @click.option("--only", default="", help="Take only mutants whose PATH:LINE: contains this, such as guard.py:57:.")
 @click.option("--unreached", is_flag=True, help="Also list all mutants that no test reaches.")
-@click.option("--jobs", default=3, show_default=True, help="How many runs of pytest at once, each with its MySQL.")
+@click.option("--jobs", default=4, show_default=True, help="How many runs of pytest at once, each with its MySQL.")
 def main(seed, count, commit, only, unreached, jobs):
     """Disable one `if` or drop one call at a time, and run the inbox's tests that reach it."""
     with workplace(commit, jobs) as (population, each):

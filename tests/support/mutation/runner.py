@@ -2,11 +2,14 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
 import sysconfig
+import time
 import venv
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -14,7 +17,7 @@ from orbit.sandbox.mysql.cache import CACHE_VARIABLE, cache_root
 
 HERE = Path(__file__).parent
 START_LIMIT_S = 120
-"""For pytest's start, and for its end after the last test."""
+CLEAN_UP_LIMIT_S = 15
 
 
 @dataclass
@@ -62,22 +65,23 @@ class Runner:
         command += [*options, *files, *(["--tb=no"] if mutant else [])]
         with (output := self._folder / "output").open("w") as stream:
             process = subprocess.Popen(command, cwd=self._copy, env=self._variables, stdout=stream, stderr=stream)
-        _wait_while_growing(process, journal, max([START_LIMIT_S, *tests.values()]))
+        _wait_or_kill(process, journal, tests)
         facts = [json.loads(line) for line in journal.read_text().splitlines()]
         return Run(process.returncode == 0, facts, output.read_text())
 
 
-def _wait_while_growing(process, journal, limit_s):
-    """pytest's own limit does not cover a hang in the clean-up after a failure, or at the exit."""
-    size = None
-    while size != (size := journal.stat().st_size):
-        try:
-            process.wait(limit_s)
-        except subprocess.TimeoutExpired:
-            continue
-        return
-    process.kill()
-    process.wait()
+def _wait_or_kill(process, journal, limits):
+    """pytest's own limit does not cover a hang at its start, in the clean-up after a failure, or at its exit."""
+    test, deadline = None, time.monotonic() + START_LIMIT_S
+    while process.poll() is None:
+        started = re.findall(r'^\{"started": (".*")\}$', journal.read_text(), re.MULTILINE)
+        if started and started[-1] != test:
+            test = started[-1]
+            deadline = time.monotonic() + limits[json.loads(test)] + CLEAN_UP_LIMIT_S
+        if time.monotonic() > deadline:
+            process.kill()
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(2)
 
 
 def file_of(test):
