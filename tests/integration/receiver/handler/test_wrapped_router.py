@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from contextvars import ContextVar
+from functools import wraps
 
 import pytest
 
@@ -88,3 +89,18 @@ async def test_a_wrapper_that_is_moved_to_the_loop_starts_without_its_variables(
 
     await apply(lane, wrapper)
     assert await notes(receiver) == {"clean"}
+
+
+async def test_a_wrapper_that_fails_in_both_places_is_called_twice(lane):
+    async def inner(_transaction, _event):
+        pass
+
+    @wraps(inner)
+    def wrapper(*_):
+        calls.append(threading.current_thread() is threading.main_thread())
+        raise LookupError
+
+    calls = []
+    with pytest.raises(HandlerFailed, match="LookupError"):
+        await apply(lane, wrapper)
+    assert calls == [True, False]
