@@ -170,6 +170,15 @@ async def test_an_eager_task_expands_lists(site):
     assert await to_thread(lambda: task.apply().get()) == ([(2, "%s"), (1, "%s")], 2)
 
 
+async def test_an_eager_task_can_lock(site):
+    def count_locks(*, tx):
+        tx.lock("forum")
+        return tx.fetch("SELECT COUNT(*) FROM receiver_state WHERE name LIKE 'lock:%'")
+
+    task = site.task(count_locks, exactly_once=True)
+    assert await to_thread(lambda: task.apply().get()) == [(1,)]
+
+
 async def test_an_eager_task_can_queue(site):
     def match(ids, *, tx):
         tx.execute_later("SET @n = 2")

@@ -32,3 +32,8 @@ async def counted(transaction, event):
 async def failing(transaction, event):
     await counted(transaction, event)
     raise ValueError("private")
+
+
+async def locking(transaction, event):
+    await transaction.lock("orders")
+    await fixed(transaction, event)

@@ -9,10 +9,11 @@ from receiver.handler.call import Handler
 from receiver.inbox.store import Store
 from receiver.records.body import without_result
 from receiver.testing import make_event
+from tests.support.database.admin import session
 from tests.support.processes.waiting import until
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.receiver.fixtures.process import ReceiverProcess, variables_without_orbit
-from tests.support.receiver.handlers.reprocess_handlers import buggy, fixed
+from tests.support.receiver.handlers.reprocess_handlers import buggy, fixed, locking
 from tests.support.wire.events import QUEUE
 from toxiproxy import CutBeforeCommit, DropCommitOk, MySQLProxy
 
@@ -72,6 +73,21 @@ async def test_a_fixed_handler_repairs_what_its_bug_wrote(ran, receiver, store):
     (refused,) = await ran(f"{RUN}counted --run other", variables=variables)
     assert refused.code == 1
     assert retry.event_id in refused.said[-1]
+
+
+async def test_a_run_waits_for_a_handlers_lock(ran, receiver, store):
+    await store(1, locking, key="a")
+    await receiver.sql("DELETE FROM orders")
+    async with session(receiver.dsns.admin) as holder:
+        await holder.sql("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")  # so that it locks no gap
+        await holder.sql("BEGIN")
+        await holder.sql("SELECT 1 FROM receiver_state WHERE name LIKE 'lock:%' FOR UPDATE")
+        running = asyncio.create_task(ran(f"{RUN}locking", variables=variables_without_orbit(receiver.dsns.run)))
+        await receiver.until_waiting(1)
+        assert await orders(receiver) == {}
+        await holder.sql("COMMIT")
+    await running
+    assert await orders(receiver) == {"a": "1"}
 
 
 async def test_keys_have_their_turn_as_they_were_stored_but_a_run_of_an_earlier_release_goes_on_by_name(
