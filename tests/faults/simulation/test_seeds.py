@@ -11,12 +11,12 @@ from tests.support.simulation import planted
 from tests.support.simulation.run import CI_SEEDS, explain, failures, simulate
 from tests.support.simulation.scenario import Trouble, draw_scenario
 
-QUICK_SEEDS, _OTHER_SEEDS = CI_SEEDS[:120], CI_SEEDS[120:]
+QUICK_SEEDS, _OTHER_SEEDS = CI_SEEDS[:80], CI_SEEDS[80:]
 
 
 @pytest.mark.parametrize(
     "seeds",
-    [QUICK_SEEDS, *(pytest.param(_OTHER_SEEDS[part::3], marks=pytest.mark.medium) for part in range(3))],
+    [QUICK_SEEDS, *(pytest.param(_OTHER_SEEDS[part::4], marks=pytest.mark.medium) for part in range(4))],
     ids=str,
 )
 def test_seeds_pass(seeds):

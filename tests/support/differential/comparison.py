@@ -56,7 +56,7 @@ def compare(server, project, *, seed=SEED, source=ROOT):
     options = [f"--seed={seed}", f"--source={source}"]
     command = [sys.executable, "-m", __package__, project, DRIVER, *options]
     with _global_variables(server, PROJECTS[project].server):
-        output = subprocess.check_output(command, input=dsn.render(), cwd=ROOT, text=True)
+        output = _output_of(command, dsn.render())
     outcomes = {name: Outcomes(*pair) for name, pair in json.loads(output.splitlines()[-1]).items()}
     # A step with a mistake would fail on both sides, and so look equal.
     broken = {name: own["end"] for name, (own, _) in outcomes.items() if own["end"] != "committed" or not own["seen"]}
@@ -79,7 +79,7 @@ def compare_variables(server, framework, place, names=TAKEN_OVER, *, together=Fa
     options = [f"--source={source}", *(["--together"] if together else [])]
     command = [sys.executable, "-m", f"{__package__}.variables", framework, DRIVER, place, *names, *options]
     dsns = f"{_new_database(server).render()}\n{server.admin.render()}"
-    output = subprocess.check_output(command, input=dsns, cwd=ROOT, text=True)
+    output = _output_of(command, dsns)
     return {name: Variable(*outcome) for name, outcome in json.loads(output.splitlines()[-1]).items()}
 
 
@@ -90,6 +90,12 @@ def is_mix(name):
 def report(outcomes, names):
     """Describe how these functions differ, single steps first. In a mix, later lines follow from the first."""
     return "\n\n".join(f"{name}\n{outcomes[name].diff()[:1500]}" for name in sorted(names, key=is_mix))
+
+
+def _output_of(command, given):
+    # PyMySQL 1.2 would load the system's certificates for each connection, although it verifies none.
+    variables = os.environ | {"SSL_CERT_FILE": os.devnull}
+    return subprocess.check_output(command, input=given, cwd=ROOT, env=variables, text=True)
 
 
 def _new_database(server):

@@ -105,6 +105,7 @@ async def test_a_name_has_the_same_row_in_every_release(receiver):
     assert (await waiting).applied
 
 
+@pytest.mark.medium
 async def test_the_rows_are_bounded(receiver):
     async def lock_many(transaction, _):
         for number in range(1200):
