@@ -7,7 +7,7 @@ from tests.support.simulation.grid import DAYS, measure
 
 def marks_of(number):
     """The steps share no factor with the grid's dimensions, so each size has every value in many combinations."""
-    if number % 29 == 0:
+    if number % 37 == 0:
         return ()
     return pytest.mark.medium if number % 7 == 0 else pytest.mark.long
 

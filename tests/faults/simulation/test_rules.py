@@ -44,8 +44,17 @@ def test_redeliveries_leave_transactions_for_new_results():
     assert longest_latency_s([Result(task, at=10 + task / 4) for task in range(100)], beside_locked=40) < 0.5
 
 
-def test_a_slow_first_batch_is_not_taken_for_blocked():
-    history = run([Result(task, SLOW) for task in range(60)])
+def test_a_start_on_a_backlog_of_slow_calls_wastes_nothing():
+    history = run([Result(task, SLOW) for task in range(200)])
+    assert min(history.latencies_s.values()) < 2
+    assert history.calls.total() <= 1.25 * 200
+
+
+@pytest.mark.parametrize("style", Style)
+def test_a_sudden_slowdown_is_not_taken_for_a_locked_row(style):
+    function = Function(style=style)
+    quick = [Result(1000 + task, function) for task in range(100)]
+    history = run([*quick, *(Result(task, function, at=1, extra_s=0.2) for task in range(60))])
     assert "releases" not in history.trace_text()
 
 
