@@ -12,6 +12,7 @@ from orbit.runtime.task_logs import escaped, id_label
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
 from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
 from receiver.handler.hand_backs import USE_ONCE_ADVICE
+from receiver.inbox.cause import WATCHDOG_ADVICE
 from receiver.inbox.decision import Acknowledge, Pause, Release
 from receiver.inbox.entry import Entry
 from receiver.inbox.outcome import (
@@ -121,7 +122,7 @@ class FailureReporter:
         postponed = not decision.uses_attempt and not isinstance(error, HandlerFailed)
         if isinstance(decision, Release) and postponed and not is_due_to_outage:
             if decision.delay_s and isinstance(error, NotCommitted) and error.errno is not None:
-                fields["reason"] = "another transaction locks a row or a table that it needs"
+                fields["reason"] = "another transaction locks a row, a table or a name of lock() that it needs"
             elif decision.delay_s:  # without a delay, the event has only waited in the queue for too long
                 fields["reason"] = "its call is unusually slow, as when it waits for a locked row or another service"
             row = {"event_id": entry.event.event_id, "delay_s": decision.delay_s, **fields}
@@ -131,6 +132,8 @@ class FailureReporter:
             self._count_attempt(entry.attempt, budget)
         if isinstance(error, DatabaseError):
             fields["paused"] = paused
+            if error.kind is Kind.RECONNECT and not self._health.outage:
+                fields["todo"] = WATCHDOG_ADVICE
         # An outage fails many events, so only its first one is logged above debug level, and any in its last attempt.
         is_repeat = self._is_outage_already_logged(decision.outcome) and entry.attempt < budget
         # A task type that this process has no function for is normal during a deploy, so it is only a warning. If it

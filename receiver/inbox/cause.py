@@ -12,6 +12,10 @@ import re
 from typing import Final, NamedTuple
 
 CONNECTION_LOST: Final = "unavailable: connection lost"
+WATCHDOG_ADVICE: Final = (
+    "if only slow calls are hit, look for a watchdog or a proxy that ends sessions which are idle in a transaction,"
+    " and allow the receiver's sessions 5 s"
+)
 
 _ERRNO: Final = " with MySQL error "
 

@@ -18,7 +18,7 @@ from orbit.runtime import advice as runtime_advice
 from orbit.terminal.shell import option
 from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
 from receiver.handler.hand_backs import USE_ONCE_ADVICE
-from receiver.inbox.cause import CONNECTION_LOST, read_cause
+from receiver.inbox.cause import CONNECTION_LOST, WATCHDOG_ADVICE, read_cause
 from receiver.inbox.outcome import Outcome
 from receiver.observe.backlog import REPORTED_ATTEMPTS
 from receiver.observe.beat import beat_problems
@@ -53,10 +53,6 @@ Such a task runs in the transaction that stores its result, which then ends with
 option, the results that still wait have no function any more, and fail with NoRoute.
 """
 _SLOW_TASK_ADVICE: Final = f" If they are for a task that is too slow for exactly_once, {USE_ONCE_ADVICE} instead."
-_CONNECTION_LOST_ADVICE: Final = (
-    "Their connection to MySQL keeps breaking. If only slow calls are hit, look for a watchdog or a proxy that ends"
-    " sessions which are idle in a transaction, and allow the receiver's sessions 5 s."
-)
 _REFUSED_IN_REPLAY_ADVICE: Final = (
     " Results that a replay has refused stay missing until you remove the cause, such as a row that the restore has"
     " lost, or discard them."
@@ -378,7 +374,7 @@ def _source_of(cause: str | None) -> str:
 def _advise_on_cause(cause: str, has_plain_handler: bool) -> str:
     """Say how to fix the cause of failed deliveries."""
     if cause == CONNECTION_LOST:
-        return _CONNECTION_LOST_ADVICE
+        return f"Their connection to MySQL keeps breaking; {WATCHDOG_ADVICE}."
     if cause in {Outcome.UNAVAILABLE, Outcome.UNCONFIRMED}:  # the quarantine has no row for these
         return "The receiver's log has MySQL's error. Remove the cause."
     general_fix = _advise_on_handler(has_plain_handler) if _is_handler_failure(cause) else "Remove the cause."

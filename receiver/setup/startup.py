@@ -121,10 +121,11 @@ async def find_settings_left_out(transaction: Transaction) -> tuple[str, str] | 
     """If the application's sessions have settings that a handler does not get, return which, and what to do."""
     application = await transaction.application()
     if left_out := [setting for setting in application.left_out if setting not in _DEFAULT_UTF8MB3]:
-        return (
-            f"your application's connections have {', '.join(left_out)}, but your handler does not",
-            "check that its code does not depend on that; a handler always has READ COMMITTED and utf8mb4",
+        todo = (
+            "check that its code does not depend on that; a handler always has READ COMMITTED and utf8mb4,"
+            " and the server's explicit_defaults_for_timestamp"
         )
+        return f"your application's connections have {', '.join(left_out)}, but your handler does not", todo
     return None
 
 
