@@ -151,7 +151,8 @@ async def test_flushes_that_never_end_fail_the_event(lane):
         event.listen(tx.session, "after_flush_postexec", lambda session, _: session.add(Note(name=next(names))))
         tx.session.add(Note(name="first"))
 
-    with pytest.raises(HandlerFailed, match="each flush"):
+    # SQLAlchemy counts the flushes itself if sessions have a listener for their end, which `once` gives them all.
+    with pytest.raises(HandlerFailed, match=r"each flush|FlushError"):
         await apply(lane, handler)
 
 
