@@ -143,3 +143,7 @@ def test_calls_under_one_lock_lose_no_attempt_and_little_time(call_s, count):
 def test_many_types_of_task_share_batches(style):
     functions = [Function(f"type{number}", style) for number in range(12)]
     assert len(run([Result(task, functions[task % 12]) for task in range(600)]).batches) < 80
+
+
+def test_a_batch_function_that_is_too_slow_for_a_batch_is_never_repeated():
+    assert run([Result(task, Function(style=Style.BATCH, call_s=1.5)) for task in range(20)]).calls.total() == 20

@@ -143,3 +143,7 @@ def test_ten_attempts_last_about_a_night():
     assert delays[:3] == [1, 4, 16]
     assert 8 < sum(delays) / 3600 < 12
     assert retry_delay(10**9) == delays[-1]
+
+
+def test_failures_of_a_batch_count_against_none_of_its_events():
+    assert after(TryResult(DEADLOCK, 8), TryResult(DEADLOCK, 4), REFUSED) == TryAgain(0.05, ANY)

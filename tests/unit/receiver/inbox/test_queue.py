@@ -178,3 +178,10 @@ async def test_one_query_finds_the_discarded_events_of_several_groups():
     async with InboxQueue(script, batch_size=1, find_discarded=discarded) as queue:
         *stored, last = await decisions(queue, entry(1), entry(2), entry(3))
     assert (stored, type(last.error), len(queries)) == ([Acknowledge(FIRST)] * 2, Discarded, 1)
+
+
+async def test_a_redelivery_shares_no_transaction_with_new_events():
+    script = Scripted(FIRST, FIRST)
+    async with InboxQueue(script) as queue:
+        await decisions(queue, entry(1), entry(2, low_priority=True), entry(3))
+    assert script.groups == [[an_id(1), an_id(3)], [an_id(2)]]

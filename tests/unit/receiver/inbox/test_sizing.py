@@ -116,3 +116,9 @@ async def test_a_deadlock_does_not_slow_results_without_a_call(store, drain):
     store.deadlocks = 1
     await drain(["quick"] * 2)
     assert await drain(["ignored"] * 1000) == LARGEST_BATCH
+
+
+async def test_a_deadlock_that_shrinks_batches_is_logged(store, drain, caplog):
+    store.deadlocks = 1
+    await drain(["quick"])
+    assert caplog.text.count("smaller batches after a deadlock") == 1
