@@ -22,6 +22,8 @@ WASTE = 1.25
 """The factor for calls and for time."""
 START_S = 0.5
 """For connecting, and for the first small batches."""
+TURNS_S = 0.25
+"""Batches of queued writes grow only once in each turn, so they need longer to recover from a slow past."""
 EXTRA_HOLD_S = 0.05
 """How much longer than a single result a batch may keep rows locked."""
 INTERRUPTION_S = 1
@@ -137,10 +139,11 @@ def measure(day):
     # Each receiver finds out about a slowdown by itself, and may need two rounds of batches to adapt.
     surprises = day.receivers if day.has_slowdown else 0
     lost_s = INTERRUPTION_S if day.has_slowdown else 0
+    start_s = START_S + (TURNS_S if _STYLES[day.kind] is Style.QUEUEING and day.past is Past.SLOWEST else 0)
     return [
         Figure("seconds to the first row", min(stored_after_s), day.alone_s + START_S + lost_s),
         Figure("calls for a result", calls / len(results), WASTE + surprises),
-        Figure("seconds to the last row", max(stored_after_s), WASTE * day.ideal_s + START_S + lost_s),
+        Figure("seconds to the last row", max(stored_after_s), WASTE * day.ideal_s + start_s + lost_s),
         Figure("longest lock", max(history.lock_holds_s), hold_s + lost_s),
         Figure("long locks", long_holds, 2 * scenario.transactions * surprises),
     ]
