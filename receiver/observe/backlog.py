@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec import UNSET
 
 from orbit.mysql.errors import DatabaseError
-from orbit.protocol.http.unattended import DeliveryTrace, is_unattended
+from orbit.protocol.http.unattended import UNATTENDED_S, DeliveryTrace, is_unattended
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import DeliveryState
 from receiver.inbox.attempts import RETRYING
@@ -67,6 +67,8 @@ class Backlog(NamedTuple):
     """The states that have more deliveries than were counted."""
     is_unattended: bool = False
     """Whether deliveries wait, and none shows a receiver. Acknowledged ones are not read, so ask the inbox too."""
+    is_sent_in_vain: bool = False
+    """Whether a delivery keeps coming back without a cause. Others may be stored meanwhile, so ask the inbox too."""
 
     @property
     def stopped(self) -> bool:
@@ -114,6 +116,8 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
             failing.subtract([delivery.cause] if delivery.cause and delivery.cause != RETRYING else [])
             failing[DISCARDED] += 1
 
+    enabled_at = parse_time(subscription.updated_at, "updated_at")
+    without_cause = [delivery for delivery in waiting if not delivery_cause(delivery, discarded)]
     uncounted = None
     if not failures:
         uncounted = "Orbit's node is too old to count failing results"
@@ -128,21 +132,31 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
             (_age_s(delivery.created_at, now) for delivery in waiting if delivery.cause != RETRYING), default=0.0
         ),
         overdue_s=max((_overdue_s(delivery, now) for delivery in waiting), default=0.0),
-        again=[
-            delivery.event_id
-            for delivery in waiting
-            if delivery.attempts >= REPORTED_ATTEMPTS and not delivery_cause(delivery, discarded)
-        ],
+        again=[delivery.event_id for delivery in without_cause if delivery.attempts >= REPORTED_ATTEMPTS],
         failing=+failing,  # without the causes whose count has dropped to zero
         given_up=given_up,
         uncounted=uncounted,
         capped=tuple(state for state, page in first_pages.items() if page.next is not UNSET),
         is_unattended=orbit_now is not None
-        and is_unattended(
-            map(_trace_of, (*waiting, *expired)), parse_time(subscription.updated_at, "updated_at"), orbit_now
-        )
+        and is_unattended(map(_trace_of, (*waiting, *expired)), enabled_at, orbit_now)
         and not _may_hide_lease(first_pages[DeliveryState.LEASED]),
+        is_sent_in_vain=orbit_now is not None
+        and (orbit_now - enabled_at).total_seconds() >= UNATTENDED_S
+        and any(is_sent_in_vain(delivery, orbit_now) for delivery in without_cause),
     )
+
+
+def is_sent_in_vain(delivery: DeliveryRecord, now: datetime) -> bool:
+    """Whether a waiting delivery without a cause has waited for UNATTENDED_S, although receivers have had it.
+
+    Its age alone does not tell: after a downtime, an old delivery is only being sent for the first time.
+    """
+    lost_attempts = delivery.attempts - (delivery.state is DeliveryState.LEASED)
+    # A receiver that cannot even begin a transaction gives a delivery back, which uses no attempt. So does a drain, or
+    # a wait for a lock, but if that is short, it happens only once or twice.
+    times_given_back = int(delivery.epoch or 0) - delivery.attempts
+    has_come_back = lost_attempts > 0 or times_given_back >= REPORTED_ATTEMPTS
+    return has_come_back and _age_s(delivery.created_at, now) >= UNATTENDED_S
 
 
 def _may_hide_lease(page: DeliveryPage) -> bool:

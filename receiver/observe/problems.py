@@ -46,6 +46,8 @@ MAX_OVERDUE_S: Final = 300.0
 """After these times, an unconfirmed COMMIT, an unsent task and a waiting delivery are problems. The limits differ from
 those of the alerts, because a page judges one moment and an alert watches for minutes."""
 
+_DATABASE_CAUSES: Final = (Outcome.UNAVAILABLE, Outcome.UNCONFIRMED, CONNECTION_LOST)
+"""These causes are no refusals, so the quarantine has no row for them."""
 _SLOW_TASK_CAUSES: Final = tuple(f"{Outcome.HANDLER_FAILED}: {name}" for name in ("TimeoutError", "NoRoute"))
 """How a delivery's cause begins if an `exactly_once` task is too slow.
 
@@ -349,9 +351,8 @@ def _failed_deliveries_problem(
     window_note = _WINDOW_FULL if expired and backlog.stopped else ""
     # The dashboard leaves out a problem with `tasks`, and lists those tasks with a retry button instead. So `tasks` is
     # only set if the advice asks for nothing more than that.
-    needs_more_than_retry = (
-        bool(window_note) or cause is None or cause == DISCARDED or _may_be_slow_task(cause, has_plain_handler)
-    )
+    is_refusal = cause not in {None, DISCARDED, *_DATABASE_CAUSES}
+    needs_more_than_retry = bool(window_note) or not is_refusal or _may_be_slow_task(cause or "", has_plain_handler)
     return Problem(
         source=_source_of(cause),
         title=title,
@@ -359,7 +360,7 @@ def _failed_deliveries_problem(
         command=command,
         section="OrbitDeliveriesExpired" if expired else "ReceiverRefusesEvents",
         urgent=cause != DISCARDED or bool(window_note),
-        link=None if cause in {None, DISCARDED} else "#refused",
+        link="#refused" if is_refusal else None,
         tasks=None if needs_more_than_retry else "result",
     )
 
@@ -375,7 +376,7 @@ def _advise_on_cause(cause: str, has_plain_handler: bool) -> str:
     """Say how to fix the cause of failed deliveries."""
     if cause == CONNECTION_LOST:
         return f"Their connection to MySQL keeps breaking; {WATCHDOG_ADVICE}."
-    if cause in {Outcome.UNAVAILABLE, Outcome.UNCONFIRMED}:  # the quarantine has no row for these
+    if cause in _DATABASE_CAUSES:
         return "The receiver's log has MySQL's error. Remove the cause."
     general_fix = _advise_on_handler(has_plain_handler) if _is_handler_failure(cause) else "Remove the cause."
     fix = f"`receiver quarantine list` has the details. {general_fix}"
@@ -404,7 +405,9 @@ def _waiting_deliveries_problems(
     `refused` quarantined events account for as many redeliveries. With `is_explained`, another problem already says why
     no event is stored, so the deliveries' age is not reported.
     """
-    if len(backlog.again) > refused:
+    # Without a receiver, its earlier tries are not what an operator must hear of.
+    is_not_storing = backlog.is_sent_in_vain and storing is False and not (is_explained or backlog.is_unattended)
+    if len(backlog.again) > refused and not (is_not_storing and backlog.enabled):
         yield Problem(
             source="Orbit",
             title=f"An event was sent at least {REPORTED_ATTEMPTS} times and is not acknowledged"
@@ -427,6 +430,16 @@ def _waiting_deliveries_problems(
             advice="Start a receiver, or a worker if it stores your results. If one runs, read its log, and restart it"
             " if it hangs. Until then Orbit keeps the results.",
             section="OrbitDeliveriesWait",
+            urgent=True,
+        )
+    elif is_not_storing:
+        yield Problem(
+            source="receiver",
+            title="Results are delivered, but not stored",
+            advice=f"None was stored for {RECENTLY_STORED_S:.0f} s. The receiver's log has the reason: MySQL's error"
+            " in “database unavailable”, or a lock in “event postponed”. If it has neither, check whether the receiver"
+            " is being killed. Until then Orbit keeps the results.",
+            section="ReceiverCannotStore",
             urgent=True,
         )
     elif backlog.overdue_s > MAX_OVERDUE_S and not is_explained:

@@ -138,6 +138,7 @@ async def run_survey(
     *,
     compare_s: float = LOSS_CHECK_TIMEOUT_S,
     is_brief: bool = False,
+    failed_lookup: Unanswered | None = None,
 ) -> Survey:
     """Query the database and Orbit, and return the findings. Safe to cancel.
 
@@ -147,10 +148,12 @@ async def run_survey(
     The dashboard sets `is_brief`. The survey then does not count the events of the last day, reads no entries of
     Celery's schedule, and asks Orbit only for some waiting tasks. It also reuses a recent search for lost tasks or
     stalled flows.
+
+    `failed_lookup` says why the settings have no subscription. Orbit is then not asked.
     """
     database, backlog = await asyncio.gather(
         result_or_unanswered(_read_database_fields(lanes, client, settings, is_brief=is_brief)),
-        result_or_unanswered(read_backlog(client, settings.subscription_id, Quarantine(lanes, **settings.scope))),
+        _read_backlog(settings, client, lanes, failed_lookup),
     )
 
     missing_fields: dict[str, Any] | Unanswered = {}
@@ -223,6 +226,15 @@ async def run_survey(
     internal = await result_or_unanswered(find_failing_internal_tasks(client, settings.subscription_id))
     cancelled = await result_or_unanswered(find_cancelled_chords(client, lanes, settings.subscription_id))
     return _add_stalls(surveyed, stalls, internal, cancelled)
+
+
+async def _read_backlog(
+    settings: ConsumeSettings, client: OrbitClient, lanes: LanePool, failed_lookup: Unanswered | None
+) -> Backlog | Unanswered:
+    if failed_lookup is not None:
+        return failed_lookup
+    quarantine = Quarantine(lanes, **settings.scope)
+    return await result_or_unanswered(read_backlog(client, settings.subscription_id, quarantine))
 
 
 def _add_stalls(
@@ -328,8 +340,9 @@ async def _read_database_fields(
     fields["quarantined"] = None
     if not await lanes.read(check_quarantine, budget_s=QUERY_TIMEOUT_S):
         open_ids = await Quarantine(lanes, **settings.scope).open_delivery_ids()
-        with suppress(OrbitError):  # the query for the backlog reports this error
-            open_ids -= await discarded_in_orbit(client, settings.subscription_id, open_ids)
+        if settings.subscription_id:
+            with suppress(OrbitError):  # the query for the backlog reports this error
+                open_ids -= await discarded_in_orbit(client, settings.subscription_id, open_ids)
         fields["quarantined"] = len(open_ids)
     try:
         oldest, newest = await queries.time_range()

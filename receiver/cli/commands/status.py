@@ -25,10 +25,10 @@ from orbit.mysql.pool import LanePool
 from orbit.protocol.json.values import format_time
 from orbit.runtime.advice import as_typed
 from orbit.runtime.logs import configure_logging
-from orbit.sdk import OrbitClient, OrbitError
+from orbit.sdk import InvalidConfiguration, OrbitClient, OrbitError
 from orbit.terminal.lines import printable
 from orbit.terminal.printer import Printer
-from receiver.cli.commands.run import EXIT_FAILURE, print_stderr, with_settings
+from receiver.cli.commands.run import EXIT_FAILURE, print_stderr, read_settings, run_or_exit
 from receiver.explanations import explain_error
 from receiver.inbox.outcome import Outcome
 from receiver.observe.problems import NO_QUARANTINE
@@ -39,6 +39,7 @@ from receiver.observe.tasks.state import DisplayState, Location
 from receiver.observe.tasks.summary import decide_verdict, read_summary
 from receiver.observe.unanswered import Unanswered
 from receiver.settings import load_consume_settings
+from receiver.setup.subscribe import with_subscription
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -62,9 +63,12 @@ _STALL_FIELDS: Final = ("flows_stalled", "flows_unchecked")
 MAX_BEAT_ENTRIES: Final = 20
 
 
-@with_settings(load_consume_settings)
-async def status(settings: ConsumeSettings, *, http: Address | None, as_json: bool) -> None:
+def status(*, http: Address | None, as_json: bool) -> None:
     """Print the report, and exit with 1 if there are problems."""
+    run_or_exit(_print_status(read_settings(load_consume_settings), http, as_json=as_json))
+
+
+async def _print_status(settings: ConsumeSettings, http: Address | None, *, as_json: bool) -> None:
     configure_logging("WARNING")
     report = await collect_status(settings, http)
     if as_json:
@@ -101,10 +105,8 @@ def _print_as_text(report: dict[str, Any]) -> None:
 def _print_task_advice(report: dict[str, Any]) -> None:
     qualifier = "at least " if report.get("tasks_failed_capped") else ""
     if results := report.get("results_failed", 0):
-        print_stderr(
-            f"results that cannot be stored: {qualifier}{results}; see: receiver quarantine list,"
-            " and for a handler's exception: receiver quarantine show DELIVERY_ID --show-error"
-        )
+        where = _where_to_look(results, report.get("quarantined") or 0)
+        print_stderr(f"results that cannot be stored: {qualifier}{results}; {where}")
     if tasks := report.get("tasks_failed", 0) - results:
         print_stderr(f"tasks that have failed: {qualifier}{tasks}; see: receiver tasks")
     if report.get("tasks_needing_review"):
@@ -116,6 +118,19 @@ def _print_task_advice(report: dict[str, Any]) -> None:
         print_stderr(f"tasks that failed without a start: {count}; to repeat them, run: {retry_command}")
     if report.get("queue_paused"):
         print_stderr("the queue is paused, so no task starts; to go on, run: orbit queue resume")
+
+
+def _where_to_look(failed: int, quarantined: int) -> str:
+    """The quarantine only has refusals, and only a limited number. It lacks results that the database has failed."""
+    commands = (
+        "see: receiver quarantine list, and for a handler's exception:"
+        " receiver quarantine show DELIVERY_ID --show-error"
+    )
+    if not quarantined:
+        return "the receiver's log has the reasons"
+    if quarantined < failed:
+        return f"the receiver's log has the reasons, and the quarantine has {quarantined} of these results; {commands}"
+    return commands
 
 
 def _format_count(report: dict[str, Any], name: str) -> str:
@@ -138,11 +153,12 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
     `task_overview` could not be read, their fields are absent.
     """
     async with OrbitClient(settings.url, settings.credentials) as client:
+        settings, failed_lookup = await _look_up_subscription(settings, client)
         survey, causes, is_paused, task_overview = await asyncio.gather(
-            survey_receiver(settings, http),
+            survey_receiver(settings, http, failed_lookup),
             read_causes(client, QUERY_TIMEOUT_S),
             is_queue_paused(client, QUERY_TIMEOUT_S),
-            _read_task_overview(settings, client),
+            _read_task_overview(settings, client, failed_lookup),
         )
     report, problems = dict(survey.fields), list(survey.problems)
     if causes is not None:
@@ -177,6 +193,18 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
         problems.append(NO_QUARANTINE)
     messages = survey.unanswered + [f"{problem.source}: {problem.title}. {problem.todo}" for problem in problems]
     return {"problems": [as_typed(message) for message in messages]} | report
+
+
+async def _look_up_subscription(
+    settings: ConsumeSettings, client: OrbitClient
+) -> tuple[ConsumeSettings, Unanswered | None]:
+    """Return the settings with their subscription, or as they are, with the reason why Orbit has not named it."""
+    try:
+        return await with_subscription(settings, client), None
+    except InvalidConfiguration:  # Orbit has answered, and a setting is wrong
+        raise
+    except OrbitError as error:
+        return settings, Unanswered(explain_error(error))
 
 
 def _review_and_start_fields(causes: TaskCauses) -> dict[str, Any]:
@@ -216,10 +244,13 @@ def _move_to_end(report: dict[str, Any], names: tuple[str, ...]) -> None:
             report[name] = report.pop(name)
 
 
-async def survey_receiver(settings: ConsumeSettings, http: Address | None) -> Survey:
+async def survey_receiver(
+    settings: ConsumeSettings, http: Address | None, failed_lookup: Unanswered | None = None
+) -> Survey:
     """Query the database, Orbit, and the running receiver at `http` if that is given."""
     async with OrbitClient(settings.url, settings.credentials) as client, _open_pool(settings) as lanes:
-        return await run_survey(settings, client, lanes, await result_or_unanswered(query_running_receiver(http)))
+        instance = await result_or_unanswered(query_running_receiver(http))
+        return await run_survey(settings, client, lanes, instance, failed_lookup=failed_lookup)
 
 
 def _open_pool(settings: ConsumeSettings) -> LanePool:
@@ -227,9 +258,11 @@ def _open_pool(settings: ConsumeSettings) -> LanePool:
 
 
 async def _read_task_overview(
-    settings: ConsumeSettings, client: OrbitClient
+    settings: ConsumeSettings, client: OrbitClient, failed_lookup: Unanswered | None
 ) -> tuple[TasksOverview, TaskReader] | Unanswered:
     """Return the dashboard's task counts, and their reader."""
+    if failed_lookup is not None:
+        return failed_lookup
     try:
         async with _open_pool(settings) as lanes, asyncio.timeout(QUERY_TIMEOUT_S):
             reader = await TaskReader.open(settings, client, lanes)

@@ -103,3 +103,18 @@ def test_a_plain_handler_gets_no_advice_on_exactly_once() -> None:
     for checks, backlog in ((FINE, slow), (FINE | {"handler": "your handler fails"}, IDLE)):
         assert "exactly_once" in find_problems(checks, None, backlog, ID)[0].advice
         assert "exactly_once" not in find_problems(checks, None, backlog, ID, has_plain_handler=True)[0].advice
+
+
+def test_results_that_are_sent_in_vain_are_one_problem_unless_others_are_stored() -> None:
+    in_vain = IDLE._replace(is_sent_in_vain=True)
+    (found,) = find_problems({}, None, in_vain._replace(again=[ID], overdue_s=1000.0), ID)
+    assert (found.urgent, found.section) == (True, "ReceiverCannotStore")
+    assert find_problems({}, None, in_vain, ID, storing=True) == []
+    assert find_problems({}, None, in_vain, ID, storing=None) == []
+    assert [one.source for one in find_problems({"outage": "a reason"}, None, in_vain, ID)] == ["receiver: outage"]
+
+
+def test_a_failure_of_the_database_does_not_point_to_the_quarantine() -> None:
+    for cause in ("unavailable", "unconfirmed", "unavailable: connection lost"):
+        (found,) = find_problems(FINE, None, IDLE._replace(failing=Counter([cause])), ID)
+        assert (found.link, found.tasks, "quarantine" in found.advice) == (None, None, False)
