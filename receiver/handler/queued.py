@@ -28,6 +28,9 @@ _BYTES_WITHOUT_STACK: Final = 192
 _BYTES_PER_FRAME: Final = 96
 _RUNS_HANDLERS: Final = "receiver.handler.running"
 _NO_MATCH: Final = Advice("a statement with must_match=True has matched no row")
+_NO_AWAIT: Final = Advice("None was awaited: execute_later() returns nothing, so call it without await")
+_AWAITED_NONE: Final = ("object NoneType can't be used in 'await' expression", "'NoneType' object can't be awaited")
+"""Python's message before 3.14, and since."""
 
 
 class Owner(NamedTuple):
@@ -80,6 +83,17 @@ def no_match(sql: str) -> LookupError:
     error = LookupError(f"no row matches: {sql[:QUOTED_CHARACTERS]}")
     error.add_note(_NO_MATCH)
     return error
+
+
+def explain_await(error: Exception) -> None:
+    """Add advice to Python's error for `await transaction.execute_later(...)`.
+
+    An awaitable that raises a better error cannot be returned instead: a handler may return it, and then it is awaited.
+    """
+    if type(error) is TypeError and any(type(text) is str and text in _AWAITED_NONE for text in error.args):
+        *_, (frame, _) = traceback.walk_tb(error.__traceback__)
+        if "execute_later" in frame.f_code.co_names:
+            error.add_note(_NO_AWAIT)
 
 
 def _own_frame() -> Any:

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any
 from sqlalchemy.util import greenlet_spawn
 
 from orbit.sdk.usercode import functions
+from receiver.handler.queued import explain_await
 from receiver.handler.scope import Misplaced
 from receiver.handler.transaction import OnlyAsync
 from receiver.handler.unreturned import UNRETURNED_CALLS
@@ -60,6 +61,7 @@ async def run(function: UserFunction, call: CallScope, events: list[Event]) -> N
         if awaitable_may_block and call.dbapi.failure is not None:
             raise call.dbapi.failure  # the awaitable has caught this error, but it must still lead to the move
     except Exception as error:
+        explain_await(error)
         if was_moved:  # it has now failed in both places
             is_misplaced = False
         elif has_returned:  # its awaitable has failed: case 2 in the module's docstring

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from sqlalchemy import BindParameter, Insert, UpdateBase
 from sqlalchemy.exc import InvalidRequestError
 from sqlalchemy.sql import visitors
 
 from receiver.handler.defaults import fill_defaults
+from receiver.handler.guard import NotAllowed
 from receiver.handler.queued import OPTION, Queued, no_match
 from receiver.handler.values import adapt_parameter, text_clause
 
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
     from sqlalchemy import Connection, Executable
 
 Parameters: TypeAlias = Mapping[str, Any] | Sequence[Mapping[str, Any]]
+
+_NO_POSITIONS: Final = 'parameters need names: write :key in the SQL, and pass {"key": value} or a list of such dicts'
 
 
 def execute_statement(connection: Connection, statement: str | Executable, parameters: Parameters) -> int:
@@ -81,6 +84,8 @@ def _adapt_rows(connection: Connection, statement: str | Executable, parameters:
     rows = [parameters] if isinstance(parameters, Mapping) else list(parameters)
     if not rows and _means_no_parameters(connection, _clause(statement), parameters):
         return [{}]
+    if not all(hasattr(row, "items") for row in rows):  # a driver's style, as in ("a", 1) or [("a", 1), ("b", 2)]
+        raise NotAllowed(_NO_POSITIONS)
     return [{name: adapt_parameter(statement, name, value) for name, value in row.items()} for row in rows]
 
 

@@ -6,6 +6,7 @@ import pytest
 import sqlalchemy as sa
 
 from receiver.handler.statements import execute_statement, queue_statement
+from receiver.inbox.outcome import HandlerFailed
 from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.receiver.fixtures.notes_table import apply, notes
 
@@ -115,3 +116,30 @@ async def test_uneven_dicts_work_beside_an_sql_expression(receiver, lane):
     statement = sa.table("items", *map(sa.column, ("id", "size", "at"))).insert().values(at=sa.func.now())
     await apply(lane, lambda tx, _: tx.execute(statement, UNEVEN))
     assert await sizes(receiver) == [7, 2, 7, 4]
+
+
+@pytest.mark.parametrize("method", ["execute", "execute_later", "fetch"])
+@pytest.mark.parametrize("parameters", [("a",), [("a",), ("b",)]], ids=["tuple", "list of tuples"])
+async def test_parameters_without_names_get_advice(lane, method, parameters):
+    with pytest.raises(HandlerFailed, match="parameters need names"):
+        await apply(lane, lambda tx, _: getattr(tx, method)(INSERT, parameters))
+
+
+async def test_a_tuple_of_dicts_is_a_list(receiver, lane):
+    rows = ({"name": "a"}, {"name": "b"})
+    await apply(lane, lambda tx, _: tx.execute_later("INSERT INTO notes VALUES (:name)", rows))
+    assert await notes(receiver) == {"a", "b"}
+
+
+async def test_an_awaited_execute_later_gets_advice(receiver, lane):
+    async def awaits_it(tx, _):
+        await tx.execute_later("INSERT INTO notes VALUES ('a')")
+
+    async def awaits_something_else(_, event):
+        await event.result
+
+    with pytest.raises(HandlerFailed, match="call it without await"):
+        await apply(lane, awaits_it)
+    with pytest.raises(HandlerFailed, match="TypeError") as other:
+        await apply(lane, awaits_something_else, event_type="task.cancelled")
+    assert ("execute_later" in str(other.value), await notes(receiver)) == (False, set())
