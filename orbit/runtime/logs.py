@@ -41,6 +41,7 @@ from orbit.runtime.task_logs import (
     prints_to_journal,
     task_members,
 )
+from orbit.runtime.tracebacks import TEXT_MAX, cut_traceback, shorten
 
 DENIED: Final = ("token", "password", "secret", "proof", "result", "payload", "dsn", "authorization")
 """A member is never logged if its name contains one of these words."""
@@ -427,9 +428,11 @@ def _whole(logger: Any, method: str, record: _Record) -> _Record:
         record["event"] = bounded(message)
     if (error := _error_of(record)) is not None:
         given = record["exc_info"]
-        frames = given[2] if type(given) is tuple else error.__traceback__  # Celery passes a copy of the frames
+        trace = cut_traceback(error)
+        if type(given) is tuple and given[2] is not error.__traceback__:  # Celery passes a copy of the frames
+            trace.stack = traceback.extract_tb(given[2])
         _describe_exception(logger, method, record)
-        record["traceback"] = bounded("".join(traceback.format_exception(type(error), error, frames)).rstrip("\n"))
+        record["traceback"] = escaped(shorten("".join(trace.format()).rstrip("\n"), TEXT_MAX))
     return record
 
 

@@ -6,7 +6,6 @@ A run has a name, under which its position is stored, so repeating the command c
 from __future__ import annotations
 
 import sqlite3
-import traceback
 from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
@@ -17,7 +16,7 @@ from orbit.protocol.json.values import parse_name
 from orbit.runtime.logs import importing_application
 from orbit.runtime.output import write_lines
 from orbit.runtime.settings import SettingsError
-from orbit.sdk.usercode.exceptions import wants_details
+from orbit.sdk.usercode.exceptions import traceback_text, wants_details
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
 from receiver.cli.commands.run import EXIT_USAGE, fail, print_stderr, read_settings, run_or_exit
@@ -102,7 +101,7 @@ async def _reprocess(
                 )
     except HandlerFailed as failure:
         if show_traceback and failure.error is not None:
-            for line in "".join(traceback.format_exception(failure.error)).splitlines():
+            for line in traceback_text(failure.error).split("\n"):
                 print_stderr(printable(line))
         raise RepairRefused(f"{failure}; correct it, and repeat the command to go on") from None
     except sqlite3.OperationalError as error:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import logging
+import tracemalloc
 from collections.abc import Iterator
 from typing import Any
 
@@ -187,3 +188,31 @@ def test_only_the_applications_console_gets_the_tasks_name(monkeypatch, capfd) -
             logging.getLogger("shop").warning("rows:\n%d%%\x1b", 17)
     assert capfd.readouterr().out == "shop.report[task-7]: rows:\n    17%\\x1b\n"
     assert other.getvalue() == "rows:\n17%\x1b\n"
+
+
+def test_a_huge_exception_is_cut_before_it_is_formatted() -> None:
+    stream, text = io.StringIO(), "first\n" + "x\n" * 1_000_000 + "last"
+    configure_logging(stream=stream)
+    group = ExceptionGroup("several", [ValueError(text)])
+    logging.root.handlers = logging.root.handlers[:1]  # pytest's own would format it whole
+    tracemalloc.start()
+    try:
+        logging.getLogger("shop").error("failed", exc_info=group)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    (record,) = written(stream)
+    assert peak_bytes < 2 * len(text)
+    assert len(record["traceback"]) <= TEXT_MAX
+    assert "first\n" in record["traceback"]
+    assert "last" in record["traceback"]
+
+
+def test_a_traceback_has_the_frames_that_were_passed() -> None:
+    stream = io.StringIO()
+    configure_logging(stream=stream)
+    logging.root.handlers = logging.root.handlers[:1]
+    with pytest.raises(ZeroDivisionError) as raised:
+        divmod(1, 0)
+    logging.getLogger("shop").error("failed", exc_info=(ValueError, ValueError("a copy"), raised.tb))
+    assert "divmod(1, 0)" in written(stream)[0]["traceback"]

@@ -37,3 +37,7 @@ async def failing(transaction, event):
 async def locking(transaction, event):
     await transaction.lock("orders")
     await fixed(transaction, event)
+
+
+def long_winded(_transaction, _event):
+    raise ValueError("first\n" + "x\n" * 100_000 + "last")

@@ -170,3 +170,11 @@ async def test_with_a_batch_size_of_1_each_result_commits_alone(ran, receiver, s
     (failed,) = await ran(f"{RUN}counted", variables=variables)
     assert failed.code == 1
     assert await calls(receiver) == [event.event_id for event in events[:-1]]
+
+
+async def test_a_huge_exception_is_printed_without_its_middle(ran, receiver, store):
+    await store(1)
+    variables = variables_without_orbit(receiver.dsns.run) | {"ORBIT_LOG_TRACEBACKS": "1"}
+    answer = await ran.one(*f"{RUN}long_winded".split(), variables=variables)
+    assert (answer.code, {"ValueError: first", "last"} <= set(answer.said)) == (1, True)
+    assert len(answer.said) < 10_000
