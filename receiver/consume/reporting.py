@@ -13,7 +13,7 @@ from orbit.sdk.usercode.exceptions import class_name, details, line_of
 from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
 from receiver.handler.hand_backs import USE_ONCE_ADVICE
 from receiver.inbox.cause import WATCHDOG_ADVICE
-from receiver.inbox.decision import Acknowledge, Pause, Release
+from receiver.inbox.decision import CONNECTION_TRIES, Acknowledge, Pause, Release
 from receiver.inbox.entry import Entry
 from receiver.inbox.outcome import (
     FIX_HANDLER_ADVICE,
@@ -132,7 +132,7 @@ class FailureReporter:
             self._count_attempt(entry.attempt, budget)
         if isinstance(error, DatabaseError):
             fields["paused"] = paused
-            if error.kind is Kind.RECONNECT and not self._health.outage:
+            if _keeps_being_cut_off(entry, decision) and not self._health.outage:
                 fields["todo"] = WATCHDOG_ADVICE
         # An outage fails many events, so only its first one is logged above debug level, and any in its last attempt.
         is_repeat = self._is_outage_already_logged(decision.outcome) and entry.attempt < budget
@@ -168,6 +168,12 @@ def report_stored(tally: Tally, decision: Acknowledge, entries: Sequence[Entry],
             fields = {"task_id": entry.event.task_id, "error_code": entry.event.error_code, **_event_log_fields(entry)}
             _log.warning("task needs review", **fields, todo="decide on the dashboard, or run: receiver tasks")
     _count_and_log(tally, decision.applied.outcome, entries)
+
+
+def _keeps_being_cut_off(entry: Entry, decision: Release | Pause) -> bool:
+    """Whether the event was given up after several lost connections. In a drain, a single one is enough for that."""
+    is_lost = isinstance(decision.error, DatabaseError) and decision.error.kind is Kind.RECONNECT
+    return is_lost and decision.outcome is Outcome.UNAVAILABLE and entry.tries >= CONNECTION_TRIES
 
 
 def _is_slow_body(entry: Entry, error: Exception) -> bool:

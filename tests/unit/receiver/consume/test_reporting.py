@@ -1,6 +1,7 @@
 """What an operator reads about a delivery in the log and in its trace, and what Orbit is told."""
 
 import asyncio
+import copy
 
 import pytest
 from structlog.testing import capture_logs
@@ -8,13 +9,14 @@ from structlog.testing import capture_logs
 from orbit.protocol.celery_names import DJANGO_TASK_HANDLER, TASK_LABEL
 from orbit.sdk import Delivery, InvalidDelivery, RetryLater
 from receiver.consume.reporting import FailureReporter
+from receiver.handler.call import Handler
 from receiver.inbox.decision import Release
 from receiver.inbox.entry import Entry
 from receiver.inbox.health import Health
 from receiver.inbox.outcome import Discarded, EventConflict, HandlerFailed, NoRoute, Outcome
 from receiver.observe.tally import Tally
 from tests.support.processes.waiting import until
-from tests.support.receiver.stores.scripted_store import DENIED, DOUBT, FULL, LOCKED, TOO_LONG
+from tests.support.receiver.stores.scripted_store import DENIED, DOUBT, FULL, LOCKED, LOST, TOO_LONG
 from tests.support.wire.events import an_event, an_id
 from tests.unit.receiver.consume.test_deliveries import FIRST, Rig
 
@@ -150,3 +152,15 @@ async def test_a_refusal_ends_the_doubt_about_an_event():
     rig = Rig(DOUBT, EventConflict(an_id(1), "1", "2"))
     await rig.handle()
     assert rig.queue.health.in_doubt == {}
+
+
+@pytest.mark.parametrize("draining", [False, True])
+async def test_a_watchdog_is_only_suspected_after_several_lost_connections(draining):
+    async def cut_off(events, _deadline, calls):
+        calls.durations.append((events[0], 1.0))
+        raise copy.copy(LOST)
+
+    rig = Rig(draining=draining)
+    rig.script.apply_batch, rig.script.on_result = cut_off, Handler(lambda _transaction, _event: None)
+    _, (line,) = await rig.handle()
+    assert (line["errno"], "watchdog" in line.get("todo", "")) == (LOST.errno, not draining)
