@@ -21,3 +21,31 @@ async def test_an_object_is_freed_at_once_after_a_call_that_was_searched(receive
         assert thing() is None
     finally:
         gc.enable()
+
+
+async def test_a_call_with_a_suspected_coroutine_is_freed(receiver):
+    async def unused(_transaction):
+        pass
+
+    async def handler(tx, _event):
+        coroutines.append(unused(tx))
+        transactions.add(tx)
+
+    coroutines, transactions = [], weakref.WeakSet()
+    await apply(handler, make_event(), dsn=receiver.dsns.run.render())
+    await coroutines.pop()
+    gc.collect()
+    assert not transactions
+
+
+async def test_the_engines_for_earlier_settings_are_freed(receiver, monkeypatch):
+    async def handler(tx, _event):
+        dialects.append(weakref.ref(tx.connection.dialect))
+
+    dialects = []
+    monkeypatch.setattr("receiver.handler.scope._MAX_ENGINES", 1)
+    for zone in ("%2B01:11", "%2B02:22"):
+        dsn = receiver.dsns.run.render()
+        await apply(handler, make_event(), dsn=f"{dsn}{'&' if '?' in dsn else '?'}time_zone={zone}")
+    gc.collect()
+    assert [dialect() is None for dialect in dialects] == [True, False]

@@ -51,3 +51,14 @@ async def test_only_a_session_of_the_same_server_is_killed(receiver, lane, monke
     with pytest.raises(HandlerFailed):
         await applying
     assert await count_kills() - before == kills
+
+
+async def test_a_failure_without_a_running_statement_costs_no_search_for_a_session(receiver, lane):
+    async def count_searches():
+        return await receiver.sql("SHOW GLOBAL STATUS LIKE 'Com_show_processlist'")
+
+    before = await count_searches()
+    for handler in (lambda _transaction, _event: 1 / 0, lambda transaction, _: transaction.execute("DO missing")):
+        with pytest.raises(HandlerFailed):
+            await apply(lane, handler)
+    assert await count_searches() == before
