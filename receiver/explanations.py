@@ -11,7 +11,7 @@ from typing import Final
 from orbit.mysql.errors import NO_SUCH_TABLE, DatabaseError
 from orbit.protocol.errors import ErrorCode
 from orbit.runtime import advice
-from orbit.sdk import HTTPError, InvalidResponse, SessionRefused, TransportError
+from orbit.sdk import HTTPError, InvalidResponse, SessionRefused, SubscriptionClosed, TransportError
 from orbit.terminal.lines import printable
 from receiver.config.names import URL_SETTING, dsns_from_celery
 from receiver.django.installed import database_alias, is_django_app_ready
@@ -42,6 +42,13 @@ def explain_error(error: Exception, variable: str = DSN_VARIABLE) -> str:
                 " right database. To create tables, run `receiver init`, or after an upgrade `receiver migrate`"
             )
         return f"{error} (the database in {variable})"
+    if isinstance(error, SubscriptionClosed):
+        return (
+            f"{error}; if this receiver is still needed, unset any ORBIT_SUBSCRIPTION_ID and run:"
+            " receiver init --subscribe"
+        )
+    if isinstance(error, HTTPError) and error.code == ErrorCode.RESOURCE_EXHAUSTED and error.message is not None:
+        return f"{error}: {printable(error.message)}"  # only Orbit's message says which limit it is, and what to do
     # An embedded Orbit has no URL or credential to check.
     if advice.embedded and isinstance(error, HTTPError | SessionRefused | TransportError):
         return f"{error} (the embedded Orbit)"

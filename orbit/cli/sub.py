@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from functools import partial
 from typing import Final
 
 import click
 
 from orbit.cli.pages import chained, every, print_list
-from orbit.cli.run import after_option, key_option, limit_option, operation_key, print_answer, run
+from orbit.cli.run import USAGE, after_option, fail, key_option, limit_option, operation_key, print_answer, run, say
 from orbit.runtime.output import write_lines
 from orbit.sdk import (
     RESULT_EVENT_TYPES,
+    Closing,
     CreateSubscription,
     DeliveryPage,
     DeliveryState,
@@ -24,6 +26,7 @@ from orbit.sdk import (
 from orbit.sdk.http.transport import CONNECTIONS
 from orbit.terminal.examples import examples
 from orbit.terminal.ids import IdArgument
+from orbit.terminal.lines import members
 from orbit.terminal.printer import Printer, json_option
 
 _FIRST: Final = ("subscription_id", "enabled", "event_types", "window", "attempt_budget")
@@ -95,9 +98,9 @@ def create(*, event_types: tuple[str, ...], window: int, attempts: int, key: str
 def list_subscriptions(*, as_json: bool) -> None:
     """List your application's subscriptions, oldest first.
 
-    Only subscriptions to the credentials' queue are listed.
+    Only subscriptions to the credentials' queue are listed, including closed ones.
     """
-    out = Printer(as_json, _FIRST)
+    out = Printer(as_json, _FIRST, columns=("subscription_id", "enabled", "closed"))
 
     async def work(client: OrbitClient) -> None:
         with out.table(nothing="there are no subscriptions; to create one, run: orbit sub create"):
@@ -121,7 +124,8 @@ def show(subscription_id: str, *, as_json: bool) -> None:
 def pause(subscription_id: str, *, as_json: bool) -> None:
     """Send no more deliveries to any consumer.
 
-    New events are kept and delivered after `orbit sub resume`. Needs the permission events:manage.
+    New events are kept and delivered after `orbit sub resume`, and until then retention cannot remove their tasks. To
+    end a subscription for good, use `orbit sub close`. Needs the permission events:manage.
     """
     print_answer(Printer(as_json, _FIRST), lambda client: client.pause_subscription(subscription_id))
 
@@ -135,6 +139,50 @@ def resume(subscription_id: str, *, as_json: bool) -> None:
     Needs the permission events:manage.
     """
     print_answer(Printer(as_json, _FIRST), lambda client: client.resume_subscription(subscription_id))
+
+
+@sub.command(epilog=examples("orbit sub close SUBSCRIPTION_ID", "orbit sub close SUBSCRIPTION_ID --yes"))
+@_subscription_id
+@click.option("--yes", is_flag=True, help="Do not ask. A script needs this.")
+@json_option
+def close(subscription_id: str, *, yes: bool, as_json: bool) -> None:
+    """End a subscription for good.
+
+    This gives up the results that it has not acknowledged, so it first says how many those are, and asks. Afterwards,
+    the subscription gets no deliveries, keeps no task from being removed, and does not count against the namespace's
+    limit. Its consumers end with an error. Needs the permission events:manage.
+    """
+    counted: list[Closing] = []
+
+    async def count(client: OrbitClient) -> None:
+        counted.append(await client.close_subscription(subscription_id, dry_run=True))
+
+    async def work(client: OrbitClient) -> None:
+        closing = await client.close_subscription(subscription_id)
+        figures = members(closing)
+        del figures["subscription"]
+        Printer(as_json, _FIRST)(closing.subscription, figures)
+
+    if not yes:
+        run(count)
+        if not counted[0].subscription.closed:
+            _confirm(counted[0])
+    run(work)
+
+
+def _confirm(closing: Closing) -> None:
+    """Say what closing gives up, and end the process unless a person agrees."""
+    subscription = closing.subscription
+    owner = f" of the receiver {subscription.binding.name}" if subscription.binding else ""
+    noun = "result" if RESULT_EVENT_TYPES.issuperset(subscription.event_types) else "event"
+    number = f"more than {closing.given_up:,}" if closing.capped else f"{closing.given_up:,}"
+    amount = f"1 {noun}" if number == "1" else f"{number} {noun}s"
+    say(f"closing the subscription{owner} gives up {amount} that it has not acknowledged, and cannot be undone")
+    if not all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr)):
+        fail("nothing was closed, because there is no terminal to ask at; to close it, add --yes", USAGE)
+    say("close it? [y/N]")
+    if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
+        fail("nothing was closed")
 
 
 @sub.command("window", epilog=examples("orbit sub window SUBSCRIPTION_ID 1000"))

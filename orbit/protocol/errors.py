@@ -5,7 +5,8 @@
     └── InvalidValue         it is JSON, but a value in it is not valid (with path and reason)
     ApiError                 a valid request was refused; has the public error code
 
-Messages never contain received data, so that no payload, secret or token can reach a log through an exception.
+Messages contain no received data except operation keys, so that no payload, secret or token can reach a log through an
+exception.
 """
 
 from __future__ import annotations
@@ -105,7 +106,8 @@ class InvalidValue(ProtocolError):
 class ApiError(Exception):
     """A valid request was refused.
 
-    `message` is for the caller. It can name fields and rules, but no contents, secrets or internal details.
+    `message` is for the caller. It can name fields, rules and the caller's operation key, but no contents, secrets or
+    internal details.
     """
 
     def __init__(self, code: ErrorCode, message: str) -> None:

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.causes import TaskCause, TaskCauses
     from orbit.protocol.http.celery import CeleryCall, CeleryFailure, CeleryHistory
     from orbit.protocol.http.changes import BindSubscription
+    from orbit.protocol.http.closing import Closing
     from orbit.protocol.http.due import DueCount, DueTasks
     from orbit.protocol.http.failures import FailureGroup, Failures
     from orbit.protocol.http.history import AttemptPage, AttemptRecord, AuditEntry, AuditPage, EventPage, EvidenceRecord
@@ -117,6 +118,7 @@ if TYPE_CHECKING:
         ProxyError,
         Refused,
         SessionRefused,
+        SubscriptionClosed,
         TaskNotSucceeded,
         TransportError,
         Unavailable,
@@ -170,6 +172,7 @@ else:
             "orbit.protocol.http.celery": "CeleryCall CeleryFailure CeleryHistory",
             "orbit.protocol.http.due": "DueCount DueTasks",
             "orbit.protocol.http.changes": "BindSubscription",
+            "orbit.protocol.http.closing": "Closing",
             "orbit.protocol.http.failures": "FailureGroup Failures",
             "orbit.protocol.http.history": "AttemptPage AttemptRecord AuditEntry AuditPage EventPage EvidenceRecord",
             "orbit.protocol.http.permissions": "Permissions",
@@ -196,7 +199,7 @@ else:
                 "Disconnected DuplicateMessage HTTPError InvalidConfiguration InvalidRequest InvalidResponse NoAnswer"
                 " NotSent OrbitError ProtocolMismatch ProxyError Refused SessionRefused TaskNotSucceeded"
                 " TransportError Unavailable UnexpectedResult WorkerBackpressure WorkerBusy WorkerClosed"
-                " WorkerDisconnected WorkerError WorkerProtocolError WorkerTimeout WrongQueue"
+                " WorkerDisconnected WorkerError WorkerProtocolError WorkerTimeout WrongQueue SubscriptionClosed"
             ),
             "orbit.sdk.events.book": "ConsumerCounts",
             "orbit.sdk.events.consumer": "EventConsumer",
@@ -241,6 +244,7 @@ __all__ = [
     "CeleryHistory",
     "Checkpoint",
     "ClientCertificate",
+    "Closing",
     "ConsumerCounts",
     "CreateSubscription",
     "Credentials",
@@ -317,6 +321,7 @@ __all__ = [
     "SubmitResult",
     "SubmitTask",
     "Subscription",
+    "SubscriptionClosed",
     "SubscriptionPage",
     "Task",
     "TaskAccepted",

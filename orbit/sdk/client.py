@@ -16,6 +16,7 @@ from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
 from orbit.protocol.http.causes import TaskCauses
 from orbit.protocol.http.celery import CeleryHistory
 from orbit.protocol.http.changes import BindSubscription, SetWindow
+from orbit.protocol.http.closing import CloseSubscription, Closing
 from orbit.protocol.http.due import DueTasks
 from orbit.protocol.http.failures import Failures, FailuresRetried, RetryFailures
 from orbit.protocol.http.history import AttemptPage, AuditPage, EventPage
@@ -377,6 +378,16 @@ class OrbitClient(ScheduleMethods):
     async def resume_subscription(self, subscription_id: str) -> Subscription:
         """Send the deliveries of a paused subscription again. Safe to repeat."""
         return await self._http.call("POST", f"{_subscription(subscription_id)}/resume", Subscription)
+
+    async def close_subscription(self, subscription_id: str, *, dry_run: bool = False) -> Closing:
+        """End a subscription for good, and give up the deliveries that it has not acknowledged. Safe to repeat.
+
+        It then gets no deliveries, keeps no task from being removed, and does not count against the namespace's limit.
+        Its consumers end with SubscriptionClosed, and its operation key can create a new subscription. With `dry_run`,
+        this only counts what would be given up.
+        """
+        path = f"{_subscription(subscription_id)}/close"
+        return await self._http.call("POST", path, Closing, body=CloseSubscription(dry_run=dry_run))
 
     async def set_subscription_window(self, subscription_id: str, window: int) -> Subscription:
         """Change how many deliveries can be in progress. Those above a smaller window go on. Safe to repeat."""

@@ -6,6 +6,7 @@
     ├── Refused                Orbit refused; has the public error code
     │   ├── HTTPError          ... to an HTTP request, or to the upgrade of a WebSocket
     │   └── SessionRefused     ... on an open WebSocket
+    │       ├── SubscriptionClosed  ... of a consumer, because its subscription has ended for good
     │       └── WorkerError         ... of a worker: its hello, one operation, or the whole session
     ├── TransportError         no answer to an HTTP request, or no connection
     │   └── InvalidResponse    an answer that is not from Orbit, or cannot be read
@@ -26,9 +27,9 @@
     ├── UnexpectedResult       a task's result does not have the expected type
     └── Unavailable            raised by a handler to pause the consumer, for example when its database is down
 
-`str` only contains classes, codes, ids and fixed texts. It never contains a token, a secret, a body or a text from the
-other side. `temporary` is true if the same call may succeed later; only then does the SDK reconnect. Only a refusal by
-Orbit itself is permanent.
+`str` only contains classes, codes, ids, operation keys and fixed texts. It never contains a token, a secret, a body or
+a text from the other side. `temporary` is true if the same call may succeed later; only then does the SDK reconnect.
+Only a refusal by Orbit itself is permanent.
 """
 
 from __future__ import annotations
@@ -81,6 +82,8 @@ class HTTPError(Refused):
 
     earlier: EarlierTask | None = None
     """For an IDEMPOTENCY_CONFLICT of `submit_many`: the task with the key, if it has the same queue and type."""
+    operation_key: str | None = None
+    """The request's operation key, if it had one."""
 
     def __init__(
         self,
@@ -113,6 +116,8 @@ class HTTPError(Refused):
             words.append(f"request_id={self.request_id}")
         if (permission := self.permission) is not None:
             return f"{' '.join(words)}: the credential lacks {with_option(Permission(permission))}"
+        if self.code == ErrorCode.IDEMPOTENCY_CONFLICT and self.operation_key is not None:
+            words.append(f"operation_key={self.operation_key}")
         return " ".join(words)
 
     @property
@@ -133,6 +138,18 @@ class SessionRefused(Refused):
 
     def __str__(self) -> str:
         return f"the session was refused: {self.code}"
+
+
+class SubscriptionClosed(SessionRefused):
+    """A consumer's subscription was closed. It cannot be resumed, so further events need a new one."""
+
+    def __init__(self, subscription_id: str) -> None:
+        super().__init__(ErrorCode.STATE_CONFLICT.value)
+        self.args = (subscription_id,)  # `copy` and `pickle` pass these to this constructor
+        self.subscription_id = subscription_id
+
+    def __str__(self) -> str:
+        return f"subscription {self.subscription_id} is closed, and gets no more events"
 
 
 class TransportError(OrbitError):

@@ -219,6 +219,7 @@ class OrbitClient:
     pause_subscription = _blocking(_Client.pause_subscription)
     set_subscription_window = _blocking(_Client.set_subscription_window)
     resume_subscription = _blocking(_Client.resume_subscription)
+    close_subscription = _blocking(_Client.close_subscription)
     list_subscriptions = _blocking(_Client.list_subscriptions)
     list_replay = _blocking(_Client.list_replay)
     read_events = _blocking(_Client.read_events)

@@ -46,6 +46,11 @@ def consumer_key(subscription_id: str, consumer_id: str) -> str:
     return f"consumer:{subscription_id}:{consumer_id}"
 
 
+def closed_key() -> str:
+    """The key for a subscription that was closed."""
+    return "closed"
+
+
 def instance_key(instance_id: str) -> str:
     """The key for changes that concern a worker instance."""
     return f"instance:{instance_id}"

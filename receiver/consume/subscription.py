@@ -10,7 +10,8 @@ from orbit.protocol.backoff import reconnect_delay
 from orbit.protocol.events.event import RESULT_EVENT_TYPES
 from orbit.runtime.logs import get_logger
 from orbit.runtime.retry import retry
-from orbit.sdk import HTTPError, InvalidResponse, OrbitClient, TransportError
+from orbit.sdk import HTTPError, InvalidResponse, OrbitClient, SubscriptionClosed, TransportError
+from receiver.explanations import explain_error
 from receiver.setup.subscribe import with_subscription
 
 if TYPE_CHECKING:
@@ -45,10 +46,12 @@ async def find_subscription(client: OrbitClient, settings: ConsumeSettings) -> S
 
 
 def check_subscription(subscription: Subscription, *, queue_id: str) -> None:
-    """Raise SubscriptionRefused if the subscription is for another queue or has events that are not results. No I/O.
+    """Raise SubscriptionRefused if the subscription is closed, is for another queue or has events that are not results.
 
-    The receiver could never acknowledge such events, and its deliveries would lose their attempts.
+    The receiver could never acknowledge such events, and its deliveries would lose their attempts. No I/O.
     """
+    if subscription.closed:
+        raise SubscriptionRefused(explain_error(SubscriptionClosed(subscription.subscription_id)))
     if subscription.queue_id != queue_id:
         raise SubscriptionRefused(
             f"subscription {subscription.subscription_id} is for queue {subscription.queue_id},"

@@ -33,11 +33,13 @@ class Horizon(NamedTuple):
 
     `receiver prune` stops at `pending`, the time of the oldest PENDING delivery, and also skips the event ids in
     `leased_or_expired`. `receiver prune --tasks` stops at `oldest`, the time of the oldest delivery in any state.
+    `paused` has the ids of paused subscriptions, each with the time of its oldest unfinished delivery.
     """
 
     pending: datetime | None
     leased_or_expired: frozenset[str]
     oldest: datetime | None
+    paused: tuple[tuple[str, datetime], ...] = ()
 
 
 async def read_horizon(client: OrbitClient) -> Horizon:
@@ -53,17 +55,23 @@ async def read_horizon(client: OrbitClient) -> Horizon:
     leased_or_expired: set[str] = set()
     pending: list[DeliveryRecord] = []
     oldest: list[DeliveryRecord] = []
-    for subscription_id in (subscription.subscription_id for subscription in subscriptions):
-        first, first_pending, leased, expired = await asyncio.gather(
-            client.list_deliveries(subscription_id, limit=1),
+    paused: list[tuple[str, datetime]] = []
+    for subscription in subscriptions:
+        subscription_id = subscription.subscription_id
+        # A closed subscription counts here too, because its deliveries show which tasks Orbit can still replay.
+        oldest += (await client.list_deliveries(subscription_id, limit=1)).deliveries
+        if subscription.closed:
+            continue
+        first_pending, leased, expired = await asyncio.gather(
             client.list_deliveries(subscription_id, state=DeliveryState.PENDING, limit=1),
             list_deliveries_in_state(client, subscription_id, DeliveryState.LEASED),
             list_deliveries_in_state(client, subscription_id, DeliveryState.EXPIRED),
         )
-        oldest += first.deliveries
         pending += first_pending.deliveries
         leased_or_expired.update(delivery.event_id for delivery in (*leased, *expired))
-    return Horizon(pending=_earliest(pending), leased_or_expired=frozenset(leased_or_expired), oldest=_earliest(oldest))
+        if not subscription.enabled and (since := _earliest([*first_pending.deliveries, *leased, *expired])):
+            paused.append((subscription_id, since))
+    return Horizon(_earliest(pending), frozenset(leased_or_expired), _earliest(oldest), tuple(paused))
 
 
 def settled_until(status: RemovalStatus) -> datetime:

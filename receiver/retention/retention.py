@@ -20,7 +20,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from orbit.mysql.errors import NO_SUCH_TABLE, TABLE_DENIED, DatabaseError, NotCommitted
-from orbit.protocol.http.removal import KEEP_MAX, RemoveTasks
+from orbit.protocol.http.removal import KEEP_MAX, RemoveTasks, describe_holder
 from orbit.protocol.json.values import format_time, parse_time
 from orbit.runtime.logs import get_logger
 from orbit.runtime.progress import idle, watched
@@ -100,6 +100,7 @@ class RetentionJob:
         self._next_thorough_pass_at = 0.0
         self._kept_all_failures = True
         self._may_delete_exceptions = True
+        self._held_by: Sequence[str] = ()
 
     @watched("retention")
     async def run(self, retention: Retention | None) -> Never:
@@ -266,8 +267,16 @@ class RetentionJob:
             answer = await run_paced(self._client.remove_tasks(self._queue_id, request))
             count += answer.removed
             if answer.next is UNSET:
+                self._warn_of_holders(answer.held_by or ())
                 return count
             request = replace(request, after=answer.next)
+
+    def _warn_of_holders(self, held_by: Sequence[str]) -> None:
+        """Log each paused subscription when it begins to keep old tasks, and not again in every pass."""
+        for subscription_id in held_by:
+            if subscription_id not in self._held_by:
+                _log.warning("old tasks held back", reason=describe_holder(subscription_id))
+        self._held_by = held_by
 
     async def _commit(self, work: Callable[[Transaction], Awaitable[T]]) -> T:
         """Run a transaction that fails while a backup is being loaded."""

@@ -3,7 +3,7 @@
 All processes with one name share one subscription, and a receiver with another name gets its own copy of the results.
 
 Until its first start has made a binding, a receiver's name is only known from the idempotency key with which the
-subscription was created.
+subscription was created. Closing a subscription frees that key, so the name can subscribe again.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ async def _subscribe(settings: Settings, client: OrbitClient) -> Subscription:
     key = f"{_KEY_PREFIX}{settings.consumer_name}.{queue_id}"
     types = [event_type for event_type in EventType if event_type.value in RESULT_EVENT_TYPES]
     request = CreateSubscription(queue_id=queue_id, event_types=types)
-    for subscription in (await _list_visible_subscriptions(client)).subscriptions:
+    for subscription in _open(await _list_visible_subscriptions(client)):
         # If the receiver was renamed to this name, its subscription was created with the old name's key. The new key
         # would create a second subscription, without the results that wait in the first.
         if subscription.earlier_names and subscription.binding and subscription.binding.name == settings.consumer_name:
@@ -86,9 +86,11 @@ async def _list_visible_subscriptions(client: OrbitClient) -> SubscriptionPage:
 async def with_subscription(settings: ConsumeSettings, client: OrbitClient | None = None) -> ConsumeSettings:
     """Return the settings with their subscription. If ORBIT_SUBSCRIPTION_ID is not set, look it up in Orbit.
 
-    Exactly one subscription of the queue must belong to the receiver's name, or this raises InvalidConfiguration. It
-    also raises OrbitError. With a separate Orbit, it only needs the permission events:read, and changes nothing. Safe
-    to cancel.
+    Exactly one open subscription of the queue must belong to the receiver's name, or this raises InvalidConfiguration.
+    But a name that only has closed ones gets the newest of them, so that a retired receiver can still be inspected.
+
+    It also raises OrbitError. With a separate Orbit, it only needs the permission events:read, and changes nothing.
+    Safe to cancel.
     """
     if settings.subscription_id:
         return settings
@@ -104,10 +106,13 @@ async def with_subscription(settings: ConsumeSettings, client: OrbitClient | Non
     matching = [subscription_id for subscription_id, receiver in names.items() if receiver == name]
     if len(matching) == 1:
         return dataclasses.replace(settings, subscription_id=matching[0])
+    bound = [found for found in page.subscriptions if found.binding and found.binding.name == name]
+    if not matching and (closed := [found.subscription_id for found in bound if found.closed]):
+        return dataclasses.replace(settings, subscription_id=closed[-1])
     if matching:
         reason = f"the receiver {name} has several subscriptions; set it to one of {', '.join(matching)}"
     # An older Orbit does not send the subscriptions' idempotency keys.
-    elif page.subscriptions and page.keys is UNSET:
+    elif _open(page) and page.keys is UNSET:
         reason = f"this version of Orbit does not tell which subscription was made for {name}; see `orbit sub list`"
     else:
         others = f"check RECEIVER_NAME (there are {', '.join(sorted(set(names.values())))}), or " if names else ""
@@ -123,9 +128,13 @@ async def with_subscription(settings: ConsumeSettings, client: OrbitClient | Non
     raise InvalidConfiguration(f"ORBIT_SUBSCRIPTION_ID: is not set, and {reason}")
 
 
+def _open(page: SubscriptionPage) -> list[Subscription]:
+    return [subscription for subscription in page.subscriptions if not subscription.closed]
+
+
 def _receiver_names(page: SubscriptionPage, queue_id: str) -> dict[str, str]:
     names = {}
-    for subscription in page.subscriptions:
+    for subscription in _open(page):
         key = (page.keys or {}).get(subscription.subscription_id, "")
         if subscription.binding and subscription.queue_id == queue_id:
             names[subscription.subscription_id] = subscription.binding.name

@@ -13,6 +13,7 @@ due                  the tasks that wait for a worker
 removal              requests to remove old tasks
 schedules, workers   a queue's schedules and workers
 changes              changes of a subscription's settings
+closing              the request that closes a subscription
 acknowledged         what was acknowledged since a checkpoint
 replay               reading frozen events again
 failures             deliveries that were released with a cause

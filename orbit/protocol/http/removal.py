@@ -6,7 +6,7 @@ from typing import Annotated, Final
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from orbit.protocol.http.tasks import Page, Time
+from orbit.protocol.http.tasks import Id, Page, Time
 
 KEEP_MAX: Final = 1000
 
@@ -15,7 +15,7 @@ class RemovalStatus(Struct, frozen=True, kw_only=True):
     """GET /v1/queues/{queue_id}/removal. All times are by the clock of Orbit's database.
 
     `removed_until` is when the newest removed task ended. `open_since` is the time of the oldest delivery, in any
-    subscription of the queue, that is neither acknowledged nor discarded. Each is absent if there is no such thing.
+    open subscription of the queue, that is neither acknowledged nor discarded. Each is absent if there is none.
     """
 
     now: Time
@@ -37,6 +37,18 @@ class RemoveTasks(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
 
 
 class TasksRemoved(Page, frozen=True, kw_only=True):
-    """How many tasks one request has removed. With `next`, more tasks are left to look at."""
+    """How many tasks one request has removed. With `next`, more tasks are left to look at.
+
+    In the last answer, `held_by` has the ids of the queue's paused subscriptions that keep tasks which are old enough.
+    """
 
     removed: int
+    held_by: list[Id] | UnsetType = UNSET
+
+
+def describe_holder(subscription_id: str) -> str:
+    """Return what to tell an operator about a subscription in `held_by`."""
+    return (
+        f"the paused subscription {subscription_id} keeps old tasks, because it has not acknowledged their results;"
+        f" resume it, or if nobody needs them, run: orbit sub close {subscription_id}"
+    )

@@ -17,6 +17,7 @@ from typing import Annotated, Any
 
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
+from msgspec.structs import force_setattr
 
 from orbit.protocol.json.enums import OpenEnum
 from orbit.protocol.limits import TEXT_NAME_MAX, Limits
@@ -361,6 +362,13 @@ class Subscription(Struct, frozen=True, kw_only=True):
     binding: Binding | UnsetType = UNSET
     earlier_names: list[Name] | UnsetType = UNSET
     """The names under which it was bound to a receiver with a handler before."""
+    closed: bool = False
+    """Whether it has ended for good. Then `enabled` is false, and `window` and `attempt_budget` are 0."""
+
+    def __post_init__(self) -> None:
+        # An older node does not send `closed`, but only a closed subscription has this budget.
+        if self.attempt_budget == 0:
+            force_setattr(self, "closed", True)
 
 
 class DeliveryRecord(Struct, frozen=True, kw_only=True):

@@ -17,13 +17,14 @@ from orbit.protocol.events import frames as event_frames
 from orbit.protocol.events.event import Event
 from orbit.protocol.events.frames import CAPACITY_MAX, Held, Hello, Released
 from orbit.protocol.events.verdicts import BATCH_MAX, SET_MAX, Disposition, Verdict
+from orbit.protocol.http.tasks import Subscription
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
 from orbit.runtime import lease_clock
 from orbit.runtime.progress import watched
 from orbit.runtime.throttle import BATCH_S
 from orbit.sdk.client import OrbitClient
-from orbit.sdk.errors import InvalidConfiguration, OrbitError, SessionRefused, WrongQueue
+from orbit.sdk.errors import InvalidConfiguration, OrbitError, SessionRefused, SubscriptionClosed, WrongQueue
 from orbit.sdk.events.book import ConsumerCounts, Key, Lease, LeaseTable, Report
 from orbit.sdk.events.connection import EventConnection
 from orbit.sdk.events.handling import Dispatcher, Handler, InvalidDelivery, SetHandler, check
@@ -186,11 +187,13 @@ class EventConsumer:
     async def run(self) -> None:
         """Consume until `stop()`. Can only be called once.
 
-        Raise WrongQueue if the subscription does not belong to the credentials' queue. Raise HTTPError, SessionRefused
-        or ProtocolMismatch if Orbit permanently refuses; before that, running handlers have five seconds to
-        finish. After all other errors, such as an error page from a proxy, the consumer reconnects. Safe to cancel:
-        this cancels the handlers and closes the connection. Only the task of a handler that ignores its cancellation
-        can remain.
+        Raise WrongQueue if the subscription does not belong to the credentials' queue. Raise SubscriptionClosed if it
+        is closed, and HTTPError, SessionRefused or ProtocolMismatch if Orbit permanently refuses for another reason;
+        before that, running handlers have five seconds to finish.
+
+        After all other errors, such as an error page from a proxy, the consumer reconnects. Safe to cancel: this
+        cancels the handlers and closes the connection. Only the task of a handler that ignores its cancellation can
+        remain.
         """
         if self._running or self._ended.is_set():
             raise RuntimeError("run() of an EventConsumer can only be called once")
@@ -246,7 +249,7 @@ class EventConsumer:
     @watched("consumer")
     async def _session(self, welcomed: Callable[[], None]) -> None:
         if not self._bound:
-            subscription = await self._client.get_subscription(self._subscription_id)
+            subscription = await self._read_open_subscription()
             self._check_queue(subscription.queue_id)
             self._bound = True
             if self._batches_acks:
@@ -255,12 +258,22 @@ class EventConsumer:
         connection = EventConnection(channel, self._limits, self._take)
         try:
             await together(connection.read(), self._converse(connection, welcomed))
+        except SessionRefused as error:
+            if error.code == ErrorCode.STATE_CONFLICT:  # the code alone does not say that it was closed
+                await self._read_open_subscription()
+            raise
         finally:
             self._connected = False
             self._confirmed = None
             self._lease_table.lost()
             self._changes.notify()
             await connection.close()
+
+    async def _read_open_subscription(self) -> Subscription:
+        subscription = await self._client.get_subscription(self._subscription_id)
+        if subscription.closed:
+            raise SubscriptionClosed(self._subscription_id)
+        return subscription
 
     async def _converse(self, connection: EventConnection, welcomed: Callable[[], None]) -> None:
         welcome = await connection.hello(self._hello())

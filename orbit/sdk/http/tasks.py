@@ -212,7 +212,7 @@ class TaskCalls:
             return None
         if len(answer.verdicts) != len(entries):
             raise InvalidResponse("the answer does not have one verdict for each task")
-        answers = list(map(_submitted, answer.verdicts))
+        answers = list(map(_submitted, answer.verdicts, entries))
         return await self._without_traces(entries, answers)
 
     async def _without_traces(
@@ -293,10 +293,11 @@ def _accepted(submitted: TaskSubmitted, entry: _Entry) -> TaskAccepted | None:
     return TaskAccepted(task=Task(**asdict(submitted.task), payload=payload), created=True)
 
 
-def _submitted(verdict: SubmitVerdict) -> SubmitResult:
+def _submitted(verdict: SubmitVerdict, entry: _Entry) -> SubmitResult:
     answer = _either(verdict.accepted, verdict.error)
     if isinstance(answer, HTTPError):
         answer.earlier = verdict.earlier or None
+        answer.operation_key = entry.operation_key
     return answer
 
 

@@ -29,7 +29,7 @@ from orbit.protocol.json.enums import decode_response
 from orbit.protocol.json.values import Secret, parse_key
 from orbit.protocol.limits import Limits
 from orbit.protocol.trace import TraceContext
-from orbit.sdk.errors import InvalidRequest, TransportError
+from orbit.sdk.errors import HTTPError, InvalidRequest, TransportError
 from orbit.sdk.http.access import Access
 from orbit.sdk.http.answer import ERROR_BODY_BYTES, Header, foreign, refusal
 from orbit.sdk.http.endpoint import ADVICE
@@ -163,7 +163,10 @@ class HTTP:
         if status == _UNAUTHORIZED and self._access.replaces(token):
             status, header, answer = await exchange(token=self._access.credentials.token)
         if not 200 <= status <= 299:
-            raise refusal(status, header, answer, outcome_unknown=True)
+            error = refusal(status, header, answer, outcome_unknown=True)
+            if isinstance(error, HTTPError):
+                error.operation_key = operation_key
+            raise error
         try:
             strict.parse(answer, max_bytes=RESPONSE_BYTES, max_depth=self._limits.json_depth)
             return decode_response(answer, response)

@@ -12,7 +12,7 @@ from typing import Final
 from orbit.mysql.statement import Statement
 from orbit.protocol.http.tasks import TaskState
 from orbit.server.decide.delivery import Phase
-from orbit.server.records.subscriptions import RECEIVER
+from orbit.server.records.subscriptions import OPEN, RECEIVER
 from orbit.server.records.tables import (
     applications,
     attempts,
@@ -167,7 +167,7 @@ DELIVERIES_OF_TASK: Final = Statement(
 SUBSCRIPTION: Final = Statement(
     f"""
     SELECT s.queue_id, {_QUEUE}, a.name, s.event_types, s.enabled, s.window_size, s.attempt_budget, s.created_at,
-        {RECEIVER}
+        {RECEIVER}, NOT ({OPEN})
     FROM {subscriptions} AS s JOIN {queues} AS q USING (queue_id)
         JOIN {namespaces} AS n ON n.namespace_id = q.namespace_id
         JOIN {applications} AS a ON a.application_id = s.application_id

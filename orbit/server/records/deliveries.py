@@ -33,6 +33,7 @@ from orbit.mysql.statement import Statement, compile_statement
 from orbit.protocol.http.tasks import DeliveryState
 from orbit.server.decide.delivery import SHARED_ATTEMPTS, TRANSITIONS, Facts, Phase, Spent, Step
 from orbit.server.records.columns import refresh_derived
+from orbit.server.records.subscriptions import IS_OPEN
 from orbit.server.records.tables import deliveries, events, subscriptions
 
 _D: Final = deliveries.c
@@ -70,7 +71,7 @@ def _of_subscription(phases: Any, *columns: Any) -> Select[Any]:
 
 # Claiming.
 LOCK_SUBSCRIPTION: Final = compile_statement(
-    select(subscriptions.c.enabled, subscriptions.c.window_size)
+    select(subscriptions.c.enabled, subscriptions.c.window_size, IS_OPEN)
     .where(subscriptions.c.subscription_id == bindparam("subscription_id"))
     .with_for_update()
 )
@@ -78,7 +79,7 @@ LOCK_SUBSCRIPTION: Final = compile_statement(
 changes."""
 
 LOCK_FREE_SUBSCRIPTION: Final = compile_statement(
-    select(subscriptions.c.enabled, subscriptions.c.window_size)
+    select(subscriptions.c.enabled, subscriptions.c.window_size, IS_OPEN)
     .where(subscriptions.c.subscription_id == bindparam("subscription_id"))
     .with_for_update(skip_locked=True)
 )

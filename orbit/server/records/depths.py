@@ -18,7 +18,7 @@ from orbit.server.decide.dispatch import PRIORITY_MAX
 from orbit.server.records.causes import TO_REVIEW
 from orbit.server.records.hints import no_skip_scan
 from orbit.server.records.queues import KINDS_BY_NAME
-from orbit.server.records.subscriptions import RECEIVER
+from orbit.server.records.subscriptions import OPEN, RECEIVER
 from orbit.server.records.tables import (
     applications,
     attempts,
@@ -141,12 +141,13 @@ DELIVERIES: Final = Statement(
         LEFT JOIN {deliveries} AS first_due ON first_due.delivery_no = due.oldest
         LEFT JOIN {deliveries} AS first ON first.delivery_no
             = LEAST(COALESCE(tried.oldest, untried.oldest), COALESCE(untried.oldest, tried.oldest))
+    WHERE {OPEN}
     LIMIT {QUEUES}
     """
 )
-"""For each subscription: its id, the id and name of its queue, its application and receiver, whether it is enabled,
-the age of its oldest pending delivery and for how long its first retry has been due (in seconds or NULL), the number of
-its delayed deliveries, and that of the others in each of DELIVERY_STATES."""
+"""For each open subscription: its id, the id and name of its queue, its application and receiver, whether it is
+enabled, the age of its oldest pending delivery and for how long its first retry has been due (in seconds or NULL), the
+number of its delayed deliveries, and that of the others in each of DELIVERY_STATES."""
 
 OVERDUE: Final = Statement(
     f"""

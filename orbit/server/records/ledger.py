@@ -1,9 +1,9 @@
 """The ledger. Only this module writes the states of tasks, events, and new deliveries.
 
 Each change of a task is one transaction. It writes the task's row, the event with its final text, and one PENDING
-delivery for each subscription to this type of event, including paused ones. So there is an event if and only if the
-task changed, and no consumer can miss an event that is committed late. One of the deliveries can already be LEASED to a
-consumer that waits; see `services.offers`.
+delivery for each open subscription to this type of event, including paused ones. So there is an event if and only if
+the task changed, and no consumer can miss an event that is committed late. One of the deliveries can already be LEASED
+to a consumer that waits; see `services.offers`.
 
 The order of locks is: operation receipt, namespace, queue, subscription, worker instance, the queue's claim permit,
 tasks, attempts, existing deliveries, permits by key, starts of a window, receipts of workers. New events and deliveries
@@ -248,7 +248,10 @@ class Ledger:
         if len(found) != count:
             # Check that no subscription is missing. Otherwise, it would silently never get the event.
             found = await tx.fetch_whole(_SUBSCRIBERS, queue)
-        subscribers = tuple(Subscriber(name, frozenset(types.split(" ")), budget) for name, types, budget in found)
+        # The queue's count includes closed subscriptions, which have no budget.
+        subscribers = tuple(
+            Subscriber(name, frozenset(types.split(" ")), budget) for name, types, budget in found if budget
+        )
         limits = concurrency_limit, start_limit, start_window_ms
         return cls(tx, wake, queue_id, now, subscribers, limits=limits, offer=offer), answers
 

@@ -11,6 +11,7 @@ from orbit.mysql.statement import Statement, compile_statement, same
 from orbit.protocol.celery import PAYLOAD_VERSION
 from orbit.server.decide.delivery import OVER
 from orbit.server.records.attempts import TOKEN_FLOOR
+from orbit.server.records.subscriptions import OPEN
 from orbit.server.records.tables import (
     attempts,
     audit,
@@ -51,6 +52,9 @@ _FIRST_OPEN: Final = " UNION ALL ".join(
 OPEN_SINCE: Final = Statement(f"SELECT MIN(created_at) FROM ({_FIRST_OPEN}) AS firsts", ("subscription_id",) * 4)
 """One statement, so that a delivery that changes its state meanwhile is not missed."""
 SUBSCRIPTIONS: Final = compile_statement(select(subscriptions.c.subscription_id).where(same(subscriptions, "queue_id")))
+OPEN_SUBSCRIPTIONS: Final = Statement(
+    f"SELECT subscription_id, enabled FROM {subscriptions} AS s WHERE queue_id = %s AND {OPEN}", ("queue_id",)
+)
 NEXT_APPLICATION: Final = Statement(
     f"SELECT application_id FROM {tasks} FORCE INDEX (ix_tasks_listed) WHERE queue_id = %s AND application_id > %s"
     " ORDER BY queue_id, application_id LIMIT 1",
@@ -74,7 +78,8 @@ OLD: Final = compile_statement(
 _DELIVERIES_OF_TASK: Final = (
     f"FROM {events} AS e FORCE INDEX (uq_events_version) STRAIGHT_JOIN {subscriptions} AS s ON s.queue_id = e.queue_id"
     f" STRAIGHT_JOIN {deliveries} AS d FORCE INDEX (uq_deliveries_event)"
-    " ON d.subscription_id = s.subscription_id AND d.event_id = e.event_id WHERE e.task_id = t.task_id"
+    " ON d.subscription_id = s.subscription_id AND d.event_id = e.event_id"
+    f" WHERE e.task_id = t.task_id AND {OPEN}"
 )
 _OVER: Final = ", ".join(f"'{state}'" for state in sorted(OVER))
 MEMBERS: Final = Statement(

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
-from sqlalchemy import bindparam, func, insert, select, update
+from sqlalchemy import bindparam, func, insert, literal_column, select, update
 
 from orbit.mysql.statement import bound, compile_statement, compile_whole, same
 from orbit.protocol.http.tasks import Binding, EventType
@@ -26,7 +26,15 @@ KEYS: Final = compile_whole(
         same(operations, "namespace_id", "application_id", "kind")
     )
 )
-COUNT: Final = compile_statement(select(func.count()).where(same(subscriptions, "namespace_id")))
+OPEN: Final = "s.attempt_budget > 0"
+"""Whether the subscription `s` is not closed.
+
+No request can set a budget of 0 or change a budget, so not even an older node can undo this mark. A closed subscription
+is also paused, and has a window of 0, so that an older node sends nothing even after it has resumed it.
+"""
+IS_OPEN: Final = subscriptions.c.attempt_budget > literal_column("0")
+"""The same, for statements that are built with SQLAlchemy."""
+COUNT: Final = compile_statement(select(func.count()).where(same(subscriptions, "namespace_id"), IS_OPEN))
 INSERT: Final = compile_statement(insert(subscriptions))
 RECEIVER: Final = "s.binding->>'$.name'"
 """The name of the receiver to which the subscription `s` is bound, or NULL."""
@@ -56,6 +64,11 @@ class SubscriptionRow:
     updated_at: datetime
     binding: Binding | None
     earlier_names: tuple[str, ...]
+
+    @property
+    def closed(self) -> bool:
+        """See `OPEN`."""
+        return self.attempt_budget == 0
 
 
 def row_of(values: tuple[Any, ...]) -> SubscriptionRow:

@@ -204,7 +204,7 @@ subscriptions: Final = Table(
     Column("event_types", String(512, collation="ascii_bin"), nullable=False),  # names separated by single blanks
     Column("enabled", Boolean, nullable=False),
     Column("window_size", Integer, nullable=False),
-    Column("attempt_budget", Integer, nullable=False),
+    Column("attempt_budget", Integer, nullable=False),  # 0 if it is closed; see `subscriptions.OPEN`
     time_column("created_at"),
     time_column("updated_at"),
     Column("binding", String(512, collation="ascii_bin"), nullable=True),  # JSON

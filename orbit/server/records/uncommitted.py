@@ -13,6 +13,7 @@ from orbit.mysql.statement import Statement
 from orbit.protocol import marker
 from orbit.protocol.http.tasks import DeliveryState, Uncommitted
 from orbit.server.records import marker_sql
+from orbit.server.records.subscriptions import OPEN
 from orbit.server.records.tables import deliveries, events, subscriptions, tasks
 
 if TYPE_CHECKING:
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 
 _DELIVERIES: Final = Statement(
     f"""
-    SELECT STRAIGHT_JOIN t.task_id, s.binding IS NOT NULL, s.enabled, d.state
+    SELECT STRAIGHT_JOIN t.task_id, s.binding IS NOT NULL, {OPEN}, s.enabled, d.state
     FROM {tasks} AS t FORCE INDEX (PRIMARY)
         JOIN {events} AS e ON e.task_id = t.task_id AND e.task_version = t.version
         JOIN {subscriptions} AS s ON s.queue_id = t.queue_id
@@ -47,10 +48,10 @@ async def of_tasks(tx: Transaction, succeeded: Sequence[str]) -> dict[str, Uncom
     if not succeeded:
         return {}
     # Orbit does not know who runs the bodies. So it takes receivers before other consumers, and among them those that
-    # are not paused. If several remain, all must have acknowledged.
-    by_rank: dict[str, dict[tuple[int, int], set[str]]] = {task_id: {} for task_id in succeeded}
-    for task_id, is_receiver, enabled, state in await tx.fetch(_DELIVERIES, {"task_ids": succeeded}):
-        by_rank[task_id].setdefault((is_receiver, enabled), set()).add(state)
+    # are neither closed nor paused. If several remain, all must have acknowledged.
+    by_rank: dict[str, dict[tuple[int, int, int], set[str]]] = {task_id: {} for task_id in succeeded}
+    for task_id, is_receiver, is_open, enabled, state in await tx.fetch(_DELIVERIES, {"task_ids": succeeded}):
+        by_rank[task_id].setdefault((is_receiver, is_open, enabled), set()).add(state)
     states = {task_id: ranks[max(ranks)] if ranks else set() for task_id, ranks in by_rank.items()}
     if not (doubtful := [task_id for task_id in succeeded if states[task_id] != {DeliveryState.ACKED}]):
         return {}

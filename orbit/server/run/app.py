@@ -27,7 +27,7 @@ from orbit.protocol.worker import frames as worker_frames
 from orbit.runtime.logs import get_logger
 from orbit.runtime.process.loop import cancelled_at_exit
 from orbit.server.records.migrate import UnknownSchema, check_schema
-from orbit.server.run.sweep import Sweeper, forget, keep_sums
+from orbit.server.run.sweep import Sweeper, forget, keep_discarding, keep_sums
 from orbit.server.services.schedules.fire import keep_firing
 from orbit.server.web.errors import json_response, refuse
 from orbit.server.web.http.endpoint import Endpoint, answer
@@ -118,6 +118,7 @@ def _start_jobs(app: Starlette) -> list[asyncio.Task[None]]:
         asyncio.create_task(forget(app.state.sweeper.retention), name="retention"),
         asyncio.create_task(keep_firing(app.state.platform), name="schedules"),
         asyncio.create_task(keep_sums(app.state.platform), name="sums"),
+        asyncio.create_task(keep_discarding(app.state.platform), name="closed subscriptions"),
     ]
     for job in jobs:
         job.add_done_callback(_note_end)

@@ -9,6 +9,7 @@ import click
 
 from orbit.mysql.pool import LanePool
 from orbit.protocol.errors import InvalidValue
+from orbit.protocol.http.removal import describe_holder
 from orbit.protocol.json.values import Secret, parse_name
 from orbit.protocol.limits import Limits
 from orbit.runtime.output import write_lines
@@ -228,6 +229,8 @@ async def _prune(dsn: DSN, *, dry_run: bool) -> list[str]:
     async with LanePool(dsn, 1, name="orbit-admin") as pool:
         await check_schema(pool)
         found = retention.Retention(pool, Limits().transaction_s)
+        for subscription_id in await found.holders():
+            click.echo(describe_holder(subscription_id), err=True)
         if dry_run:
             return [f"queue_id={queue_id} removable={number}" for queue_id, number in (await found.count()).items()]
         await found.run_once()

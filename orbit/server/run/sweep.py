@@ -1,6 +1,7 @@
 """The sweeper ends expired leases of deliveries and attempts, and tasks that have waited too long.
 
-`forget` removes old tasks, and `keep_sums` adds up ended ones. Every node runs all three, and they share the work.
+`forget` removes old tasks, `keep_sums` adds up ended ones, and `keep_discarding` empties closed subscriptions. Every
+node runs all four, and they share the work.
 """
 
 from __future__ import annotations
@@ -13,14 +14,16 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.errors import DatabaseError, log_fields
+from orbit.protocol.http.removal import describe_holder
 from orbit.runtime.logs import get_logger
 from orbit.server.decide.delivery import Step, lease_over
 from orbit.server.poller import Poller, PollResult
 from orbit.server.records import deliveries as sql
+from orbit.server.services.events.closing import discard_leftovers
 from orbit.server.services.retention import Retention
 from orbit.server.services.sums import add_up
 from orbit.server.services.workers import expiry
-from orbit.server.wake import subscription_key
+from orbit.server.wake import closed_key, subscription_key
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
@@ -28,6 +31,7 @@ if TYPE_CHECKING:
 
 FORGET_EVERY_S: Final = 3_600.0
 SUM_EVERY_S: Final = 60.0
+DISCARD_EVERY_S: Final = 60.0
 PAUSE_MIN_S: Final = 0.01
 
 _log = get_logger(__name__)
@@ -143,6 +147,21 @@ async def keep_sums(platform: Platform) -> None:
             _log.warning("counting of ended tasks failed", **log_fields(error))
 
 
+async def keep_discarding(platform: Platform) -> None:
+    """Discard what closed subscriptions have left, until cancelled. Safe to cancel.
+
+    This begins when this node has closed one, and otherwise about once a minute.
+    """
+    with platform.wake.watch(closed_key()) as closed:
+        while True:
+            await closed.wait((1 + random.random() / 4) * DISCARD_EVERY_S)  # noqa: S311 - spreads passes, guards nothing
+            closed.arm()
+            try:
+                await discard_leftovers(platform)
+            except DatabaseError as error:
+                _log.warning("discarding for closed subscriptions failed", **log_fields(error))
+
+
 async def forget(retention: Retention) -> None:
     """Remove what queues do not keep any longer, about once an hour, until cancelled. Safe to cancel."""
     while True:
@@ -151,6 +170,8 @@ async def forget(retention: Retention) -> None:
         before = retention.removed.total()
         try:
             await retention.run_once()
+            for subscription_id in await retention.holders():
+                _log.warning("old tasks held back", reason=describe_holder(subscription_id))
         except DatabaseError as error:
             _log.warning("removal of old tasks failed", **log_fields(error))
         if removed := retention.removed.total() - before:

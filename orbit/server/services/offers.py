@@ -62,5 +62,5 @@ async def open_ledger(
 
     ledger, (*answers, locked, counted) = await Ledger.open_with(tx, platform.wake, queue_id, then=then, offer=lease)
     # There is no row if a claim has locked the subscription.
-    has_room = any(enabled and counted.rows[0][0] < window for enabled, window in locked.rows)
+    has_room = any(enabled and counted.rows[0][0] < window for enabled, window, _ in locked.rows)
     return ledger, answers

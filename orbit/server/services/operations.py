@@ -39,8 +39,9 @@ class Seen(Exception):
 class Conflict(ApiError):
     """The operation key already has a resource, with other content."""
 
-    def __init__(self, resource_id: str) -> None:
-        super().__init__(ErrorCode.IDEMPOTENCY_CONFLICT, "the operation key was already used with other content")
+    def __init__(self, key: str, resource_id: str) -> None:
+        # A key is no secret, and has only visible ASCII characters.
+        super().__init__(ErrorCode.IDEMPOTENCY_CONFLICT, f"the operation key {key} was already used with other content")
         self.resource_id = resource_id
 
 
@@ -141,7 +142,7 @@ def same_content(operation: Operation, receipt: tuple[str, str]) -> str:
     """Return the resource of an existing receipt. Raises ApiError IDEMPOTENCY_CONFLICT if its content is different."""
     digest, resource_id = receipt
     if digest != operation.content_sha256 and digest not in operation.earlier_sha256:
-        raise Conflict(resource_id)
+        raise Conflict(operation.key, resource_id)
     return resource_id
 
 

@@ -34,7 +34,7 @@ async def status(platform: Platform, caller: Caller, queue_id: str) -> RemovalSt
         ((now,),) = await tx.fetch(CLOCK)
         ((removed_until,),) = await tx.fetch(REMOVED_UNTIL, {"queue_id": queue_id})
         firsts = []
-        for (subscription_id,) in await tx.fetch(sql.SUBSCRIPTIONS, {"queue_id": queue_id}):
+        for subscription_id, _ in await tx.fetch(sql.OPEN_SUBSCRIPTIONS, {"queue_id": queue_id}):
             ((first,),) = await tx.fetch(sql.OPEN_SINCE, {"subscription_id": subscription_id})
             firsts += [first] if first else []
         return RemovalStatus(
@@ -58,7 +58,9 @@ async def remove(platform: Platform, caller: Caller, queue_id: str, request: Rem
     )
     retention = Retention(platform.pool, platform.limits.transaction_s, platform.tally.removed)
     removed, place = await retention.step(rule, Position() if request.after is UNSET else _place(request.after))
-    return TasksRemoved(removed=removed, next=UNSET if place is None else _text(place))
+    if place is not None:
+        return TasksRemoved(removed=removed, next=_text(place))
+    return TasksRemoved(removed=removed, held_by=await retention.held_by(queue_id, rule.finished_before) or UNSET)
 
 
 def _time(text: str, name: str) -> datetime:

@@ -2,6 +2,7 @@
 
 A queue keeps everything until an administrator sets its `retention_days`. A task is removed when it has been in a final
 state for so long and all its events were acknowledged. So a consumer that was down for a month still gets its events.
+Only the deliveries of a closed subscription do not count.
 A task and its retries go as a whole, and a review stays until a person has decided; see `decide.retention`.
 
 With a task go its attempts with their reports and receipts, its events and their deliveries. Afterwards, the receipts
@@ -108,6 +109,24 @@ class Retention:
                 histories = await due_histories(self._pool, self._budget_s, rule, task_ids)
                 # A history can be found from several pages, but only one has its last task.
                 found[queue_id] += sum(len(history) for history in histories if history[-1].task_id in task_ids)
+        return found
+
+    async def holders(self) -> list[str]:
+        """Return the ids of the paused subscriptions that keep tasks from `run_once`."""
+        queues = await self._fetch(sql.QUEUES)
+        return [found for queue_id, before in queues for found in await self.held_by(queue_id, before)]
+
+    async def held_by(self, queue_id: str, before: datetime) -> list[str]:
+        """Return the ids of a queue's paused subscriptions that have an unfinished delivery from before a time.
+
+        No alert reports these, unlike the backlog of a subscription that is not paused.
+        """
+        found = []
+        for subscription_id, enabled in await self._fetch(sql.OPEN_SUBSCRIPTIONS, queue_id=queue_id):
+            if not enabled:
+                ((since,),) = await self._fetch(sql.OPEN_SINCE, subscription_id=subscription_id)
+                if since is not None and since < before:
+                    found.append(subscription_id)
         return found
 
     async def _step(self, rule: Rule, after: Position) -> tuple[int, Position | None]:

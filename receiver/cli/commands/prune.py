@@ -20,6 +20,7 @@ from msgspec import UNSET
 
 from orbit.mysql.errors import TABLE_DENIED, NotCommitted
 from orbit.mysql.lane import Lane
+from orbit.protocol.http.removal import describe_holder
 from orbit.protocol.json.values import format_time
 from orbit.runtime.output import write_lines
 from orbit.sdk import ErrorCode, HTTPError, OrbitClient
@@ -196,6 +197,10 @@ async def _prune_inbox(
                 print_stderr(
                     f"only events from before {format_time(cutoff)} are removed, because Orbit still has later ones"
                 )
+                wanted_cutoff = await pruner.cutoff(older_than, None)
+                for subscription_id, since in horizon.paused:
+                    if since.replace(tzinfo=None) < wanted_cutoff:
+                        print_stderr(describe_holder(subscription_id))
             if not await pruner.has_events():
                 scope_description = f"RECEIVER_NAME={settings.consumer_name} and the queue of the credentials"
                 print_stderr(

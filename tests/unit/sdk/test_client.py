@@ -330,6 +330,14 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         None,
         SUBSCRIPTION,
     ),
+    "close_subscription": (
+        lambda client: client.close_subscription(ID, dry_run=True),
+        "POST",
+        f"/v1/subscriptions/{ID}/close",
+        None,
+        {"dry_run": True},
+        {"subscription": SUBSCRIPTION, "given_up": 3, "capped": False},
+    ),
     "resume_subscription": (
         lambda client: client.resume_subscription(ID),
         "POST",

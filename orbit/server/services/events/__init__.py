@@ -3,6 +3,7 @@
 `web` and the sweeper use this package. It must not import the services for tasks and workers.
 
 subscriptions    subscriptions to a queue's events
+closing          closes one for good, and discards its deliveries
 deliveries       leases, renews, acknowledges and releases deliveries
 administration   lists and discards them, and grants more attempts
 failures         counts failures by cause, and makes the waiting ones due

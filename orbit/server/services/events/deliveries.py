@@ -29,7 +29,7 @@ from orbit.server.decide.claim import ANY_ROOM, RetryRoom, retries_allowed, with
 from orbit.server.decide.delivery import Decision, Delayed, Facts, Phase, Step
 from orbit.server.records import deliveries as sql
 from orbit.server.services.caller import Caller
-from orbit.server.services.events.subscriptions import load
+from orbit.server.services.events.subscriptions import load_open
 from orbit.server.wake import subscription_key, window_key
 
 if TYPE_CHECKING:
@@ -79,7 +79,7 @@ class Claimed:
     """The deliveries of one claim, and the number of each in the database.
 
     `more` is true if there are probably others. `window_left` is the number of free places in the window. `full`
-    is true if no other would have fitted into the frame.
+    is true if no other would have fitted into the frame. `closed` is true if the subscription is.
     """
 
     deliveries: Sequence[Delivery] = ()
@@ -87,13 +87,14 @@ class Claimed:
     more: bool = False
     window_left: int = 0
     full: bool = False
+    closed: bool = False
 
 
 async def open_subscription(platform: Platform, caller: Caller, subscription_id: str) -> OpenedSubscription:
-    """Check that the caller may consume a subscription. Raises ApiError NOT_FOUND or PERMISSION_DENIED otherwise."""
+    """Check that the caller may consume a subscription, and that it is not closed. Raises ApiError otherwise."""
 
     async def work(tx: Transaction) -> OpenedSubscription:
-        subscription = await load(tx, caller, subscription_id)
+        subscription = await load_open(tx, caller, subscription_id)
         ((now,),) = await tx.fetch(sql.CLOCK)
         return OpenedSubscription(subscription.queue_id, now.replace(tzinfo=UTC))
 
@@ -154,8 +155,11 @@ async def claim(
             (sql.LOCK_SUBSCRIPTION, {"subscription_id": subscription_id}),
             (sql.CLAIMABLE, {"subscription_id": subscription_id, "room": limit}),
         )
-        if not locked.rows or not locked.rows[0][0]:
+        if not locked.rows:
             return claimed
+        enabled, window, is_open = locked.rows[0]
+        if not (enabled and is_open):
+            return Claimed(closed=not is_open)
         # The UNION converts the numbers to decimals.
         found = {kind: [int(number) for row_kind, number in claimable.rows if row_kind == kind] for kind in sql.KINDS}
         tried, untried, lost = found[sql.TRIED], found[sql.UNTRIED], found[sql.LOST]
@@ -163,7 +167,7 @@ async def claim(
             lost = []
         tried = sorted([*tried, *lost])
         places = {Phase(int(phase)): int(count) for phase, count in claimable.rows if phase not in sql.KINDS}
-        window, in_window = locked.rows[0][1], sum(places.values())
+        in_window = sum(places.values())
         others = decide.claimable(tried, untried, window=window, in_window=in_window, room=limit)
         retries: list[int] = []
         more_retries = bool(found[sql.DUE])

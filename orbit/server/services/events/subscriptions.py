@@ -1,7 +1,7 @@
 """Subscriptions to the events of a queue.
 
 A subscription gets all events that are committed after its creation, but no earlier ones. While it is paused, new
-deliveries are kept, and it still counts against the namespace's limit.
+deliveries are kept, and it still counts against the namespace's limit. `closing` ends it.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from orbit.server.platform import Platform
     from orbit.server.services.caller import Caller
 
-_CREATE: Final = "subscriptions.create"
+CREATE: Final = "subscriptions.create"
+CLOSED: Final = "the subscription is closed for good; create a new one"
 
 
 async def create(
@@ -50,7 +51,7 @@ async def create(
     subscription_id = new_id()
     operation = Operation(
         caller=caller,
-        kind=_CREATE,
+        kind=CREATE,
         key=operation_key,
         content_sha256=digest(request),
         earlier_sha256=earlier_digests(request, defaulted),
@@ -63,7 +64,7 @@ async def create(
         ((count,),) = await tx.fetch(sql.COUNT, {"namespace_id": caller.namespace_id})
         return bool(count >= limit) and not await known(tx, operation)
 
-    # Subscriptions are never removed, so this needs no locks. A program that asks in a loop would hold up others there.
+    # First without locks, because a program that asks in a loop would hold up others there.
     if await platform.read(full):
         raise _too_many(limit)
 
@@ -100,7 +101,7 @@ async def create(
 
 async def get(platform: Platform, caller: Caller, subscription_id: str) -> Subscription:
     """Read one subscription. Raises ApiError NOT_FOUND or PERMISSION_DENIED. Safe to cancel."""
-    return _shown(await platform.read(lambda tx: load(tx, caller, subscription_id)))
+    return shown(await platform.read(lambda tx: load(tx, caller, subscription_id)))
 
 
 async def list_subscriptions(platform: Platform, caller: Caller) -> SubscriptionPage:
@@ -110,12 +111,12 @@ async def list_subscriptions(platform: Platform, caller: Caller) -> Subscription
 
     async def work(tx: Transaction) -> SubscriptionPage:
         rows = await tx.fetch_whole(sql.LIST, {**owner, "queue_id": caller.queue_id})
-        # Second, because a receipt commits with its subscription, and neither is ever removed.
-        keys = {row[0]: row[1] for row in await tx.fetch_whole(sql.KEYS, {**owner, "kind": _CREATE})}
+        # Second, because a receipt commits with its subscription. It is only removed when that is closed.
+        keys = {row[0]: row[1] for row in await tx.fetch_whole(sql.KEYS, {**owner, "kind": CREATE})}
         found = sorted(map(sql.row_of, rows), key=lambda row: (row.created_at, row.subscription_id))
         ids = [row.subscription_id for row in found]
         return SubscriptionPage(
-            subscriptions=[_shown(row) for row in found],
+            subscriptions=[shown(row) for row in found],
             keys={subscription_id: keys[subscription_id] for subscription_id in ids if subscription_id in keys}
             or msgspec.UNSET,
         )
@@ -126,12 +127,12 @@ async def list_subscriptions(platform: Platform, caller: Caller) -> Subscription
 async def set_enabled(platform: Platform, caller: Caller, subscription_id: str, *, enabled: bool) -> Subscription:
     """Pause or resume a subscription. Safe to repeat. The caller's permission was already checked.
 
-    Raises ApiError NOT_FOUND or PERMISSION_DENIED and the errors of `LanePool.run`. After a cancellation, just repeat
-    the call.
+    Raises ApiError (NOT_FOUND, PERMISSION_DENIED, STATE_CONFLICT if it is closed) and the errors of `LanePool.run`.
+    After a cancellation, just repeat the call.
     """
 
     async def work(tx: Transaction) -> SubscriptionRow:
-        row = await load(tx, caller, subscription_id, lock=True)
+        row = await load_open(tx, caller, subscription_id, lock=True)
         if row.enabled is enabled:
             return row
         await tx.execute(sql.SET_ENABLED, {"id": subscription_id, "enabled": enabled})
@@ -139,14 +140,14 @@ async def set_enabled(platform: Platform, caller: Caller, subscription_id: str, 
 
     row = await platform.write(work)
     platform.wake.notify(subscription_key(subscription_id))
-    return _shown(row)
+    return shown(row)
 
 
 async def set_window(platform: Platform, caller: Caller, subscription_id: str, window: int) -> Subscription:
     """Change the window, and record who did it. Deliveries above a smaller one go on. Otherwise like `set_enabled`."""
 
     async def work(tx: Transaction) -> SubscriptionRow:
-        before = (await load(tx, caller, subscription_id, lock=True)).window_size
+        before = (await load_open(tx, caller, subscription_id, lock=True)).window_size
         if before != window:
             await tx.execute(sql.SET_WINDOW, {"id": subscription_id, "window_size": window})
             await audit.note(tx, caller, "subscription.window", subscription_id, {"before": before, "window": window})
@@ -154,7 +155,7 @@ async def set_window(platform: Platform, caller: Caller, subscription_id: str, w
 
     row = await platform.write(work)
     platform.wake.notify(subscription_key(subscription_id))
-    return _shown(row)
+    return shown(row)
 
 
 async def bind(
@@ -166,7 +167,7 @@ async def bind(
     """
 
     async def work(tx: Transaction) -> SubscriptionRow:
-        row = await load(tx, caller, subscription_id, lock=True)
+        row = await load_open(tx, caller, subscription_id, lock=True)
         if row.binding == wanted or not (force or may_bind(row.binding, wanted)):
             return row
         await tx.execute(sql.SET_BINDING, {"id": subscription_id, "binding": msgspec.json.encode(wanted).decode()})
@@ -174,7 +175,7 @@ async def bind(
             await tx.execute(sql.SET_EARLIER_NAMES, {"id": subscription_id, "earlier_names": " ".join(earlier)})
         return await load(tx, caller, subscription_id)
 
-    return _shown(await platform.write(work))
+    return shown(await platform.write(work))
 
 
 async def load(tx: Transaction, caller: Caller, subscription_id: str, *, lock: bool = False) -> SubscriptionRow:
@@ -193,20 +194,34 @@ async def load(tx: Transaction, caller: Caller, subscription_id: str, *, lock: b
     return found
 
 
+async def load_open(tx: Transaction, caller: Caller, subscription_id: str, *, lock: bool = False) -> SubscriptionRow:
+    """Like `load`, but also raises ApiError STATE_CONFLICT if the subscription is closed."""
+    row = await load(tx, caller, subscription_id, lock=lock)
+    if row.closed:
+        raise ApiError(ErrorCode.STATE_CONFLICT, CLOSED)
+    return row
+
+
 def _too_many(limit: int) -> ApiError:
-    return ApiError(ErrorCode.RESOURCE_EXHAUSTED, f"the namespace already has {limit} subscriptions")
+    return ApiError(
+        ErrorCode.RESOURCE_EXHAUSTED,
+        f"the namespace already has {limit} subscriptions, including paused ones; find an unused one with"
+        " `orbit sub list`, and close it with `orbit sub close`",
+    )
 
 
-def _shown(row: SubscriptionRow) -> Subscription:
+def shown(row: SubscriptionRow) -> Subscription:
+    """Return a subscription as clients see it."""
     return Subscription(
         subscription_id=row.subscription_id,
         queue_id=row.queue_id,
         event_types=list(row.event_types),
-        enabled=row.enabled,
+        enabled=row.enabled and not row.closed,  # an older node may have resumed it
         window=row.window_size,
         attempt_budget=row.attempt_budget,
         created_at=format_time(row.created_at),
         updated_at=format_time(row.updated_at),
         binding=row.binding or msgspec.UNSET,
         earlier_names=list(row.earlier_names) or msgspec.UNSET,
+        closed=row.closed,
     )

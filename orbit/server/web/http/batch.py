@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from msgspec import UNSET
 
 from orbit.mysql.errors import DatabaseError
-from orbit.protocol.errors import InvalidValue
+from orbit.protocol.errors import ApiError, InvalidValue
 from orbit.protocol.http.batch import (
     ReadTasks,
     ReadVerdict,
@@ -69,6 +69,10 @@ async def _submit_tasks(call: Call) -> Answer:
     def verdict(result: TaskRow | str | Exception) -> SubmitVerdict:
         if isinstance(result, str):
             return known[result]
+        if isinstance(result, Conflict):
+            # A verdict's position shows its key. The outbox records all refusals with the same text in one statement.
+            unnamed = ApiError(result.code, "the operation key was already used with other content")
+            return SubmitVerdict(error=refusals.body(unnamed))
         if isinstance(result, Exception):  # a CommitUnconfirmed becomes a verdict that says so
             return SubmitVerdict(error=refusals.body(result))
         return SubmitVerdict(accepted=TaskSubmitted(task=read.outline_of(result), created=True))

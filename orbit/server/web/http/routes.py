@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from orbit.protocol.errors import ErrorCode
 from orbit.protocol.http.acknowledged import AcknowledgedPage, Checkpoint
 from orbit.protocol.http.changes import BindSubscription, SetWindow
+from orbit.protocol.http.closing import CloseSubscription, Closing
 from orbit.protocol.http.failures import Failures, FailuresRetried, RetryFailures
 from orbit.protocol.http.permissions import Permission, Permissions
 from orbit.protocol.http.removal import RemovalStatus, RemoveTasks, TasksRemoved
@@ -34,7 +35,7 @@ from orbit.protocol.http.tasks import (
 from orbit.protocol.http.workers import WorkerList
 from orbit.server.decide.subscription import DEFAULTS
 from orbit.server.services import queues, removal
-from orbit.server.services.events import acknowledged, administration, failures, subscriptions
+from orbit.server.services.events import acknowledged, administration, closing, failures, subscriptions
 from orbit.server.services.workers.listing import list_workers
 from orbit.server.web.http.clients import is_first_sdk, is_sdk
 from orbit.server.web.http.endpoint import Answer, Call, Endpoint, Query
@@ -42,6 +43,8 @@ from orbit.server.web.http.paging import PAGING, place
 from orbit.server.web.http.replay import REPLAY
 from orbit.server.web.http.schedules import SCHEDULES
 from orbit.server.web.http.tasks import TASKS
+
+_IF_CLOSED: Final = frozenset({ErrorCode.STATE_CONFLICT})
 
 
 async def _create_subscription(call: Call) -> Answer:
@@ -203,6 +206,7 @@ ENDPOINTS: Final = (
         ),
         request=BindSubscription,
         response=Subscription,
+        errors=_IF_CLOSED,
     ),
     Endpoint(
         method="POST",
@@ -215,6 +219,7 @@ ENDPOINTS: Final = (
         ),
         request=BindSubscription,
         response=Subscription,
+        errors=_IF_CLOSED,
     ),
     Endpoint(
         method="POST",
@@ -225,6 +230,7 @@ ENDPOINTS: Final = (
         handler=lambda call: subscriptions.set_enabled(call.platform, call.caller, call.id, enabled=False),
         request=PauseSubscription,
         response=Subscription,
+        errors=_IF_CLOSED,
     ),
     Endpoint(
         method="POST",
@@ -235,6 +241,7 @@ ENDPOINTS: Final = (
         handler=lambda call: subscriptions.set_enabled(call.platform, call.caller, call.id, enabled=True),
         request=ResumeSubscription,
         response=Subscription,
+        errors=_IF_CLOSED,
     ),
     Endpoint(
         method="PUT",
@@ -245,6 +252,18 @@ ENDPOINTS: Final = (
         handler=lambda call: subscriptions.set_window(call.platform, call.caller, call.id, call.request.window),
         request=SetWindow,
         response=Subscription,
+        errors=_IF_CLOSED,
+    ),
+    Endpoint(
+        method="POST",
+        path="/v1/subscriptions/{subscription_id}/close",
+        name="closeSubscription",
+        summary="End a subscription for good, and give up the deliveries that it has not acknowledged.",
+        description="It counts up to 500,000 deliveries. The SDK's `close_subscription` describes the effects.",
+        permission=Permission.EVENTS_MANAGE,
+        handler=lambda call: closing.close(call.platform, call.caller, call.id, dry_run=call.request.dry_run),
+        request=CloseSubscription,
+        response=Closing,
     ),
     Endpoint(
         method="GET",

@@ -118,7 +118,7 @@ def _deliveries(subscriptions: Sequence[SubscriptionDepth]) -> Iterator[Problem]
         yield Problem(
             title="Results wait, and no receiver takes them",
             advice=f"For {_list([_name(depth) for depth in unattended])}. Start the receiver, or read its log if it"
-            " runs. If nobody needs the subscription any more, pause it.",
+            " runs. If nobody needs the subscription any more, close it: orbit sub close SUBSCRIPTION_ID",
             section="OrbitDeliveriesWait",
             urgent=True,
             link=f"find?id={unattended[0].subscription_id}",

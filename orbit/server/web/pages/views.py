@@ -73,7 +73,7 @@ _TASK: Final = (
 )
 _SUBSCRIPTION: Final = (
     *("queue_id", "queue", "application", "event_types", "enabled", "window", "attempt_budget", "created_at"),
-    "receiver",
+    *("receiver", "closed"),
 )
 
 

@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Final, cast
 from msgspec import Raw
 
 from orbit.mysql.errors import DatabaseError, log_fields
-from orbit.protocol.errors import InvalidValue
+from orbit.protocol.errors import ErrorCode, InvalidValue
 from orbit.protocol.events.frames import Ack, Capacity, Release, Renew, Welcome
 from orbit.protocol.events.leases import DeliverySet, SetAck
 from orbit.protocol.events.verdicts import Disposition, Refusals, Verdicts
@@ -39,9 +39,10 @@ from orbit.server.decide.claim import retry_room
 from orbit.server.handoff import Waiter
 from orbit.server.services.events import deliveries
 from orbit.server.services.events.deliveries import SentDelivery
+from orbit.server.services.events.subscriptions import CLOSED
 from orbit.server.wake import Watch, consumer_key, free_slot_key, subscription_key, window_key
 from orbit.server.web.sessions.paced import NOTICED_S
-from orbit.server.web.sessions.service import turn
+from orbit.server.web.sessions.service import SessionOver, turn
 from orbit.server.web.sessions.spliced import check_spliced
 
 if TYPE_CHECKING:
@@ -103,7 +104,7 @@ class Consumer:
         self._opened: _Opened | None = None
 
     async def greet(self, hello: Hello) -> Welcome:
-        """Check that the caller may consume the subscription. Raises ApiError NOT_FOUND, PERMISSION_DENIED."""
+        """Check that the caller may consume the subscription, and that it is not closed. Raises ApiError."""
         found = await deliveries.open_subscription(self._platform, self._caller, hello.subscription_id)
         if hello.held is not None:
             self._platform.wake.notify(consumer_key(hello.subscription_id, hello.consumer_id))
@@ -155,7 +156,7 @@ class Consumer:
                 raise TypeError("the vocabulary has a request that is not implemented")
 
     async def push_all(self, push: Push) -> None:
-        """Claim and push deliveries while the consumer has capacity, until cancelled."""
+        """Claim and push deliveries while the consumer has capacity, until cancelled. Raises SessionOver."""
         try:
             await self._push_until_cancelled(push)
         finally:
@@ -256,6 +257,8 @@ class Consumer:
                 _log.warning("claim failed", **log_fields(error))
                 self._release_unsent()  # an unconfirmed COMMIT may have leased them
                 return False
+            if claimed.closed:
+                raise SessionOver(ErrorCode.STATE_CONFLICT, CLOSED)
             self._more, self._window_left = claimed.more, claimed.window_left
             wanted = 2 * (len(claimed.deliveries) if claimed.full else self._set_size)
             self._set_size = min(wanted, self._platform.limits.delivery_batch)

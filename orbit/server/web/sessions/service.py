@@ -38,10 +38,15 @@ def not_begun() -> ApiError:
     return ApiError(ErrorCode.UNAVAILABLE, "the node or its database is slow; nothing was changed, so send it again")
 
 
+class SessionOver(ApiError):
+    """The session cannot go on. Its requests in flight are answered, and then it ends with this error."""
+
+
 class Service(Protocol):
     """The service for one connection.
 
-    If it raises ApiError or DatabaseError, the request is refused. ApiError SESSION_FENCED also ends the connection.
+    If it raises ApiError or DatabaseError, the request is refused. SessionOver and ApiError SESSION_FENCED also end
+    the connection.
     """
 
     async def greet(self, hello: Any) -> Body:

@@ -16,9 +16,9 @@ read, all tasks that want to write must wait. The connection ends with one of th
 | 1003 | the message was binary                                                                 |
 | 1007 | the text was not UTF-8 (sent by uvicorn)                                               |
 | 1008 | no hello, a refused hello, a client that sends nothing for too long, a revoked         |
-|      | credential, or a worker whose session was replaced by a newer one (its requests are    |
-|      | answered first). A client that does not read cannot get this code; its connection just |
-|      | breaks                                                                                 |
+|      | credential, a closed subscription, or a worker whose session was replaced by a newer   |
+|      | one (in the last two cases, requests are answered first). A client that does not read  |
+|      | cannot get this code; its connection just breaks                                       |
 | 1009 | the message was larger than `Limits.frame_bytes` (sent by uvicorn)                     |
 | 1011 | an internal error                                                                      |
 | 1012 | the node is stopping (sent by uvicorn)                                                 |
@@ -47,7 +47,7 @@ from orbit.server.services.access import require
 from orbit.server.web.auth import caller_of
 from orbit.server.web.errors import refusal, refuse
 from orbit.server.web.sessions.consumer import Consumer
-from orbit.server.web.sessions.service import Service, not_begun
+from orbit.server.web.sessions.service import Service, SessionOver, not_begun
 from orbit.server.web.sessions.worker import Worker
 
 if TYPE_CHECKING:
@@ -149,7 +149,7 @@ class Conversation:
         self._log = _log.bind(subprotocol=session.vocabulary.subprotocol)
         # This queue is never full, because the session does not allow more requests in flight.
         self._requests: asyncio.Queue[_QueuedRequest] = asyncio.Queue(limits.control_in_flight)
-        # Set when a newer session has replaced this one.
+        # Set when a newer session has replaced this one, or its subscription was closed.
         self._fenced: asyncio.Future[_Ended] = asyncio.get_running_loop().create_future()
         self._writing = asyncio.Lock()
 
@@ -252,7 +252,7 @@ class Conversation:
         self._requests.task_done()
 
     async def _end_when_fenced(self) -> None:
-        """End a session that was replaced by a newer one, after all its requests were answered.
+        """End a session that cannot go on, after all its requests were answered.
 
         These answers are important, because a command that was in progress may have been carried out.
         """
@@ -296,11 +296,13 @@ class Conversation:
                 raise
 
     def _note_fence(self, error: Exception) -> bool:
-        """Record and return whether an error means that the session was replaced."""
-        if not isinstance(error, ApiError) or error.code is not ErrorCode.SESSION_FENCED:
+        """Record and return whether an error means that the session cannot go on."""
+        if not isinstance(error, ApiError):
+            return False
+        if error.code is not ErrorCode.SESSION_FENCED and not isinstance(error, SessionOver):
             return False
         if not self._fenced.done():
-            self._fenced.set_result(_Ended(1008, error.message, ErrorCode.SESSION_FENCED))
+            self._fenced.set_result(_Ended(1008, error.message, error.code))
         return True
 
     async def _reply(self, message_id: str, body: Body) -> None:

@@ -41,6 +41,8 @@ async def test_a_task_is_submitted_once_for_its_key(client: OrbitClient) -> None
     with pytest.raises(HTTPError) as caught:
         await client.submit_task(key, task(client, priority=4))
     assert (caught.value.status, caught.value.code) == (409, "IDEMPOTENCY_CONFLICT")
+    assert key in str(caught.value)
+    assert key in str(caught.value.message)
     assert caught.value.request_id is not None
     assert not caught.value.outcome_unknown
 

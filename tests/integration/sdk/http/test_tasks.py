@@ -81,6 +81,8 @@ async def test_many_tasks_have_a_result_each_and_can_be_submitted_again(client: 
     refused = first.pop(550)
     assert isinstance(refused, HTTPError)
     assert refused.code == "IDEMPOTENCY_CONFLICT"
+    assert "order-7" in str(refused)
+    assert "order-7" not in str(refused.message), "the outbox groups its refusals by this text"
     again.pop(550)
     assert [one.created for one in first if isinstance(one, TaskSubmitted)] == [True] * 599
     assert [one.created for one in again if isinstance(one, TaskSubmitted)] == [False] * 599

@@ -114,6 +114,7 @@ OPERATIONS: Final[Mapping[str, Asked]] = {
     "rebindSubscription": Asked(body=lambda _: BINDING),
     "pauseSubscription": Asked(),
     "resumeSubscription": Asked(),
+    "closeSubscription": Asked(body=lambda _: {"dry_run": True}),
     "setSubscriptionWindow": Asked(body=lambda _: {"window": 7}),
     "listDeliveries": Asked(),
     "listReplay": Asked(),

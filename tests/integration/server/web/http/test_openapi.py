@@ -72,6 +72,7 @@ async def test_the_document_is_published_valid_and_made_from_the_table(api: Api)
         ("GET", "/v1/subscriptions/{subscription_id}"),
         ("POST", "/v1/subscriptions/{subscription_id}/pause"),
         ("POST", "/v1/subscriptions/{subscription_id}/resume"),
+        ("POST", "/v1/subscriptions/{subscription_id}/close"),
         ("PUT", "/v1/subscriptions/{subscription_id}/window"),
         ("GET", "/v1/subscriptions/{subscription_id}/deliveries"),
         ("POST", "/v1/deliveries/{delivery_id}/grant"),

@@ -347,3 +347,18 @@ async def test_waiting_failures_are_shown_as_such_with_their_cause_as_text(
         assert "state delayed" in text
         assert "state leased" not in text
     assert "Failures by cause" in pages[0]
+
+
+async def test_a_closed_subscription_is_not_shown_as_paused(node: Node, api: Api, platform_dsn: DSN) -> None:
+    subscription_id = await subscribe(api)
+    await cancelled_task(api)
+    await api.http.post(f"/v1/subscriptions/{subscription_id}/pause")
+    async with served(node, platform_dsn) as url, httpx.AsyncClient(follow_redirects=True) as http:
+        paused = (await http.get(f"{url}/find?id={subscription_id}")).text
+    await api.http.post(f"/v1/subscriptions/{subscription_id}/close", json={})
+    async with served(node, platform_dsn) as url, httpx.AsyncClient(follow_redirects=True) as http:
+        overview, closed = [(await http.get(f"{url}/{path}")).text for path in ("", f"find?id={subscription_id}")]
+
+    assert f"orbit sub close {subscription_id}" in paused
+    assert ("It is closed" in closed, "sub resume" in closed) == (True, False)
+    assert ("Subscriptions" in overview, subscription_id in overview) == (True, False)

@@ -1,0 +1,44 @@
+"""The SQL to close a subscription, and to discard its deliveries. `subscriptions.OPEN` says how a row is marked."""
+# ruff: noqa: S608 - only constants are formatted
+
+from __future__ import annotations
+
+from typing import Final
+
+from orbit.mysql.statement import Statement
+from orbit.server.decide.delivery import Phase
+from orbit.server.records.columns import refresh_derived
+from orbit.server.records.subscriptions import OPEN
+from orbit.server.records.tables import deliveries, operations, subscriptions
+
+_UNFINISHED: Final = (
+    f"FROM {deliveries} FORCE INDEX (ix_deliveries_phase) WHERE subscription_id = {{}} AND phase >= {min(Phase)}"
+)
+
+COUNT: Final = Statement(
+    f"SELECT COUNT(*) FROM (SELECT 1 {_UNFINISHED.format('%s')} LIMIT %s) AS found", ("subscription_id", "most")
+)
+FREE_KEY: Final = Statement(
+    f"DELETE FROM {operations} WHERE resource_id = %s AND kind = %s", ("subscription_id", "kind")
+)
+CLOSE: Final = Statement(
+    f"UPDATE {subscriptions} SET enabled = 0, window_size = 0, attempt_budget = 0, updated_at = UTC_TIMESTAMP(6)"
+    " WHERE subscription_id = %s",
+    ("subscription_id",),
+)
+
+NEXT_TO_EMPTY: Final = Statement(
+    f"SELECT s.subscription_id FROM {subscriptions} AS s WHERE s.subscription_id > %s AND NOT ({OPEN})"
+    # As EXISTS, this could become a join that reads all unfinished deliveries.
+    f" AND (SELECT 1 {_UNFINISHED.format('s.subscription_id')} LIMIT 1) ORDER BY s.subscription_id LIMIT 1",
+    ("after",),
+)
+"""The next closed subscription that has unfinished deliveries."""
+LOCK_UNFINISHED: Final = Statement(
+    f"SELECT delivery_no {_UNFINISHED.format('%s')} LIMIT %s FOR UPDATE SKIP LOCKED", ("subscription_id", "batch")
+)
+DISCARD: Final = Statement(
+    f"UPDATE {deliveries} FORCE INDEX (PRIMARY) SET state = 'DISCARDED', updated_at = UTC_TIMESTAMP(6)"
+    f"{refresh_derived(deliveries)} WHERE delivery_no IN (%s)",
+    ("delivery_nos",),
+)
