@@ -11,12 +11,15 @@ from orbit.server.records.columns import refresh_derived
 from orbit.server.records.subscriptions import OPEN
 from orbit.server.records.tables import deliveries, operations, subscriptions
 
-_UNFINISHED: Final = (
-    f"FROM {deliveries} FORCE INDEX (ix_deliveries_phase) WHERE subscription_id = {{}} AND phase >= {min(Phase)}"
+_BY_PHASE: Final = f"FROM {deliveries} FORCE INDEX (ix_deliveries_phase)"
+_UNFINISHED: Final = f"{_BY_PHASE} WHERE subscription_id = %s AND phase >= {min(Phase)}"
+# One query for each phase. For a range in a dependent subquery, MySQL would read all finished deliveries too.
+_HAS_UNFINISHED: Final = " OR ".join(
+    f"(SELECT 1 {_BY_PHASE} WHERE subscription_id = s.subscription_id AND phase = {phase} LIMIT 1)" for phase in Phase
 )
 
 COUNT: Final = Statement(
-    f"SELECT COUNT(*) FROM (SELECT 1 {_UNFINISHED.format('%s')} LIMIT %s) AS found", ("subscription_id", "most")
+    f"SELECT COUNT(*) FROM (SELECT 1 {_UNFINISHED} LIMIT %s) AS found", ("subscription_id", "most")
 )
 FREE_KEY: Final = Statement(
     f"DELETE FROM {operations} WHERE resource_id = %s AND kind = %s", ("subscription_id", "kind")
@@ -29,13 +32,12 @@ CLOSE: Final = Statement(
 
 NEXT_TO_EMPTY: Final = Statement(
     f"SELECT s.subscription_id FROM {subscriptions} AS s WHERE s.subscription_id > %s AND NOT ({OPEN})"
-    # As EXISTS, this could become a join that reads all unfinished deliveries.
-    f" AND (SELECT 1 {_UNFINISHED.format('s.subscription_id')} LIMIT 1) ORDER BY s.subscription_id LIMIT 1",
+    f" AND ({_HAS_UNFINISHED}) ORDER BY s.subscription_id LIMIT 1",
     ("after",),
 )
 """The next closed subscription that has unfinished deliveries."""
 LOCK_UNFINISHED: Final = Statement(
-    f"SELECT delivery_no {_UNFINISHED.format('%s')} LIMIT %s FOR UPDATE SKIP LOCKED", ("subscription_id", "batch")
+    f"SELECT delivery_no {_UNFINISHED} LIMIT %s FOR UPDATE SKIP LOCKED", ("subscription_id", "batch")
 )
 DISCARD: Final = Statement(
     f"UPDATE {deliveries} FORCE INDEX (PRIMARY) SET state = 'DISCARDED', updated_at = UTC_TIMESTAMP(6)"

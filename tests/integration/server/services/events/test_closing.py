@@ -198,9 +198,10 @@ async def test_finding_the_next_batch_reads_no_more_than_that(api, client, node,
     other, closed = await subscribe(api), await subscribe(api)
     await add_deliveries(platform_dsn, other, 1)
     await add_deliveries(platform_dsn, closed, 2)
+    await admin.sql(platform_dsn, "UPDATE deliveries SET state = 'ACKED' WHERE subscription_id = %s LIMIT 1000", closed)
     await client.close_subscription(closed)
 
-    assert await reads(sql.NEXT_TO_EMPTY, after="") < 100
+    assert await reads(sql.NEXT_TO_EMPTY, after="") < 200
     assert await reads(sql.LOCK_UNFINISHED, subscription_id=closed, batch=10) < 100
     assert await reads(sql.COUNT, subscription_id=closed, most=10) < 100
 
