@@ -44,7 +44,7 @@ class Backlog(NamedTuple):
     """The unacknowledged deliveries of one subscription."""
 
     enabled: bool
-    """False while the subscription is paused."""
+    """False while the subscription is paused, and once it is closed."""
     window: int
     """How many deliveries may be unacknowledged at a time."""
     deliveries: dict[DeliveryState, int]
@@ -69,11 +69,13 @@ class Backlog(NamedTuple):
     """Whether deliveries wait, and none shows a receiver. Acknowledged ones are not read, so ask the inbox too."""
     is_sent_in_vain: bool = False
     """Whether a delivery keeps coming back without a cause. Others may be stored meanwhile, so ask the inbox too."""
+    is_closed: bool = False
+    """Whether the subscription has ended for good. Nothing waits then, even before Orbit has discarded it all."""
 
     @property
     def stopped(self) -> bool:
         """Whether Orbit sends nothing more, because expired deliveries fill the whole window."""
-        return self.deliveries[DeliveryState.EXPIRED] >= self.window
+        return not self.is_closed and self.deliveries[DeliveryState.EXPIRED] >= self.window
 
     @property
     def waiting(self) -> int:
@@ -87,6 +89,18 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
     Events that the quarantine has as discarded get the cause DISCARDED, if the database answers in time.
     """
     subscription = await client.get_subscription(subscription_id)
+    if subscription.closed:
+        return Backlog(
+            enabled=False,
+            window=subscription.window,
+            deliveries=dict.fromkeys((*_WAITING_STATES, DeliveryState.EXPIRED), 0),
+            behind_s=0.0,
+            overdue_s=0.0,
+            again=[],
+            failing=Counter(),
+            given_up=Counter(),
+            is_closed=True,
+        )
     first_pages = {
         state: await client.list_deliveries(subscription_id, state=state, limit=PAGE_SIZE) for state in _WAITING_STATES
     }

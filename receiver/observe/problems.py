@@ -415,7 +415,16 @@ def _waiting_deliveries_problems(
             else f"{len(backlog.again)} events were sent at least {REPORTED_ATTEMPTS} times and are not acknowledged",
             advice=f"Unless the receiver was killed, its log has the reasons, as for event {backlog.again[0]}.",
         )
-    if not backlog.enabled:
+    if backlog.is_closed:
+        yield Problem(
+            source="Orbit",
+            title="The subscription is closed",
+            advice="Orbit neither sends nor keeps results for this receiver. If it is still needed, unset any"
+            " ORBIT_SUBSCRIPTION_ID, and subscribe again:",
+            command="receiver init --subscribe",
+            urgent=True,
+        )
+    elif not backlog.enabled:
         yield Problem(
             source="Orbit",
             title="The subscription is paused",

@@ -21,7 +21,7 @@ reservations            reservations of concurrency keys
 attempts                attempts, with their receipts, evidence and permits
 instances, workers      workers' sessions, and what operators see of them
 subscriptions           the rows of subscriptions
-closing                 closes one, and discards its deliveries
+closing                 closes one, and finds its last deliveries
 deliveries              the rows of deliveries
 acknowledged, replay    read acknowledged deliveries and frozen events
 failures                counts failed deliveries, and finds those that wait for a retry

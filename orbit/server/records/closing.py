@@ -1,4 +1,4 @@
-"""The SQL to close a subscription, and to discard its deliveries. `subscriptions.OPEN` says how a row is marked."""
+"""The SQL to close a subscription, and to find its last deliveries. `subscriptions.OPEN` says how a row is marked."""
 # ruff: noqa: S608 - only constants are formatted
 
 from __future__ import annotations
@@ -7,7 +7,6 @@ from typing import Final
 
 from orbit.mysql.statement import Statement
 from orbit.server.decide.delivery import Phase
-from orbit.server.records.columns import refresh_derived
 from orbit.server.records.subscriptions import OPEN
 from orbit.server.records.tables import deliveries, operations, subscriptions
 
@@ -38,9 +37,4 @@ NEXT_TO_EMPTY: Final = Statement(
 """The next closed subscription that has unfinished deliveries."""
 LOCK_UNFINISHED: Final = Statement(
     f"SELECT delivery_no {_UNFINISHED} LIMIT %s FOR UPDATE SKIP LOCKED", ("subscription_id", "batch")
-)
-DISCARD: Final = Statement(
-    f"UPDATE {deliveries} FORCE INDEX (PRIMARY) SET state = 'DISCARDED', updated_at = UTC_TIMESTAMP(6)"
-    f"{refresh_derived(deliveries)} WHERE delivery_no IN (%s)",
-    ("delivery_nos",),
 )

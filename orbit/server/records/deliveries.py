@@ -220,9 +220,7 @@ ACKNOWLEDGE: Final = compile_statement(
     )
 )
 DISCARD: Final = compile_statement(
-    update(deliveries)
-    .where(_D.delivery_no == bindparam("number"))
-    .values({_D.state: _state(DeliveryState.DISCARDED), _D.updated_at: NOW})
+    update(deliveries).where(_chosen()).values({_D.state: _state(DeliveryState.DISCARDED), _D.updated_at: NOW})
 )
 ACKNOWLEDGE_LEASED: Final = compile_statement(
     update(deliveries)

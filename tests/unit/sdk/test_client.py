@@ -334,8 +334,8 @@ CALLS: dict[str, tuple[Call, str, str, dict[str, Any] | None, str | None, Any]] 
         lambda client: client.close_subscription(ID, dry_run=True),
         "POST",
         f"/v1/subscriptions/{ID}/close",
-        None,
         {"dry_run": True},
+        None,
         {"subscription": SUBSCRIPTION, "given_up": 3, "capped": False},
     ),
     "resume_subscription": (

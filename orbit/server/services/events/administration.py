@@ -74,7 +74,7 @@ async def discard(platform: Platform, caller: Caller, delivery_id: str) -> http_
         (row,) = await tx.fetch(sql.LOCK, {"delivery_nos": [number]})
         _, facts = sql.facts_of(row)
         if decide.discard(facts):
-            await tx.execute(sql.DISCARD, {"number": number})
+            await tx.execute(sql.DISCARD, {"delivery_nos": [number]})
             await audit.note(tx, caller, "deliveries.discard", delivery_id, {"attempts": facts.attempts})
         return await _reachable(tx, caller, delivery_id)
 

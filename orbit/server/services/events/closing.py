@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.protocol.http.closing import Closing
 from orbit.server.records import closing as sql
+from orbit.server.records.deliveries import DISCARD
 from orbit.server.services import audit
 from orbit.server.services.events.subscriptions import CREATE, load, shown
 from orbit.server.wake import closed_key, subscription_key
@@ -87,5 +88,5 @@ async def _next_to_empty(after: str, tx: Transaction) -> str | None:
 async def _discard_batch(subscription_id: str, tx: Transaction) -> int:
     rows = await tx.fetch(sql.LOCK_UNFINISHED, {"subscription_id": subscription_id, "batch": BATCH})
     if rows:
-        await tx.execute(sql.DISCARD, {"delivery_nos": [number for (number,) in rows]})
+        await tx.execute(DISCARD, {"delivery_nos": [number for (number,) in rows]})
     return len(rows)

@@ -72,8 +72,9 @@ async def test_a_closed_receiver_ends_and_its_name_can_subscribe_again(variables
         await stored(receiver, "audit", 1)
         assert (await orbit("sub", "close", first, "--yes")).code == 0
         assert (await running.ended())[0] == 1
-    restarted, doctor = await ran("consume", "doctor", variables=variables)
-    assert (restarted.code, doctor.code) == (1, 1)
+    restarted, doctor, status = await ran("consume", "doctor", "status", variables=variables)
+    assert (restarted.code, doctor.code, status.code) == (1, 1, 1)
+    assert ("subscription is closed" in str(status), "sub resume" in str(status)) == (True, False)
     for said in (running.log + running.noise, restarted.log + restarted.said, doctor.out):
         assert f"{first} is closed" in str(said)
         assert "receiver init --subscribe" in str(said)
