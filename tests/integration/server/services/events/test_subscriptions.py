@@ -66,6 +66,7 @@ async def test_a_subscription_has_the_defaults_and_comes_back(api: Api) -> None:
         "attempt_budget": 10,
         "created_at": subscription["created_at"],
         "updated_at": subscription["created_at"],
+        "closed": False,
     }
     assert (await api.http.get(f"/v1/subscriptions/{subscription['subscription_id']}")).json() == subscription
     assert (await api.http.get("/v1/subscriptions")).json()["subscriptions"] == [subscription]

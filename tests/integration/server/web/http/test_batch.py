@@ -83,6 +83,7 @@ async def test_a_bad_task_is_refused_as_if_alone_and_its_neighbours_are_accepted
         headers = {"Idempotency-Key": key}
         alone = (await api.http.post("/v1/tasks", json=task, headers=headers)).json()
         refused = verdict["error"]
+        alone["message"] = alone["message"].replace(f"key {key} ", "key ")  # a verdict has its position instead
         assert {**refused, "request_id": ""} == {**alone, "request_id": ""}, key
     count = await rows(node, "SELECT COUNT(*) FROM tasks WHERE queue_id = :id", id=api.queue_id)
     assert count == [(1 + len(bad),)]
