@@ -132,6 +132,7 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
 
     enabled_at = parse_time(subscription.updated_at, "updated_at")
     without_cause = [delivery for delivery in waiting if not delivery_cause(delivery, discarded)]
+    is_unattended_in_orbit = failures is not None and failures.unattended is True
     uncounted = None
     if not failures:
         uncounted = "Orbit's node is too old to count failing results"
@@ -153,7 +154,7 @@ async def read_backlog(client: OrbitClient, subscription_id: str, quarantine: Qu
         capped=tuple(state for state, page in first_pages.items() if page.next is not UNSET),
         is_unattended=orbit_now is not None
         and is_unattended(map(_trace_of, (*waiting, *expired)), enabled_at, orbit_now)
-        and not _may_hide_lease(first_pages[DeliveryState.LEASED]),
+        and (is_unattended_in_orbit or not _may_hide_lease(first_pages[DeliveryState.LEASED])),
         is_sent_in_vain=orbit_now is not None
         and (orbit_now - enabled_at).total_seconds() >= UNATTENDED_S
         and any(is_sent_in_vain(delivery, orbit_now) for delivery in without_cause),

@@ -29,12 +29,14 @@ class Failures(Struct, frozen=True, kw_only=True):
     """GET /v1/subscriptions/{subscription_id}/failures, the largest group first.
 
     `capped` is true if there were too many deliveries or causes to count them all. `now` is by the clock of Orbit's
-    database, like the times of deliveries. Older nodes leave it out.
+    database, like the times of deliveries. `unattended` is true if deliveries have waited for 45 s, and no consumer has
+    taken any in that time. Older nodes leave these two out.
     """
 
     causes: list[FailureGroup]
     capped: bool
     now: Time | UnsetType = UNSET
+    unattended: bool | UnsetType = UNSET
 
 
 class RetryFailures(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

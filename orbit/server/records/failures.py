@@ -11,6 +11,7 @@ from orbit.protocol.json.values import format_time
 from orbit.server.decide.delivery import Phase
 from orbit.server.records.deliveries import CLOCK
 from orbit.server.records.tables import deliveries
+from orbit.server.records.unattended import read_unattended
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
@@ -62,4 +63,5 @@ async def read_failures(tx: Transaction, subscription_id: str) -> Failures:
     ]
     capped = len(groups) > CAUSES_MAX or sum(count for _, count, _, _ in rows) == COUNTED_MAX
     ((now,),) = await tx.fetch(CLOCK)
-    return Failures(causes=groups[:CAUSES_MAX], capped=capped, now=format_time(now))
+    unattended = await read_unattended(tx, subscription_id, sum(int(expired) for _, _, expired, _ in rows))
+    return Failures(causes=groups[:CAUSES_MAX], capped=capped, now=format_time(now), unattended=unattended)

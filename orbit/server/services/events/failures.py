@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from orbit.protocol.events.delays import parse_cause
 from orbit.protocol.http.failures import Failures, FailuresRetried, RetryFailures
@@ -30,8 +31,9 @@ async def count(platform: Platform, caller: Caller, subscription_id: str) -> Fai
     """Return the unfinished deliveries that have a cause, by cause."""
 
     async def work(tx: Transaction) -> Failures:
-        await load(tx, caller, subscription_id)
-        return await sql.read_failures(tx, subscription_id)
+        subscription = await load(tx, caller, subscription_id)
+        failures = await sql.read_failures(tx, subscription_id)
+        return failures if subscription.enabled else replace(failures, unattended=False)
 
     return await platform.read(work)
 

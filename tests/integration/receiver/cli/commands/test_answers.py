@@ -14,6 +14,7 @@ from orbit.protocol.worker.attempt import Outcome
 from orbit.sdk import OrbitClient
 from orbit.server.records.depths import read_depths
 from orbit.server.web.pages.problems import problems
+from receiver.cli.commands.status import collect_status
 from receiver.observe.backlog import read_backlog
 from receiver.observe.tasks.history import find_task, read_history
 from receiver.observe.tasks.lists import TaskFilter, read_page
@@ -61,6 +62,21 @@ async def test_results_without_a_receiver_are_a_problem(shop: Shop, node: Node) 
     await shop.tables.sql(f"UPDATE receiver_inbox SET accepted_at = {A_WHILE_AGO}")
     assert await alarms() == (True, True)
     assert await alarms(enabled=False) == (False, False)
+
+
+async def test_many_failed_results_do_not_hide_that_the_receiver_is_gone(shop: Shop, monkeypatch) -> None:
+    monkeypatch.setattr("receiver.observe.backlog.PAGE_SIZE", 2)
+    await shop.fail("order-1", "order-2", "order-3")
+    (held,) = await shop.results("held")
+    await shop.results("waiting")
+    await shop.change(f"updated_at = {A_WHILE_AGO}")
+    change = f"UPDATE subscriptions SET updated_at = {A_WHILE_AGO} WHERE subscription_id = %s"
+    await named_rows(shop.platform, change, shop.variables["ORBIT_SUBSCRIPTION_ID"])
+    settings = load_consume_settings(shop.narrow)
+    assert NOBODY in str((await collect_status(settings, None))["problems"])
+    lease = "state = 'LEASED', epoch = 1, attempts = 1, lease_until = UTC_TIMESTAMP() + INTERVAL 50 SECOND"
+    await shop.change(lease, f"delivery_id = '{(await shop.deliveries())[held]['delivery_id']}'")
+    assert NOBODY not in str((await collect_status(settings, None))["problems"])
 
 
 async def test_a_clock_that_is_ahead_raises_no_alarm(shop: Shop) -> None:
