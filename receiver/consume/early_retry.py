@@ -285,6 +285,7 @@ class EarlyRetry:
         If the event is stored or refused, that ends the request. If the database is unavailable or does not confirm the
         COMMIT, the request stays, and any process can take it when the lease is over.
         """
+        started_at = time.monotonic()
         try:
             # An event as old as those that pruning has removed is normally refused, but an operator has asked for this
             # one.
@@ -309,6 +310,8 @@ class EarlyRetry:
         else:
             if applied is not None:  # None means that the quarantine's entry is gone
                 _log.info("requested retry stored", **_log_fields(entry), outcome=str(applied.outcome))
+                if isinstance(event, Event):
+                    report_stored(self._tally, Acknowledge(applied), [QueueEntry(event=event, deadline=0)], started_at)
                 await self._request_redelivery(entry)
                 await self._quarantine.end_request(entry.delivery_id)
 

@@ -8,7 +8,8 @@ from __future__ import annotations
 import hashlib
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, Self
+from datetime import datetime
+from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 import msgspec
 
@@ -17,6 +18,7 @@ from orbit.protocol.json.values import parse_id, parse_key
 from receiver.handler.hand_backs import CELERY_BODIES, handed_back_versions
 from receiver.inbox.outcome import EventConflict, HandlerFailed, Outcome
 from receiver.quarantine.failure import Failure, describe_failure
+from receiver.records.quarantine import MAX_DETAIL, RETRY_NOTE, RETRY_NOTE_COUNT
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
@@ -29,7 +31,6 @@ QUARANTINED_OUTCOMES: Final = frozenset(
 DISCARDED: Final = "discarded"
 """The cause of a delivery that is discarded in the quarantine, but not yet in Orbit."""
 
-DETAIL_LENGTH: Final = 500
 GIVEN_UP_SUFFIX: Final = "the task has given up"
 """How `detail` ends if the body of an `exactly_once` task has failed and will not be retried.
 
@@ -108,12 +109,22 @@ class RefusedEvent:
     def stored_detail(self) -> str:
         """The text for the column `detail`. The message follows the first line, as far as there is room."""
         first_line = self.detail.replace("\n", " ")
-        return (f"{first_line}\n{self.message}" if self.message else first_line)[:DETAIL_LENGTH]
+        return (f"{first_line}\n{self.message}" if self.message else first_line)[:MAX_DETAIL]
 
 
-def split_detail(stored: str) -> tuple[str, str | None]:
-    detail, _, message = stored.partition("\n")
-    return detail, message or None
+class RetryNote(NamedTuple):
+    """When an operator has last asked for a retry, and how often the event had failed until then."""
+
+    at: datetime
+    failures: int
+
+
+def split_detail(stored: str) -> tuple[str, str | None, RetryNote | None]:
+    """Return the first line of the column `detail`, the exception's message, and the retry note."""
+    text, _, note = stored.partition(RETRY_NOTE)
+    detail, _, message = text.partition("\n")
+    at, _, failures = note.partition(RETRY_NOTE_COUNT)
+    return detail, message or None, RetryNote(datetime.fromisoformat(at), int(failures)) if note else None
 
 
 def delivery_cause(reason: Outcome, detail: str) -> str:
@@ -132,7 +143,7 @@ def explain_refusal(error: Exception) -> str:
     """Return a readable reason for the refusal. It omits the digests of a conflict, which have their own fields."""
     if isinstance(error, EventConflict):
         return "the inbox has another event with this id"
-    return (error.cause if isinstance(error, HandlerFailed) else str(error))[:DETAIL_LENGTH]
+    return (error.cause if isinstance(error, HandlerFailed) else str(error))[:MAX_DETAIL]
 
 
 def differing_members(first_text: str, second_text: str) -> list[str]:

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.statement import Statement
     from orbit.mysql.transaction import Transaction
-    from receiver.quarantine.refusal import RefusedEvent
+    from receiver.quarantine.refusal import RefusedEvent, RetryNote
 
 CALL_S: Final = 5.0
 DENIED_PAUSE_S: Final = 10.0
@@ -75,11 +75,17 @@ class QuarantineEntry(NamedTuple):
     key: str | None
     handler: str | None
     message: str | None = None
+    retry: RetryNote | None = None
 
     @property
     def is_retry_requested(self) -> bool:
         """Whether an operator has asked the workers to retry the event. This is also possible after a discard."""
         return self.times_seen == 0 and self.state is not QuarantineState.STORED
+
+    @property
+    def has_retry_failed(self) -> bool:
+        """Whether the event was refused again after an operator's last retry."""
+        return self.retry is not None and self.times_seen > self.retry.failures
 
     @property
     def has_given_up(self) -> bool:
@@ -240,6 +246,11 @@ class Quarantine:
         *entry_columns, text = rows[0]
         return _entry_from_row(entry_columns), text
 
+    async def find_by_event(self, event_id: str) -> QuarantineEntry | None:
+        """Return an entry of this event in any state, or None if there is none or the table is missing."""
+        rows = await self._rows.fetch_if_migrated(quarantine.OF_EVENT, event_id=event_id)
+        return _entry_from_row(rows[0]) if rows else None
+
     async def read_failure(self, delivery_id: str) -> Failure | None:
         """Return the exception behind an entry's cause, or None if none is stored. Show it only on request."""
         rows = await self._rows.fetch_if_migrated(failures.READ, delivery_id=delivery_id)
@@ -274,6 +285,11 @@ class Quarantine:
         """Ask the workers to try these events once more. Repeating a pending request adds no further try."""
         if delivery_ids:
             await self._execute(quarantine.REQUEST_RETRY, ids=list(delivery_ids))
+
+    async def note_retry(self, delivery_ids: Collection[str]) -> None:
+        """Record that an operator has asked for a retry which Orbit carries out."""
+        if delivery_ids:
+            await self._execute(quarantine.NOTE_RETRY, ids=list(delivery_ids))
 
     async def requested_retries(self) -> AsyncIterator[str]:
         """Yield the deliveries for which a retry is requested, unless a worker has taken the request."""
@@ -317,8 +333,8 @@ def _entry_from_row(row: Sequence[Any]) -> QuarantineEntry:
     """A row has the fields up to `recorded_sha256`, and then the start of the event's JSON."""
     *columns, event_start = row
     *_, key, handler = read_identifiers(event_start.rstrip(",") + "}")
-    entry = QuarantineEntry._make((*columns, key, handler, None))
-    detail, message = split_detail(entry.detail)
+    entry = QuarantineEntry._make((*columns, key, handler, None, None))
+    detail, message, retry = split_detail(entry.detail)
     return entry._replace(
-        state=QuarantineState(entry.state), reason=Outcome(entry.reason), detail=detail, message=message
+        state=QuarantineState(entry.state), reason=Outcome(entry.reason), detail=detail, message=message, retry=retry
     )

@@ -11,6 +11,7 @@ A transaction locks the quarantine's row first.
 from typing import Final
 
 from receiver.records.access import sql
+from receiver.records.quarantine import DETAIL_WITHOUT_NOTE
 
 _WHERE_DELIVERY: Final = "WHERE $scope AND delivery_id = $delivery_id"
 _QUARANTINED: Final = (
@@ -31,7 +32,7 @@ REUSE: Final = sql(
 """Empty a row, and let it follow the quarantine's row to `$new_id`. So this table stays as small, without DELETE."""
 READ: Final = sql(
     f"SELECT message, traceback FROM receiver_failures AS f {_WHERE_DELIVERY}"
-    f" AND EXISTS ({_QUARANTINED} AND q.detail = f.detail)"
+    f" AND EXISTS ({_QUARANTINED} AND {DETAIL_WITHOUT_NOTE.format('q.')} = {DETAIL_WITHOUT_NOTE.format('f.')})"
 )
 PAGE: Final = sql(
     f"SELECT delivery_id, failed_at, IF(EXISTS ({_QUARANTINED}), NULL, LENGTH(message) + LENGTH(traceback))"

@@ -19,6 +19,8 @@ A row also holds an operator's *request* that a worker retries its event. No col
   and older releases, no retention removes it, and `by_state` finds it among any number of others.
 - The worker that takes a request sets `last_seen_at` to the end of its lease.
 - The next refusal ends the request, and so does a discard.
+- The last line of `detail` is then the *retry note*: when the last request was made, and after how many refusals. It
+  outlasts the request, and `times_seen` goes on from its number. An older release drops it at the next refusal.
 
 Locks are taken in this order: a discard locks its row here before it inserts into the outbox the task that reports the
 failure to Celery. Pruning locks a task's events and views before its rows here.
@@ -36,6 +38,14 @@ MAX_EVENTS: Final = 1000
 
 Receivers that refuse events at the same time can exceed the limit by one each.
 """
+
+RETRY_NOTE: Final = "\n\tRetry requested at "
+"""How the retry note begins. No message of an exception has a tab. Stored rows have these texts, so they must stay."""
+RETRY_NOTE_COUNT: Final = " after refusal "
+MAX_DETAIL: Final = 430
+"""The characters of `detail` before the note, which has the rest of the column's 500."""
+DETAIL_WITHOUT_NOTE: Final = f"LEFT(SUBSTRING_INDEX({{0}}detail, '{RETRY_NOTE}', 1), {MAX_DETAIL})"
+"""Format it with the prefix of the column."""
 
 HAS_RESULT_OF_TASK: Final = sql(
     "SELECT 1 FROM receiver_quarantine WHERE queue_id = $queue_id AND task_id = $task_id"
@@ -88,7 +98,15 @@ _IS_NOT_LEASED: Final = "last_seen_at <= UTC_TIMESTAMP(6)"
 _RESTORE_DISCARDED_AT: Final = (
     f"discarded_at = IF(receiver_quarantine.{_DISCARDED_REQUEST}, UTC_TIMESTAMP(6), receiver_quarantine.discarded_at)"
 )
-_CLEAR_REQUEST: Final = "times_seen = GREATEST(times_seen, 1), last_seen_at = LEAST(last_seen_at, UTC_TIMESTAMP(6))"
+_HAS_NOTE: Final = f"LOCATE('{RETRY_NOTE}', detail)"
+_NOTE: Final = f"IF({_HAS_NOTE}, SUBSTRING(detail, {_HAS_NOTE}), '')"
+_NOTED_REFUSALS: Final = f"IF({_HAS_NOTE}, CAST(SUBSTRING_INDEX(detail, ' ', -1) AS UNSIGNED), 1)"
+_REFUSALS: Final = f"IF(times_seen = 0, {_NOTED_REFUSALS}, times_seen)"
+_ADD_NOTE: Final = (
+    f"detail = CONCAT({DETAIL_WITHOUT_NOTE.format('')}, '{RETRY_NOTE}', UTC_TIMESTAMP(6), '{RETRY_NOTE_COUNT}',"
+    f" {_REFUSALS})"
+)
+_CLEAR_REQUEST: Final = f"times_seen = {_REFUSALS}, last_seen_at = LEAST(last_seen_at, UTC_TIMESTAMP(6))"
 # The `times_seen` that readers get is 0 exactly if the row has a request. The column itself does not tell, because an
 # older release leaves it at 0 when it discards a row.
 _TIMES_SEEN: Final = f"IF({_IS_REQUESTED}, 0, GREATEST(q.times_seen, 1))"
@@ -112,8 +130,8 @@ _FROM_RECENT: Final = (
 _OPEN_AND_NEWEST_FIRST: Final = "ORDER BY discarded_at IS NOT NULL, last_seen_at DESC, delivery_id LIMIT $most"
 
 RECORD_REPEAT: Final = sql(
-    "UPDATE receiver_quarantine SET reason = $reason, detail = $detail, recorded_event_id = $recorded_event_id,"
-    " recorded_sha256 = $recorded_sha256, times_seen = times_seen + 1, last_seen_at = UTC_TIMESTAMP(6),"
+    f"UPDATE receiver_quarantine SET times_seen = {_REFUSALS} + 1, detail = CONCAT($detail, {_NOTE}), reason = $reason,"
+    " recorded_event_id = $recorded_event_id, recorded_sha256 = $recorded_sha256, last_seen_at = UTC_TIMESTAMP(6),"
     f" {_RESTORE_DISCARDED_AT} {_WHERE_DELIVERY} AND event_sha256 = $event_sha256"
 )
 COUNT: Final = sql(f"SELECT COUNT(*) {_FROM_SCOPE} AND discarded_at IS NULL")
@@ -145,6 +163,7 @@ SEARCH: Final = sql(
     f" AND ($id IN (delivery_id, event_id, task_id) OR LOCATE($member, {_EVENT_HEAD})) {_OPEN_AND_NEWEST_FIRST}"
 )
 """`$member` is a piece of JSON, such as `"key":"order-17"`."""
+OF_EVENT: Final = sql(f"SELECT /*+ INDEX(q by_event) */ {_COLUMNS} {_FROM_SCOPE} AND event_id = $event_id LIMIT 1")
 READ: Final = sql(f"SELECT {_COLUMNS}, event FROM receiver_quarantine AS q {_WHERE_DELIVERY}")
 DISCARD: Final = sql(
     f"UPDATE receiver_quarantine SET {_CLEAR_REQUEST},"
@@ -152,9 +171,10 @@ DISCARD: Final = sql(
     " WHERE $scope AND delivery_id IN ($ids)"
 )
 REQUEST_RETRY: Final = sql(
-    "UPDATE receiver_quarantine SET times_seen = IF(discarded_at IS NULL, 0, times_seen),"
+    f"UPDATE receiver_quarantine SET {_ADD_NOTE}, times_seen = IF(discarded_at IS NULL, 0, times_seen),"
     f" discarded_at = IF(discarded_at IS NULL, NULL, {_REQUESTED_AT}) WHERE $scope AND delivery_id IN ($ids)"
 )
+NOTE_RETRY: Final = sql(f"UPDATE receiver_quarantine SET {_ADD_NOTE} WHERE $scope AND delivery_id IN ($ids)")
 RETRY_REQUESTS: Final = sql(
     "SELECT /*+ INDEX(receiver_quarantine by_state) */ delivery_id FROM receiver_quarantine"
     f" WHERE $scope AND {_IS_REQUESTED} AND {_IS_NOT_LEASED} AND delivery_id > $after ORDER BY delivery_id LIMIT $most"

@@ -61,8 +61,10 @@ async def retry_results(
     counting_down = {delivery.delivery_id for delivery in deliveries if _is_counting_down(delivery)} - discarded
 
     expired = {delivery.delivery_id: delivery for delivery in failed if delivery.state is DeliveryState.EXPIRED}
+    pending = _delivery_ids_in(DeliveryState.PENDING, failed)
+    await quarantine.note_retry((pending | expired.keys()) & states.keys())  # before the try can fail
     not_granted = await _change_each(lambda delivery_id: _grant_one_more(client, expired[delivery_id]), list(expired))
-    due = _delivery_ids_in(DeliveryState.PENDING, failed) | (expired.keys() - not_granted)
+    due = pending | (expired.keys() - not_granted)
 
     not_due = [delivery for delivery in failed if delivery.delivery_id not in due]
     await add_missing_rows(client, subscription_id, quarantine, not_due)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from structlog.testing import capture_logs
 
-from receiver.inbox.outcome import EventConflict, Outcome, VersionConflict
+from receiver.inbox.outcome import EventConflict, HandlerFailed, Outcome, VersionConflict
 from receiver.quarantine import rows
 from receiver.quarantine.keeper import QuarantineWriter
 from receiver.quarantine.refusal import RefusedEvent, UnparsedEvent
@@ -216,6 +216,32 @@ async def test_a_request_has_one_taker_until_its_lease_ends(receiver: ReceiverDa
         QuarantineState.DISCARDED if is_discarded else QuarantineState.OPEN,
     )
     assert [found async for found in quarantine.requested_retries()] == []
+
+
+@pytest.mark.oceanbase
+@pytest.mark.parametrize("is_discarded", [False, True])
+async def test_a_requested_retry_keeps_the_history(receiver: ReceiverDatabase, is_discarded: bool) -> None:
+    error = HandlerFailed(an_id(1), "KeyError", "shop.py:7", None, "long " * 200, KeyError("USD"))
+    refused = RefusedEvent.from_error(an_id(1, kind="d"), an_event(1), Outcome.HANDLER_FAILED, error)
+    quarantine, one = opened(receiver), refused.delivery_id
+
+    async def history() -> tuple[int, int, bool]:
+        (entry,) = await quarantine.list_entries()
+        assert (entry.detail, (await quarantine.read_failure(one)).message) == (refused.detail, "'USD'")
+        return entry.times_seen, entry.retry.failures, entry.has_retry_failed
+
+    for _ in range(3):
+        await quarantine.keep(refused)
+    await discard_events(quarantine, *[one] * is_discarded)
+    for _ in range(2):  # a double click
+        await quarantine.request_retry([one])
+        assert await history() == (0, 3, False)
+    for times_seen in (4, 5):
+        await quarantine.keep(refused)
+        assert await history() == (times_seen, 3, True)
+    await quarantine.request_retry([one])
+    await quarantine.end_request(one)
+    assert await history() == (5, 5, False)
 
 
 async def test_a_discard_by_an_older_release_ends_the_request_of_an_open_row(receiver: ReceiverDatabase) -> None:

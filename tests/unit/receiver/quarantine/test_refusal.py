@@ -9,13 +9,13 @@ from receiver.app.exactly_once import hand_back
 from receiver.handler.hand_backs import CELERY
 from receiver.inbox.outcome import HandlerFailed, Outcome
 from receiver.quarantine.refusal import (
-    DETAIL_LENGTH,
     RefusedEvent,
     UnparsedEvent,
     delivery_cause,
     differing_members,
     split_detail,
 )
+from receiver.records.quarantine import MAX_DETAIL
 from receiver.testing import make_event
 from tests.support.wire.events import an_event, an_id
 
@@ -44,9 +44,9 @@ def failure(error: Exception, versions: str = CELERY) -> RefusedEvent:
 
 def test_only_the_message_of_a_celery_body_is_kept_and_it_stays_out_of_the_detail() -> None:
     refused = failure(ValueError("secret\nsecond line"))
-    assert split_detail(refused.stored_detail) == ("Error at shop.py:7: a text: of ours", "secret\nsecond line")
+    assert split_detail(refused.stored_detail)[:2] == ("Error at shop.py:7: a text: of ours", "secret\nsecond line")
     assert "secret" not in repr(refused) + refused.detail
-    assert split_detail(failure(ValueError("secret"), "v1 v1").stored_detail) == (refused.detail, None)
+    assert split_detail(failure(ValueError("secret"), "v1 v1").stored_detail) == (refused.detail, None, None)
 
 
 class Unprintable(Exception):
@@ -56,7 +56,7 @@ class Unprintable(Exception):
 
 @pytest.mark.parametrize("error", [ValueError("\udc80" * 1000), ValueError(), Unprintable()])
 def test_any_message_fits_the_column(error: Exception) -> None:
-    assert len(failure(error).stored_detail.encode().decode()) <= DETAIL_LENGTH
+    assert len(failure(error).stored_detail.encode().decode()) <= MAX_DETAIL
 
 
 @pytest.mark.parametrize("detail", ["Error at a.py:7", "Error at a.py:7: a text", "handler_failed: Error at a.py:7"])
