@@ -62,7 +62,7 @@ class _ReceiverAccess:
 
 def receiver() -> NoReturn:
     """Run `receiver`."""
-    _start("receiver", "receiver.cli:main", "receiver", drains=("consume", "tail", "work"))
+    _start("receiver", "receiver.cli:main", "receiver", drains=("consume", "dashboard", "tail", "work"))
 
 
 def orbit_admin() -> NoReturn:

@@ -6,7 +6,7 @@ commands/            what each command does
 lazy                 imports a command's implementation only after its arguments were accepted
 sections             lists the commands under headings in the help
 options              the options that several commands have
-running              init, migrate, make-key, demo, consume and work
+running              init, migrate, make-key, demo, consume, work and dashboard
 reading              doctor, status, tasks, show, tail and verify
 repairing            bind, dismiss, prune, rebuild-view, replay and reprocess
 outbox, quarantine   the subcommands of these two groups
@@ -36,7 +36,7 @@ __getattr__, __dir__ = lazy_exports(
 @click.group(
     cls=SectionedGroup,
     sections={
-        "Set up and run": [running.init, running.demo, running.consume, running.work],
+        "Set up and run": [running.init, running.demo, running.consume, running.work, running.dashboard],
         "Inspect": [reading.status, reading.doctor, reading.tasks, reading.show, reading.tail, reading.verify],
         "Repair": [
             quarantine.quarantine,

@@ -66,7 +66,8 @@ def status() -> None:
 
     Results: `behind_s` is the age of the oldest unacknowledged delivery. `stored_last_24_h` counts the events of all
     instances. `failing` counts the results that could not be stored; the quarantine only keeps the first 1,000.
-    `results_failed` is their share of `tasks_failed`. It is a problem if no receiver takes waiting results for 45 s.
+    `results_failed` is their share of `tasks_failed`. It is a problem if results wait for 45 s, and no receiver takes
+    them, or none is stored.
 
     Lost results: the command looks for Orbit's acknowledged events in the inbox. Orbit has deleted those up to
     `not_compared_until`, and only remembers the newest of them, so earlier losses cannot be detected.
@@ -85,8 +86,8 @@ def status() -> None:
     `beat_entries` has the last run of each entry, up to 1,000. It is a problem if the scheduler fails, or if no worker
     runs it for a minute.
 
-    Pending and leased deliveries are counted up to 200: if there are more, `deliveries_pending_capped` or
-    `deliveries_leased_capped` is true. Row counts are MySQL's estimates, so a low one does not mean that rows are lost.
+    If a count has reached its limit, a field with the suffix `_capped` says so. Pending and leased deliveries are
+    counted up to 200. Row counts are MySQL's estimates, so a low one does not mean that rows are lost.
     """
 
 

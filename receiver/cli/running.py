@@ -11,7 +11,7 @@ import click
 from orbit.protocol.worker.frames import CAPACITY_MAX
 from orbit.runtime.advice import as_typed
 from orbit.terminal.examples import examples
-from orbit.terminal.options import DRAIN, processes_options, queues_option
+from orbit.terminal.options import DRAIN, AddressOption, processes_options, queues_option
 from receiver.cli.lazy import LazyCommand
 from receiver.cli.options import LOG_LEVEL, log_level_option, serving_options
 
@@ -211,6 +211,32 @@ def work() -> None:
     subscription, and declares the schedules.
 
     After SIGTERM or SIGINT, running tasks and transactions may finish. A second signal stops them at once.
+    """
+
+
+@click.command(
+    cls=LazyCommand,
+    work="receiver.cli.commands.dashboard:dashboard_command",
+    epilog=examples("receiver dashboard", "receiver dashboard --page 0.0.0.0:9482 --page-buttons"),
+)
+# RECEIVER_PAGE is not read: if this command took the address of a receiver that is down, that could not start again.
+@click.option(
+    "--page",
+    type=AddressOption(),
+    default="127.0.0.1:9482",
+    show_default=True,
+    help="The address to listen on. No receiver must have the same.",
+)
+@_page_buttons_option
+@log_level_option
+def dashboard() -> None:
+    """Serve the dashboard, also while no receiver runs.
+
+    It has the settings of `receiver consume`, but takes no results, and does not import your handler. It starts and
+    keeps running during an outage of MySQL or Orbit. A running receiver carries out the retries that you request.
+
+    Buttons, or an address that other machines can reach, need a token in RECEIVER_PAGE_TOKEN. It is the password in the
+    browser.
     """
 
 

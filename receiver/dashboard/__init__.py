@@ -1,6 +1,6 @@
 """The dashboard: web pages that list the user's tasks, with buttons to retry, resolve and cancel them.
 
-Django's admin, `asgi_app` and the option `--page` of `consume` and `work` show the same pages.
+Django's admin, `asgi_app`, `receiver dashboard` and the option `--page` of `consume` and `work` show the same pages.
 
 request     what a web server passes to the pages: the request, and the connections
 site        routes a request to its view, renders it, and turns an outage into a message
@@ -14,18 +14,24 @@ arguments   reads a Celery task's whole arguments, unless its sender hides them
 decisions   the views behind the buttons: a confirmation, then the change and its progress
 changes     applies an action to some tasks
 fields      parses a list's filter from a request, and writes it into links
+tabs        finds the tabs that can have content
 frame       the static files, and the HTML layout around a page
 
-Only a running receiver imports these:
+Only our own servers import these:
 
-worker      serves the pages at the address of `--page`
-results     the pages with this process's figures, and the stored events
+worker      serves the pages inside a running receiver
+standalone  serves them for `receiver dashboard`
+served      translates the requests and responses of both
+results     the pages with the stored events, and a running receiver's figures
 snapshots   reads and caches their data
 
-Only an application's web process imports these:
+No running receiver imports these:
 
 embedded      calls an embedded Orbit in this process; no other module of the receiver imports the server
 connections   opens the database and Orbit for one request
+
+Only an application's web process imports these:
+
 hosted        answers one request on an event loop of its own
 csrf          tells the ASGI app's own forms from those of other sites
 asgi          the app that FastAPI, Starlette or Flask mounts

@@ -1,4 +1,4 @@
-"""Open the connections to the database and Orbit for one dashboard request in an application's web process.
+"""Open the connections to the database and Orbit for one dashboard request outside a running receiver.
 
 The settings are the same environment variables that the commands read. A separate Orbit is reached over HTTP. An
 embedded one is called inside this process.

@@ -18,6 +18,7 @@ The forms of `change_tasks` have these fields, besides the conditions:
     back, of            the page to return to
     confirmed           says that the operator has confirmed the action
     resent, unchecked   say that the page has warned of a resent message, or of messages that could not be searched
+    results             says that the action only concerns results, and not the tasks that have returned them
     outcome, value      for resolve, the declared outcome and its value, with a `note`
     from                the cursors at which a bulk change continues
     changed, stopping   how many tasks it has affected so far
@@ -54,7 +55,7 @@ from receiver.dashboard.fields import (
 from receiver.dashboard.request import Unavailable
 from receiver.dashboard.resends import ResendCheck
 from receiver.explanations import explain_error
-from receiver.observe.tasks.history import is_ref
+from receiver.observe.tasks.history import has_succeeded_late, is_ref
 from receiver.observe.tasks.lists import read_page
 from receiver.observe.tasks.state import Action, DisplayState, Location
 
@@ -141,7 +142,9 @@ async def _confirmation_page(
         "of": fields.get("of", ""),
         "resent": "on" if resends.refs - excluded else "",
         "unchecked": "on" if resends.gaps else "",
+        "results": "on" if tasks and all(map(_is_only_result, tasks)) else "",
     }
+    shown = sorted(tasks, key=lambda task: task.status.effect is None)[:MAX_TASKS_SHOWN]
     if is_complete:
         hidden_fields["total"] = str(len(tasks))
     values = {
@@ -158,12 +161,17 @@ async def _confirmation_page(
         "has_results": any(task.status.place is Location.RESULT for task in tasks),
         "has_others": any(task.status.place is not Location.RESULT for task in tasks),
         "effects": Counter(task.status.effect for task in tasks if task.status.effect),
-        "tasks": sorted(tasks, key=lambda task: task.status.effect is None)[:MAX_TASKS_SHOWN],
+        "tasks": shown,
+        "finished_late": [task for task in shown if action is Action.RETRY and await has_succeeded_late(reader, task)],
         "conditions": {} if refs else conditions,
         "hidden_fields": hidden_fields,
         "back": _back_link(fields, refs),
     }
     return Content("confirm.html", values, HTTPStatus.BAD_REQUEST if form_error else HTTPStatus.OK)
+
+
+def _is_only_result(task: Task) -> bool:
+    return task.status.place is Location.RESULT and not task.facts.is_body
 
 
 async def _collect_tasks(reader: TaskReader, task_filter: TaskFilter, resends: ResendCheck) -> tuple[list[Task], bool]:
@@ -280,7 +288,8 @@ def _redirect_when_done(
     fields: Mapping[str, str], action: Action, counts: Counter[str], expected_count: int, refs: Sequence[str]
 ) -> Page:
     """Go back, and report the counts. `expected_count` is the number on the confirmation page, or 0 if it had none."""
-    return see_other(_back_link(fields, refs, done=action, **counts, skipped=max(0, expected_count - counts.total())))
+    skipped = max(0, expected_count - counts.total())
+    return see_other(_back_link(fields, refs, done=action, **counts, skipped=skipped, results=fields.get("results")))
 
 
 async def change_queue(reader: TaskReader, request: PageRequest) -> Content | Page:

@@ -1,4 +1,4 @@
-"""Run an embedded Orbit's API inside the web process, for the duration of one dashboard request.
+"""Run an embedded Orbit's API inside this process, for the duration of one dashboard request.
 
 The dashboard calls the server's code directly, without a port or a child process, so that the pages also work when no
 worker runs.

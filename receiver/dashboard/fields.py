@@ -26,7 +26,8 @@ if TYPE_CHECKING:
 
 TIME_WINDOWS: Final = {"hour": timedelta(hours=1), "day": timedelta(days=1), "week": timedelta(weeks=1)}
 """Values of `since`, which can also be a time."""
-CONDITION_FIELDS: Final = ("state", "name", "queue", "cause", "flows", "place", "since", "until")
+CONDITION_FIELDS: Final = ("state", "name", "queue", "cause", "flows", "place", "urgent", "since", "until")
+_ONLY_OR_NO: Final = {"only": True, "no": False}
 _MAX_TEXT_LENGTH: Final = 2000
 
 E = TypeVar("E", bound=StrEnum)
@@ -46,7 +47,8 @@ def parse_filter(fields: Mapping[str, str], now: datetime) -> TaskFilter:
         name=parse_text(fields, "name").strip(),
         queue=parse_text(fields, "queue"),
         cause=parse_text(fields, "cause"),
-        flows={"only": True, "no": False}.get(fields.get("flows", "")),
+        flows=_ONLY_OR_NO.get(fields.get("flows", "")),
+        is_urgent=_ONLY_OR_NO.get(fields.get("urgent", "")),
         since=_parse_since(fields.get("since"), now),
         until=parse_time(until, "until") if until else None,
     )

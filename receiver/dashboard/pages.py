@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
+from datetime import timedelta
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.errors import DatabaseError
 from orbit.page.charts import Bar, Chart, chart
@@ -12,7 +14,7 @@ from orbit.page.site import Content
 from orbit.protocol.celery import is_hashed
 from orbit.protocol.http.search import FOUND_MAX
 from orbit.protocol.json.values import parse_time
-from orbit.sdk import ErrorCode, HTTPError, OrbitError
+from orbit.sdk import DeliveryState, ErrorCode, HTTPError, OrbitError
 from receiver.dashboard.fields import format_cursors, link, parse_cursors, parse_filter, pick_conditions
 from receiver.explanations import explain_error
 from receiver.observe.beat import BeatStore, beat_problems
@@ -23,6 +25,7 @@ from receiver.observe.tasks.state import Action
 from receiver.observe.tasks.summary import decide_verdict, read_summary
 from receiver.observe.unanswered import Unanswered
 from receiver.records.beat.entries import MAX_ENTRIES
+from receiver.records.queries import TooLarge
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -36,6 +39,8 @@ if TYPE_CHECKING:
 PAGE_SIZE: Final = 50
 LOSS_CHECK_TIMEOUT_S: Final = 3.0
 """A check for lost results that takes longer counts as unanswered."""
+MAX_STORED_COUNTED: Final = 100_000
+"""The overview renews itself, so it counts fewer stored results than `receiver status`."""
 
 
 async def overview(connections: Connections, request: PageRequest) -> Content:
@@ -64,6 +69,9 @@ async def overview(connections: Connections, request: PageRequest) -> Content:
         "flows_waiting": surveyed.fields.get("flows_waiting", 0),
         "missing_permissions": reader.left_out,
     }
+    # Without workers of its own, an application only knows its tasks by their results.
+    if not (summary.has_counts and reader.queues.names):
+        values["results"] = await _read_result_figures(reader, summary, surveyed)
     if summary.has_counts:
         # Each chart comes with the time at which it begins, for its links to the lists of that period's tasks.
         values["charts"] = [
@@ -71,6 +79,24 @@ async def overview(connections: Connections, request: PageRequest) -> Content:
             (_chart("Last day", summary.figures.day, "an hour", request.zone), summary.figures.day[0].begins_at),
         ]
     return Content("overview.html", values)
+
+
+async def _read_result_figures(reader: TaskReader, summary: TasksOverview, surveyed: Survey) -> dict[str, Any]:
+    """Return the figures of the overview's section "Results". `stored` is empty if the inbox cannot be counted."""
+    assert summary.backlog is not None
+    stored: list[int] = []
+    with suppress(TooLarge, DatabaseError):  # the survey reports a failing database
+        if (tables := await reader.inbox.tables()).searchable:
+            tomorrow = tables.now + timedelta(days=1)
+            periods = [(tables.now - timedelta(hours=hours), tomorrow) for hours in (1, 24)]
+            stored = await reader.inbox.count_stored(periods, MAX_STORED_COUNTED)
+    return {
+        "stored": stored,
+        "most_stored": MAX_STORED_COUNTED,
+        "last_stored_at": surveyed.fields.get("newest_event_at"),
+        "waiting": summary.backlog.deliveries[DeliveryState.PENDING],
+        "is_waiting_capped": DeliveryState.PENDING in summary.backlog.capped,
+    }
 
 
 async def _run_brief_survey(connections: Connections) -> Survey:

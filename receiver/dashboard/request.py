@@ -1,6 +1,6 @@
 """The types that a web server passes to the dashboard for one request.
 
-Django's admin, the ASGI app and `--page` each translate their own request into a `PageRequest`, so the
+Django's admin, the ASGI app and our own servers each translate their own request into a `PageRequest`, so the
 views in this package depend on no framework.
 """
 
@@ -26,8 +26,8 @@ class PageRequest:
     fields             the query string and the form
     read_only_reason   tells a user without `may_change` why there are no buttons
     csrf               the name and the value of the field that each form must send
-    machinery          the titles of the pages that only a running receiver has, by their links
-    failed_attempts    how often that receiver could not store an event in the last 15 minutes
+    machinery          the titles of the pages that only our own servers have, by their links
+    failed_attempts    how often a running receiver could not store an event in the last 15 minutes
     zone               the time zone in which times are shown
     change_log         the views append a line for each change, which the server can write to its audit log
     """

@@ -1,11 +1,11 @@
-"""The pages that only a running receiver has: what it has stored lately, and the list of older events."""
+"""The page "Results", with what was stored lately, and the list of older events."""
 
 from __future__ import annotations
 
 import asyncio
 import time
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from orbit.page.charts import Bar, Chart, chart
 from orbit.page.site import Content
@@ -26,19 +26,20 @@ if TYPE_CHECKING:
 
 
 async def newest(data: PageData, _: PageRequest) -> Content:
-    """Show this process's figures, and the newest events. In an outage, it shows what is still known."""
+    """Show the newest events, and a running receiver's own figures. In an outage, it shows what is still known."""
     (checks, database, backlog), reviews = await asyncio.gather(data.read(), data.reviews.get())
     snapshot = None if isinstance(database, Unanswered) else database
+    tally = None if data.monitor is None else data.monitor.tally
     values = {
         "clock": time.time(),
-        "counts": data.monitor.consumer.counts,  # of the deliveries to this process, by state, such as running
-        "tally": data.monitor.tally,  # the events that it has handled since its start
+        "counts": data.monitor and data.monitor.consumer.counts,  # of the deliveries to this process, by state
+        "tally": tally,  # the events that it has handled since its start
         "checks": checks,
         "backlog": None if isinstance(backlog, Unanswered) else backlog,
         "stored": snapshot,
         "reviews": reviews,
         "failed_chords": describe_failed_chords(snapshot.flows) if snapshot and snapshot.flows else [],
-        "charts": _charts(data.monitor.tally, None if snapshot is None else snapshot.day),
+        "charts": _charts(tally, None if snapshot is None else snapshot.day),
         "events": [EventRow.of(event) for event in (snapshot and snapshot.events) or ()],
         "index": CREATE_TIME_INDEX,  # SQL that the page suggests if there are too many events to find the newest
         "task_names": _task_names(data),
@@ -64,6 +65,9 @@ async def older(data: PageData, request: PageRequest) -> Content:
     return Content("events.html", values)
 
 
+VIEWS: Final = {"results": newest, "events": older}
+
+
 def _task_names(data: PageData) -> dict[str, str]:
     """Return the names of the app's Celery tasks, by their names in Orbit."""
     app = data.settings.handler
@@ -72,8 +76,10 @@ def _task_names(data: PageData) -> dict[str, str]:
     return {name_of(name): name for name in list(app.celery.tasks)}
 
 
-def _charts(tally: Tally, day: DayCounts | None) -> list[Chart]:
+def _charts(tally: Tally | None, day: DayCounts | None) -> list[Chart]:
     """Draw the last 15 minutes and the last day. Without counts from the database, the day is this process's own."""
+    if tally is None:
+        return [] if day is None else [_inbox_chart(day)]
     minutes = _process_chart("Last 15 minutes", tally, tally.last_15_minutes, begin="15 min ago", unit="15 s")
     if day is not None:
         return [minutes, _inbox_chart(day)]

@@ -9,7 +9,7 @@ A view returns a `Content`, which is a template with its values, or a `Page`, wh
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import AbstractAsyncContextManager
 from datetime import UTC, datetime, tzinfo
 from functools import cache
@@ -21,6 +21,7 @@ from orbit.mysql.errors import DatabaseError
 from orbit.page.site import Content, html_of, templates_of
 from orbit.protocol.errors import InvalidValue
 from orbit.runtime.monitor import Page
+from orbit.runtime.process.loop import cancelled_at_exit
 from orbit.sdk import HTTPError, InvalidRequest, OrbitError
 from receiver.dashboard import decisions, pages
 from receiver.dashboard.documents import visible_value
@@ -28,6 +29,7 @@ from receiver.dashboard.fields import link, parse_count
 from receiver.dashboard.frame import STATIC_FILES, Fragment, static_file
 from receiver.dashboard.request import Connections, Unavailable
 from receiver.dashboard.search import search
+from receiver.dashboard.tabs import read_tabs
 from receiver.observe.flow_problems import MEMBER_STATE_PHRASES, describe_completed_members
 from receiver.observe.tasks.causes import explain_cause
 from receiver.observe.tasks.reader import TaskReader, format_arguments
@@ -68,7 +70,34 @@ async def respond(request: PageRequest, connect: Connect, within_s: float = REQU
     """Return a template with its values for `render`, or a finished response such as a redirect. Safe to cancel."""
     if request.path in STATIC_FILES:
         return static_file(request.path)
-    return await respond_with(request, _route(request, connect, within_s))
+    if request.path not in PATHS:
+        return _with_common_values(request, _message_page("There is no such page", "", HTTPStatus.NOT_FOUND))
+    if request.path in _CHANGING_VIEWS and not request.may_change:
+        refusal = _message_page("You may not change tasks", request.read_only_reason, HTTPStatus.FORBIDDEN)
+        return _with_common_values(request, refusal)
+    return await respond_connected(request, connect, _run_view, within_s)
+
+
+async def respond_connected(
+    request: PageRequest,
+    connect: Connect,
+    view: Callable[[Connections, PageRequest], Awaitable[Content | Page]],
+    within_s: float,
+) -> Content | Page:
+    """Connect, and run a view. Safe to cancel."""
+
+    async def run_with_tabs() -> Content | Page:
+        async with asyncio.timeout(within_s), connect() as connections:
+            tabs = asyncio.create_task(read_tabs(connections), name="dashboard-tabs")
+            async with cancelled_at_exit(tabs):
+                return with_tabs(await respond_with(request, view(connections, request)), await tabs)
+
+    return await respond_with(request, run_with_tabs())
+
+
+def with_tabs(page: Content | Page, tabs: Collection[str]) -> Content | Page:
+    """Return the page with these optional tabs."""
+    return page if isinstance(page, Page) else page._replace(values={**page.values, "tabs": tabs})
 
 
 async def respond_with(request: PageRequest, view: Awaitable[Content | Page]) -> Content | Page:
@@ -79,27 +108,20 @@ async def respond_with(request: PageRequest, view: Awaitable[Content | Page]) ->
         page = _message_page("This cannot be done", str(error), HTTPStatus.BAD_REQUEST)
     except (Unavailable, OrbitError, DatabaseError, TimeoutError) as error:
         page = _error_page(request, error)
-    if isinstance(page, Page):
-        return page
+    return page if isinstance(page, Page) else _with_common_values(request, page)
+
+
+def _with_common_values(request: PageRequest, page: Content) -> Content:
     # After a change, the operator is redirected with these fields, so that the next page can report what was done.
     done = {
         "action": request.fields.get("done"),
+        "noun": "result" if "results" in request.fields else "task",
         **{name: parse_count(request.fields, name) for name in (*decisions.COUNT_FIELDS, "skipped")},
     }
-    return page._replace(values={"request": request, "done": done, **page.values})
+    return page._replace(values={"request": request, "done": done, "tabs": (), **page.values})
 
 
-async def _route(request: PageRequest, connect: Connect, within_s: float) -> Content | Page:
-    """Check the path and the permission, connect, and run the view."""
-    if request.path not in PATHS:
-        return _message_page("There is no such page", "", HTTPStatus.NOT_FOUND)
-    if request.path in _CHANGING_VIEWS and not request.may_change:
-        return _message_page("You may not change tasks", request.read_only_reason, HTTPStatus.FORBIDDEN)
-    async with asyncio.timeout(within_s), connect() as connections:
-        return await _run_view(request, connections)
-
-
-async def _run_view(request: PageRequest, connections: Connections) -> Content | Page:
+async def _run_view(connections: Connections, request: PageRequest) -> Content | Page:
     if request.path in _TOLERANT_VIEWS:
         return await _TOLERANT_VIEWS[request.path](connections, request)
     if request.path in _CHANGING_VIEWS and await is_paused(connections.lanes, connections.settings.scope):

@@ -1,4 +1,4 @@
-"""Read and cache the data for the page "Results" of a running receiver.
+"""Read and cache the data for the page "Results".
 
 That page refreshes itself. With the cache, the load on the database and Orbit does not grow with its visitors.
 """
@@ -12,10 +12,9 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from orbit.mysql.errors import DatabaseError
-from orbit.mysql.pool import LanePool
-from orbit.page.share import uninterrupted
 from orbit.runtime.recent import CachedValue
 from orbit.sdk import OrbitError
+from receiver.dashboard.tabs import read_tabs
 from receiver.flows.reading import FlowOverview, FlowReader
 from receiver.observe.backlog import Backlog, read_backlog
 from receiver.observe.task_counts import count_reviews
@@ -25,15 +24,13 @@ from receiver.records.outbox.rows import Outbox, OutboxSummary
 from receiver.records.queries import Queries, TooLarge
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable
     from datetime import datetime
 
-    from orbit.mysql.transaction import Transaction
-    from orbit.sdk import OrbitClient
+    from receiver.dashboard.request import Connections
     from receiver.observe.monitor import Monitor
     from receiver.quarantine.rows import QuarantineEntry
     from receiver.records.queries import StoredEvent, TableStats
-    from receiver.settings import ConsumeSettings
 
 QUERY_TIMEOUT_S: Final = 2.0
 """The database and Orbit must answer within this time."""
@@ -81,55 +78,39 @@ class DayCounts(NamedTuple):
     counts: list[int | None]
 
 
-class _UnthrottledPool(LanePool):
-    """A connection pool inside whose transactions a page is not throttled.
-
-    `orbit.page.share` pauses pages that use too much of the event loop's time. A page must not be paused while it has a
-    connection or a lock, because the storing of events may be waiting for that.
-    """
-
-    async def run(self, work: Callable[[Transaction], Awaitable[T]], *, budget_s: float) -> T:
-        async with uninterrupted():
-            return await super().run(work, budget_s=budget_s)
-
-    async def read(self, work: Callable[[Transaction], Awaitable[T]], *, budget_s: float) -> T:
-        async with uninterrupted():
-            return await super().read(work, budget_s=budget_s)
-
-
 class PageData:
-    """Reads and caches what the pages show of the receiver, its database and Orbit."""
+    """Reads and caches what the pages show of the database and Orbit. Only a running receiver has a `monitor`."""
 
-    def __init__(self, settings: ConsumeSettings, client: OrbitClient, monitor: Monitor) -> None:
+    def __init__(self, connections: Connections, monitor: Monitor | None = None) -> None:
+        settings, client, lanes, _ = connections
         self.settings = settings
         self.monitor = monitor
         self._client = client
-        # The page has its own connections, so that its visitors take none from the storing of events, unless the
-        # receiver's total is limited.
-        self.lanes = _UnthrottledPool(
-            settings.dsn, size=2, name="receiver-page", hosts=monitor.hosts, allowance=settings.allowance
-        )
-        self.queries = Queries(self.lanes, **settings.scope, budget_s=QUERY_TIMEOUT_S)
-        self.quarantine = Quarantine(self.lanes, **settings.scope)
-        self.outbox = Outbox(self.lanes, settings.credentials.queue_id, budget_s=QUERY_TIMEOUT_S)
-        self.flows = FlowReader(self.lanes, settings.credentials.queue_id, budget_s=QUERY_TIMEOUT_S)
+        self.queries = Queries(lanes, **settings.scope, budget_s=QUERY_TIMEOUT_S)
+        self.quarantine = Quarantine(lanes, **settings.scope)
+        self.outbox = Outbox(lanes, settings.credentials.queue_id, budget_s=QUERY_TIMEOUT_S)
+        self.flows = FlowReader(lanes, settings.credentials.queue_id, budget_s=QUERY_TIMEOUT_S)
         self._counts_by_period: dict[datetime, int] = {}
         self._open_periods: set[datetime] = set()  # periods that could still get events when they were counted
         self._recount_at = 0.0
         self._snapshot = CachedValue(self._read_snapshot, every_s=DATABASE_EVERY_S)
         self._backlog = CachedValue(self._read_backlog, every_s=ORBIT_EVERY_S)
         self.reviews = CachedValue(lambda: count_reviews(client, QUERY_TIMEOUT_S), every_s=ORBIT_EVERY_S)
+        self.tabs = CachedValue(lambda: read_tabs(connections), every_s=ORBIT_EVERY_S)
 
-    async def close(self) -> None:
-        """Cancel the running queries and requests, and close the connections."""
+    async def aclose(self) -> None:
+        """Cancel the running queries and requests."""
         await self._snapshot.close()
         await self._backlog.close()
         await self.reviews.close()
-        await self.lanes.close()
+        await self.tabs.close()
 
     async def read(self) -> tuple[dict[str, str | None], DatabaseSnapshot | Unanswered, Backlog | Unanswered]:
         """Return the readiness checks, the database's snapshot and the backlog. Safe to cancel."""
-        return await asyncio.gather(self.monitor.checks(), self._snapshot.get(), self._backlog.get())
+        return await asyncio.gather(self._read_checks(), self._snapshot.get(), self._backlog.get())
+
+    async def _read_checks(self) -> dict[str, str | None]:
+        return {} if self.monitor is None else await self.monitor.checks()
 
     async def _read_backlog(self) -> Backlog | Unanswered:
         return await result_or_unanswered(read_backlog(self._client, self.settings.subscription_id, self.quarantine))

@@ -7,26 +7,28 @@ If Orbit is embedded, its own pages are proxied below tasks/.
 from __future__ import annotations
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
-from orbit.page.access import CSRF_FIELD, user_of
+from orbit.mysql.pool import LanePool
 from orbit.page.share import TimeShare, following_tasks, uninterrupted
 from orbit.page.site import Content, Site
 from orbit.runtime.monitor import EXCHANGE_S, Page
 from orbit.sdk import OrbitClient
 from receiver.dashboard import results, site
 from receiver.dashboard.decisions import see_other
-from receiver.dashboard.frame import render_in_frame
 from receiver.dashboard.request import Connections, PageRequest, Unavailable
+from receiver.dashboard.served import READ_TIMEOUT_S, to_page_request, to_response
 from receiver.dashboard.snapshots import PageData
 from receiver.observe.survey import CHECKS_KEY, UNCONFIRMED_AGE_KEY
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping
+    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 
+    from orbit.mysql.transaction import Transaction
     from orbit.page.access import Access
     from orbit.page.site import View
     from orbit.runtime.monitor import Address, Request
@@ -34,13 +36,10 @@ if TYPE_CHECKING:
     from receiver.observe.monitor import Monitor
     from receiver.settings import ConsumeSettings
 
-READ_TIMEOUT_S: Final = EXCHANGE_S - 0.5
-"""A little less than the server's limit for a request, which leaves time to render the page and send it."""
 MAX_CONCURRENT_REQUESTS: Final = 2
 """Further requests wait. All share one budget of time, so with many at once, none would finish in time."""
 
-_NO_BUTTONS: Final = "For buttons, add --page-buttons, and a password in RECEIVER_PAGE_TOKEN."
-_OWN_VIEWS: Final = {"results": results.newest, "events": results.older}
+T = TypeVar("T")
 
 
 @asynccontextmanager
@@ -48,34 +47,55 @@ async def serve_pages(
     access: Access, settings: ConsumeSettings, client: OrbitClient, monitor: Monitor
 ) -> AsyncIterator[Address]:
     """Serve the pages inside this context. Yields the address with its real port. Raises CannotListen."""
-    data, share = PageData(settings, client, monitor), TimeShare()
-    views = Dashboard(access, data, client, share).views()
-    pages = Site("receiver.dashboard", views, share, embedded=monitor.node is not None)
-    try:
+    # The pages have their own connections, so that their visitors take none from the storing of events, unless the
+    # receiver's total is limited.
+    lanes = _UnthrottledPool(
+        settings.dsn, size=2, name="receiver-page", hosts=monitor.hosts, allowance=settings.allowance
+    )
+    connections, share = Connections(settings, client, lanes, instance={}), TimeShare()
+    async with lanes, aclosing(PageData(connections, monitor)) as data:
+        views = Dashboard(access, connections, monitor, data, share).views()
+        pages = Site("receiver.dashboard", views, share, embedded=monitor.node is not None)
         # Asyncio tasks that a page starts also count against the page's `TimeShare`.
         with following_tasks():
             async with pages.served(access) as bound:
                 yield bound
-    finally:
-        await data.close()
+
+
+class _UnthrottledPool(LanePool):
+    """A connection pool inside whose transactions a page is not throttled.
+
+    `orbit.page.share` pauses pages that use too much of the event loop's time. A page must not be paused while it has a
+    connection or a lock, because the storing of events may be waiting for that.
+    """
+
+    async def run(self, work: Callable[[Transaction], Awaitable[T]], *, budget_s: float) -> T:
+        async with uninterrupted():
+            return await super().run(work, budget_s=budget_s)
+
+    async def read(self, work: Callable[[Transaction], Awaitable[T]], *, budget_s: float) -> T:
+        async with uninterrupted():
+            return await super().read(work, budget_s=budget_s)
 
 
 class Dashboard:
     """Translates the server's requests into `PageRequest`s, and renders the answers as whole HTML pages."""
 
-    def __init__(self, access: Access, data: PageData, client: OrbitClient, share: TimeShare) -> None:
-        self._client = client
+    def __init__(
+        self, access: Access, connections: Connections, monitor: Monitor, data: PageData, share: TimeShare
+    ) -> None:
+        self._connections, self._monitor = connections, monitor
         self._access, self._data, self._share = access, data, share
         self._links = {"results": "The results that this receiver stores"}
-        if data.monitor.node is not None:
+        if monitor.node is not None:
             self._links["tasks/orbit"] = "Inside Orbit"
         self._semaphore = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
 
     def views(self) -> dict[str, View]:
         """Return the function for each path."""
         views: dict[str, View] = {f"/{path}": self._send_page for path in site.PATHS}
-        views |= {f"/{path}": self._send_own_page for path in _OWN_VIEWS}
-        if (node := self._data.monitor.node) is not None:
+        views |= {f"/{path}": self._send_own_page for path in results.VIEWS}
+        if (node := self._monitor.node) is not None:
             views |= {
                 "/tasks": partial(_redirect, "./"),
                 "/tasks/": partial(_redirect, "../"),
@@ -87,36 +107,23 @@ class Dashboard:
     async def _send_own_page(self, request: Request) -> Page:
         """These pages share cached reads with each other and with /readyz, so only their rendering may be paused."""
         page_request = self._to_page_request(request)
-        page = await site.respond_with(page_request, _OWN_VIEWS[page_request.path](self._data, page_request))
+        view = results.VIEWS[page_request.path](self._data, page_request)
+        page, tabs = await asyncio.gather(site.respond_with(page_request, view), self._data.tabs.get())
         await self._share.rest()
         with self._share.step():
-            return page if isinstance(page, Page) else render_in_frame(site.render(page))
+            return to_response(page_request, site.with_tabs(page, tabs))
 
     async def _send_page(self, request: Request) -> Page:
         return await self._share.run(self._make_page(self._to_page_request(request)))
 
     def _to_page_request(self, request: Request) -> PageRequest:
-        has_buttons = self._access.has_buttons
-        return PageRequest(
-            path=request.path.removeprefix("/"),
-            fields={**request.query, **(request.form or {})},
-            is_post=request.form is not None,
-            user=user_of(request),
-            may_change=has_buttons,
-            read_only_reason="" if has_buttons else _NO_BUTTONS,
-            csrf=(CSRF_FIELD, self._access.csrf) if has_buttons else ("", ""),
-            machinery=self._links,
-            failed_attempts=self._data.monitor.tally.recent_totals.others,
-        )
+        page_request = to_page_request(request, self._access, self._links)
+        return replace(page_request, failed_attempts=self._monitor.tally.recent_totals.others)
 
     async def _make_page(self, page_request: PageRequest) -> Page:
         # `_connect` has a shorter limit, because it can say more about the reason.
         page = await site.respond(page_request, partial(self._connect, page_request.user), within_s=EXCHANGE_S)
-        if isinstance(page, Page):
-            return page
-        fragment = site.render(page)
-        # The first page always has status 200. Otherwise, a proxy that probes it would hide it during an outage.
-        return render_in_frame(fragment if page_request.path else fragment._replace(status=HTTPStatus.OK))
+        return to_response(page_request, page)
 
     @asynccontextmanager
     async def _connect(self, user: str) -> AsyncIterator[Connections]:
@@ -124,22 +131,23 @@ class Dashboard:
 
         The request gets its own Orbit client, so that it takes no connection from the receiver.
         """
-        settings, credentials = self._data.settings, self._client.credentials  # these may have been rotated
+        settings, receivers_client, lanes, _ = self._connections
+        credentials = receivers_client.credentials  # these may have been rotated
         checks: dict[str, str | None] = {}
         try:
             async with asyncio.timeout(READ_TIMEOUT_S):
                 # The `TimeShare` must not pause here, because /readyz may be waiting for the same database check.
                 async with uninterrupted():
-                    checks = await self._data.monitor.checks()
+                    checks = await self._monitor.checks()
                 async with (
                     self._semaphore,
                     OrbitClient(settings.url, credentials, on_behalf_of=user or None) as client,
                 ):
                     instance = {
                         CHECKS_KEY: dict(checks),
-                        UNCONFIRMED_AGE_KEY: self._data.monitor.health.oldest_doubt_s,
+                        UNCONFIRMED_AGE_KEY: self._monitor.health.oldest_doubt_s,
                     }
-                    yield Connections(settings, client, self._data.lanes, instance)
+                    yield Connections(settings, client, lanes, instance)
         except TimeoutError:
             raise Unavailable(_explain_timeout(checks)) from None
 

@@ -91,7 +91,7 @@ OLDER: Final = sql(
 )
 COUNT_IN_PERIOD: Final = sql(
     f"{_SELECT_WITH_TIMEOUT} COUNT(*) FROM (SELECT 1 FROM receiver_inbox"
-    " WHERE $scope AND accepted_at >= $begin AND accepted_at < $end LIMIT 1000000) AS found"
+    " WHERE $scope AND accepted_at >= $begin AND accepted_at < $end LIMIT $most) AS found"
 )
 _SINCE: Final = (
     "SELECT /*+ INDEX(receiver_inbox by_time) */ event_id FROM receiver_inbox WHERE $scope AND accepted_at >= $since"

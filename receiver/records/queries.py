@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 CALL_TIMEOUT_S: Final = 5.0
 MAX_UNINDEXED_ROWS: Final = 10_000
+MAX_COUNTED: Final = 1_000_000
 
 _TIME_INDEX_COLUMNS: Final = "consumer_name,queue_id,accepted_at,"
 """The last comma makes a prefix test match whole names only."""
@@ -133,10 +134,11 @@ class Queries:
         rows = await self._search(event_sql.OLDER, at=at, event_id=event_id, count=count)
         return (await self.events([event_id for (event_id,) in rows]))[::-1]
 
-    async def count_stored(self, periods: Sequence[tuple[datetime, datetime]]) -> list[int]:
-        """Count the events that were stored in each period, up to a million. Raises TooLarge."""
+    async def count_stored(self, periods: Sequence[tuple[datetime, datetime]], most: int = MAX_COUNTED) -> list[int]:
+        """Count the events that were stored in each period, up to `most`. Raises TooLarge."""
         queries: list[BoundStatement] = [
-            (event_sql.COUNT_IN_PERIOD, {**self._rows.scope, "begin": begin, "end": end}) for begin, end in periods
+            (event_sql.COUNT_IN_PERIOD, {**self._rows.scope, "begin": begin, "end": end, "most": most})
+            for begin, end in periods
         ]
         with _raising_too_large():
             answers = await self._rows.lane.read(lambda tx: tx.together(*queries), budget_s=self._rows.budget_s)

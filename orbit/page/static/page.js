@@ -3,6 +3,7 @@
 
 const EVERY_MS = 5000;
 const main = () => document.querySelector("main");
+const icon = () => document.querySelector("link[rel=icon]");
 const lost = document.getElementById("lost");
 
 // Nobody likes it when text disappears while they select or read it.
@@ -11,9 +12,9 @@ const isInUse = () => !document.getSelection().isCollapsed || main().querySelect
 function show(next) {
   const fresh = next.querySelector("main");
   document.title = next.title;
+  icon().href = next.querySelector("link[rel=icon]").href;
   if (fresh.innerHTML === main().innerHTML) return;
   const focused = main().contains(document.activeElement) ? document.activeElement.href : undefined;
-  document.querySelector("link[rel=icon]").replaceWith(next.querySelector("link[rel=icon]"));
   main().replaceWith(fresh);
   if (focused) {
     [...main().querySelectorAll("a[href]")].find((link) => link.href === focused)?.focus({ preventScroll: true });
@@ -29,7 +30,10 @@ async function update() {
     show(new DOMParser().parseFromString(text, "text/html"));
     lost.hidden = true;
   } catch {
+    // An old "Everything works" would be believed.
     document.title = "No answer";
+    icon().href = new URL("plain.svg", icon().href);
+    main().querySelectorAll("h1.fine, h1.fine + p").forEach((verdict) => verdict.remove());
     lost.hidden = false;
   }
 }

@@ -3,7 +3,7 @@
 Their options and help texts are in `receiver.cli`, which imports a module of this package by name when its command
 runs. These modules are named after their commands:
 
-init, migrate, demo, consume, work                      set a receiver up and run it
+init, migrate, demo, consume, work, dashboard           set a receiver up and run it
 doctor, status, tasks, show, tail, verify               only read
 bind, dismiss, prune, rebuild_view, replay, reprocess   repair or remove what is stored
 outbox, quarantine                                      the subcommands of these two groups

@@ -26,7 +26,7 @@ from receiver.settings import count_node_connections, load_max_connections
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-LONG_RUNNING_COMMANDS: Final = frozenset({"consume", "work"})
+LONG_RUNNING_COMMANDS: Final = frozenset({"consume", "work", "dashboard"})
 """The commands that run until they are stopped.
 
 Only their nodes do background work, such as expiring leases and firing schedules. The node of any other command only

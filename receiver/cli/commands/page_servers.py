@@ -1,4 +1,4 @@
-"""Handle the option --page, with which a running receiver serves the dashboard."""
+"""Handle the option --page, with which a command serves the dashboard."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from orbit.runtime.extras import MissingExtra, needing
 from receiver.cli.commands.run import EXIT_USAGE, fail, read_settings
 
 if TYPE_CHECKING:
+    from orbit.page.access import Access
     from orbit.runtime.monitor import Address
     from receiver.consume.run import ServePage
 
@@ -22,14 +23,28 @@ def make_dashboard_server(
 ) -> ServePage | None:
     """Return the function that serves the dashboard, or None without an address.
 
-    Ends the process with 2 if it may not be served at this address, or the extra `web` is not installed.
+    Ends the process with 2 as `read_page_access` does, or if the extra `web` is not installed.
 
-    Buttons change tasks, so they need a password even on a loopback address, which any local program can reach.
     `has_buttons` without an address is no error, because all workers may share the variable RECEIVER_PAGE_BUTTONS,
-    while only one of them has a page. With `may_omit_buttons`, a missing password is none either.
+    while only one of them has a page.
     """
     if address is None:
         return None
+    access = read_page_access(address, has_buttons=has_buttons, may_omit_buttons=may_omit_buttons)
+    try:
+        with needing("web"):
+            from receiver.dashboard.worker import serve_pages
+    except MissingExtra as error:
+        fail(f"--page {error}", EXIT_USAGE)
+    return partial(serve_pages, access)
+
+
+def read_page_access(address: Address, *, has_buttons: bool, may_omit_buttons: bool = False) -> Access:
+    """Return who may see the dashboard. Ends the process with 2 if it may not be served at this address.
+
+    Buttons change tasks, so they need a password even on a loopback address, which any local program can reach. With
+    `may_omit_buttons`, they are left out without one.
+    """
     access = read_settings(lambda variables: read_access(address, variables, _TOKEN_VARIABLE))
     if may_omit_buttons and access.token is None:
         has_buttons = False  # the page says what they need
@@ -39,9 +54,4 @@ def make_dashboard_server(
             f" or {_TOKEN_VARIABLE}_FILE",
             EXIT_USAGE,
         )
-    try:
-        with needing("web"):
-            from receiver.dashboard.worker import serve_pages
-    except MissingExtra as error:
-        fail(f"--page {error}", EXIT_USAGE)
-    return partial(serve_pages, replace(access, has_buttons=has_buttons))
+    return replace(access, has_buttons=has_buttons)

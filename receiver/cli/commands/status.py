@@ -35,9 +35,11 @@ from receiver.observe.problems import NO_QUARANTINE
 from receiver.observe.survey import CHECKS_KEY, Survey, result_or_unanswered, run_survey
 from receiver.observe.task_counts import is_queue_paused, read_causes, sum_reviews, sum_unstarted
 from receiver.observe.tasks.reader import TaskReader
-from receiver.observe.tasks.state import DisplayState, Location
+from receiver.observe.tasks.state import DisplayState
 from receiver.observe.tasks.summary import decide_verdict, read_summary
 from receiver.observe.unanswered import Unanswered
+from receiver.records.outbox.rows import MAX_ROWS
+from receiver.records.queries import MAX_COUNTED
 from receiver.settings import load_consume_settings
 from receiver.setup.subscribe import with_subscription
 
@@ -60,6 +62,12 @@ _LATE_OUTBOX_FIELDS: Final = (
 _FLOW_FIELDS: Final = ("flows_waiting", "flows", "notes")
 _BEAT_FIELDS: Final = ("beat_in_charge", "beat_entries")
 _STALL_FIELDS: Final = ("flows_stalled", "flows_unchecked")
+_MOST_COUNTED: Final = {
+    "stored_last_24_h": MAX_COUNTED,
+    "outbox_waiting": MAX_ROWS,
+    "outbox_refused": MAX_ROWS,
+    "flows_waiting": MAX_ROWS,
+}
 MAX_BEAT_ENTRIES: Final = 20
 
 
@@ -103,11 +111,11 @@ def _print_as_text(report: dict[str, Any]) -> None:
 
 
 def _print_task_advice(report: dict[str, Any]) -> None:
-    qualifier = "at least " if report.get("tasks_failed_capped") else ""
     if results := report.get("results_failed", 0):
         where = _where_to_look(results, report.get("quarantined") or 0)
-        print_stderr(f"results that cannot be stored: {qualifier}{results}; {where}")
+        print_stderr(f"results that cannot be stored: {_format_count(report, 'results_failed')}; {where}")
     if tasks := report.get("tasks_failed", 0) - results:
+        qualifier = "at least " if report.get("tasks_failed_capped") else ""
         print_stderr(f"tasks that have failed: {qualifier}{tasks}; see: receiver tasks")
     if report.get("tasks_needing_review"):
         # The verdict is missing if Orbit is too old to list tasks for the dashboard. `receiver tasks` then fails too.
@@ -187,6 +195,7 @@ async def collect_status(settings: ConsumeSettings, http: Address | None) -> dic
     if summary is not None and not summary.has_counts:  # such a credential got these fields in a later release
         _move_to_end(report, ("paused_queues", "tasks_failed", "tasks_failed_capped", "verdict"))
     report |= _explain_task_counts(task_overview)
+    report |= {f"{name}_capped": True for name in _find_capped_counts(report, summary)}
     # None means that the quarantine is missing or unusable. If the database has not answered at all, the field is
     # absent.
     if report.get("quarantined", 0) is None:
@@ -226,8 +235,16 @@ def _explain_task_counts(task_overview: tuple[TasksOverview, TaskReader] | Unans
     if isinstance(task_overview, Unanswered):
         return {"left_out": [f"The failed tasks and the verdict are left out: {task_overview.reason}"]}
     summary, reader = task_overview
-    results = sum(group.count for group in summary.groups if group.place is Location.RESULT and group.is_urgent)
+    results = sum(group.count for group in summary.failed_results)
     return {name: value for name, value in (("results_failed", results), ("left_out", reader.left_out)) if value}
+
+
+def _find_capped_counts(report: dict[str, Any], summary: TasksOverview | None) -> list[str]:
+    """Return the fields that may be too low, and have no flag for that among the earlier fields."""
+    names = [name for name, most in _MOST_COUNTED.items() if report.get(name, 0) >= most]
+    if summary is not None and any(group.is_capped for group in summary.failed_results):
+        names.append("results_failed")
+    return names
 
 
 def state_verdict(survey: Survey, summary: TasksOverview) -> str:

@@ -21,16 +21,28 @@
     if (focused) focusable().filter(same)[place]?.focus({ preventScroll: true });
   }
 
+  // An old "Everything works" would be believed, also in the title of a tab.
+  function withdrawVerdict(text) {
+    const verdict = main().querySelector(".verdict");
+    if (!verdict) return;
+    verdict.className = "verdict unknown";
+    verdict.textContent = document.title = text;
+  }
+
   async function renew() {
-    if (document.hidden || isInUse()) return;
+    if (document.hidden) return withdrawVerdict("Overview");
     try {
       const answer = await fetch(location.href, { signal: AbortSignal.timeout(6 * EVERY_MS) });
       const page = new DOMParser().parseFromString(await answer.text(), "text/html");
-      show(page.getElementById("dashboard-main")); // a login form has none
+      const fresh = page.getElementById("dashboard-main");
+      if (!fresh) throw new Error("a login form, or the page of a proxy");
+      const hasNewVerdict = fresh.querySelector(".verdict")?.textContent !== main().querySelector(".verdict")?.textContent;
+      if (hasNewVerdict || !isInUse()) show(fresh);
       document.title = page.title;
       lost.hidden = true;
     } catch {
       lost.hidden = false;
+      withdrawVerdict("The state is not known");
     }
   }
 
@@ -44,11 +56,12 @@
   // What was done is said once, and not again after a reload.
   const address = new URL(location.href);
   if (address.searchParams.has("done")) {
-    ["done", "changed", "stopping", "skipped"].forEach((name) => address.searchParams.delete(name));
+    ["done", "changed", "stopping", "skipped", "results"].forEach((name) => address.searchParams.delete(name));
     history.replaceState(null, "", address);
     if (main().hasAttribute("data-live")) setTimeout(renew, EVERY_MS / 4);
   }
   if (main().hasAttribute("data-live")) setTimeout(follow, EVERY_MS);
+  document.addEventListener("visibilitychange", () => main().hasAttribute("data-live") && renew());
 
   // The second of two clicks would change nothing, but its answer would hide what the first has done.
   for (const form of document.querySelectorAll("#dashboard form[data-once]")) {

@@ -8,16 +8,17 @@ A *run* is one task in Orbit. A retry by Celery or an operator makes a new one, 
 
 Without the permission tasks:read, there are no runs, and a task is only known by its result.
 
-reader      gathers the facts about some tasks from these places
-deliveries  reads results from Orbit without their tasks
-state       decides a task's state from those facts
-causes      explains error codes
-queues      the queues by their names, with their workers
-filters     the conditions of a list
-batches     reads some tasks from one place
-sources     chooses the places and searches that a filter needs
-lists       merges their batches into pages
-history     finds one task by any id, with its earlier runs and its last exception
-timeline    lists what has happened to a task
-summary     what needs an operator, the counts of the queues, and the overall verdict
+reader          gathers the facts about some tasks from these places
+deliveries      reads results from Orbit without their tasks
+state           decides a task's state from those facts
+causes          explains error codes
+queues          the queues by their names, with their workers
+filters         the conditions of a list
+batches         reads some tasks from one place
+sources         chooses the places and searches that a filter needs
+lists           merges their batches into pages
+history         finds one task by any id, with its earlier runs and its last exception
+timeline        lists what has happened to a task
+failed_results  counts the results that cannot be stored, by cause
+summary         what needs an operator, the counts of the queues, and the overall verdict
 """

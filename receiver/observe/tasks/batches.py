@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.tasks import DeliveryState
 from receiver.observe.find import summarize_event
-from receiver.observe.tasks.state import DisplayState, Location, is_replaced
+from receiver.observe.tasks.state import DisplayState, Location, is_replaced, shown_cause
 from receiver.records.event_sql import CREATE_TIME_INDEX
 from receiver.records.outbox.states import RowState, valid_time
 from receiver.records.quarantine import MAX_EVENTS, QuarantineState
@@ -78,9 +78,12 @@ def _is_listed(run: FoundTask, task: Task, home: str | None) -> bool:
 
 
 async def read_deliveries(
-    reader: TaskReader, state: DeliveryState, cursor: str, batch_size: int, *, only_failed: bool
+    reader: TaskReader, state: DeliveryState, cursor: str, batch_size: int, *, only_failed: bool, cause: str
 ) -> Batch:
-    """Read results that are not stored. With `only_failed`, only the failed ones that the quarantine lacks."""
+    """Read results that are not stored. With `only_failed`, only the failed ones that the quarantine lacks.
+
+    With a `cause`, the others are skipped before their events are read.
+    """
     subscription_id = reader.settings.subscription_id
     page = await reader.client.list_deliveries(subscription_id, state=state, after=cursor or None, limit=batch_size)
     records = page.deliveries
@@ -88,6 +91,8 @@ async def read_deliveries(
         if not any(record.epoch for record in records):  # only the backlog follows, which was never sent
             return Batch([], None)
         records = [record for record in records if record.cause]
+    if only_failed and cause:
+        records = [record for record in records if shown_cause(record.cause or None) == cause]
     entries = [
         Entry(task.facts.record.delivery_id, task)
         for task in await reader.tasks_from_deliveries(records)
@@ -146,14 +151,15 @@ async def read_held(reader: TaskReader, cursor: str, batch_size: int) -> Batch:
     return Batch(entries, keys[batch_size - 1] if len(keys) > batch_size else None)
 
 
-async def read_quarantined(reader: TaskReader, cursor: str, batch_size: int) -> Batch:
+async def read_quarantined(reader: TaskReader, cursor: str, batch_size: int, *, cause: str) -> Batch:
     """Read the open entries of the quarantine by their first failure, because each try changes the time of the last."""
     after = _parse_cursor(cursor)
     entries = sorted(
         (
             entry
             for entry in await reader.quarantine.list_open(2 * MAX_EVENTS)
-            if after is None or (entry.first_seen_at, entry.delivery_id) < after
+            if (after is None or (entry.first_seen_at, entry.delivery_id) < after)
+            and cause in {"", shown_cause(entry.cause)}
         ),
         key=lambda entry: (entry.first_seen_at, entry.delivery_id),
         reverse=True,

@@ -29,7 +29,7 @@ from orbit.sdk.task_ids import as_orbit_id, history_of
 from receiver.observe.find import last_task_event, summarize_event
 from receiver.observe.tasks.deliveries import UNACKNOWLEDGED_STATES, find_delivery
 from receiver.observe.tasks.reader import DELIVERY_PREFIX, QUERY_TIMEOUT_S, REF_PREFIXES, RUN_PREFIX
-from receiver.observe.tasks.state import DisplayState, Location, describe_result, is_replaced, strip_outcome_prefix
+from receiver.observe.tasks.state import DisplayState, Location, describe_result, is_replaced, shown_cause
 from receiver.observe.tasks.timeline import TimelineEntry, late_success_timeline, orbit_timeline, result_timeline
 from receiver.outbox.keys import is_derived
 from receiver.records import histories
@@ -297,7 +297,7 @@ async def read_history(reader: TaskReader, task: Task) -> TaskHistory:
     # time (`has_given_up`), Orbit's history can have that error already, from the announcement, and `failure` stays.
     if (refusal := task.facts.refusal) is not None and not (failure and refusal.has_given_up):
         # Without its prefix, the cause reads `Class at file:line`, so the first word is the exception's class.
-        exception = strip_outcome_prefix(refusal.cause).partition(" ")[0]
+        exception = shown_cause(refusal.cause).partition(" ")[0]
         failure = CeleryFailure(task_id=refusal.task_id or "", exception=exception, message=refusal.message or "")
 
     result_entries, is_exactly_once = await _read_result_timeline(reader, task)
@@ -330,6 +330,14 @@ async def read_history(reader: TaskReader, task: Task) -> TaskHistory:
         has_more_receipts=receipts > MAX_RECEIPTS_COUNTED,
         succeeded_late=bool(late_successes),
     )
+
+
+async def has_succeeded_late(reader: TaskReader, task: Task) -> bool:
+    """Whether a task needs a review although its worker has finished it. Raises what `TaskReader` raises."""
+    if (run := task.facts.run) is None or task.status.state is not DisplayState.NEEDS_REVIEW:
+        return False
+    page = await reader.client.list_attempts(run.task.task_id, limit=_PAGE_SIZE)
+    return bool(late_success_timeline(run.task.task_id, page.attempts))
 
 
 def key_of(facts: TaskFacts) -> str | None:
@@ -378,8 +386,9 @@ async def _read_result_timeline(reader: TaskReader, task: Task) -> tuple[list[Ti
 
     An ordinary result that was stored at the first try gives no entry.
     """
-    run, refusal = task.facts.run, task.facts.refusal
-    view = await reader.inbox.view(run.task.task_id) if run is not None and run.task.state in OVER else None
+    run, refusal, stored = task.facts.run, task.facts.refusal, task.facts.stored
+    ended_id = run.task.task_id if run is not None and run.task.state in OVER else stored and stored.task_id
+    view = await reader.inbox.view(ended_id) if ended_id else None
     result = (view and view.result) or ""
     # Until its result is acknowledged, Orbit marks an `exactly_once` run as `uncommitted`. Afterwards, only the stored
     # result tells.
@@ -387,10 +396,12 @@ async def _read_result_timeline(reader: TaskReader, task: Task) -> tuple[list[Ti
     # `facts.refusal` is None once the result is stored. The quarantine's entry may still tell of earlier, failed tries.
     if refusal is None and run is not None and run.delivery:
         refusal, _ = await if_migrated(reader.quarantine.read(run.delivery.delivery_id)) or (None, "")
+    elif refusal is None and stored is not None:
+        refusal = await reader.quarantine.find_by_event(stored.event_id)
     # The time of storing is only shown if the body ran then, or if earlier tries have failed.
     shows_storing = view is not None and task.facts.refusal is None and (is_exactly_once or refusal is not None)
     stored_at = view.updated_at if view is not None and shows_storing else None
-    return result_timeline(refusal, strip_outcome_prefix(refusal.cause) if refusal else "", stored_at), is_exactly_once
+    return result_timeline(refusal, shown_cause(refusal.cause) if refusal else "", stored_at), is_exactly_once
 
 
 class _DjangoError(msgspec.Struct):

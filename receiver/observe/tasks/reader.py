@@ -272,13 +272,16 @@ class TaskReader:
         return tasks
 
     async def tasks_from_deliveries(self, records: Sequence[DeliveryRecord]) -> list[Task]:
-        """Return the tasks of deliveries as their events describe them, in the same order."""
+        """Return the tasks of deliveries, in the same order. Their events describe those without a run."""
         reading = read_summaries(self.client, self.settings.subscription_id, [record.event_id for record in records])
         if not (events := await self.if_permitted(Permission.EVENTS_CONSUME, reading)):
             return []
         entries = await self.quarantine.find_unstored([record.delivery_id for record in records])
         refusals = {entry.delivery_id: entry for entry in entries}
-        stored_versions = await self.read_stored_versions([event.task_id for event in events.values()])
+        task_ids = list({event.task_id for event in events.values()})
+        stored_versions = await self.read_stored_versions(task_ids)
+        # A run only describes its last result.
+        runs = {run.delivery.delivery_id: run for run in await self.read_runs(task_ids) if run.delivery}
         tasks = []
         for record in records:
             if (event := events.get(record.event_id)) is None:
@@ -287,8 +290,9 @@ class TaskReader:
             if refusal is None and stored_versions.get(event.task_id, 0) >= int(event.task_version):
                 tasks.append(self.task_from_inbox(event))
                 continue
-            submission = _submission_from_summary(f"{DELIVERY_PREFIX}{record.delivery_id}", event)
-            facts = TaskFacts(unstored=event, record=record, refusal=refusal, now=self.now)
+            run, ref = runs.get(record.delivery_id), f"{DELIVERY_PREFIX}{record.delivery_id}"
+            submission = replace(_submission_from_run(run), ref=ref) if run else _submission_from_summary(ref, event)
+            facts = TaskFacts(run=run, unstored=event, record=record, refusal=refusal, now=self.now)
             tasks.append(self._build_task(submission, facts))
         return tasks
 

@@ -13,6 +13,8 @@ Without the permission tasks:read, these replace the two searches:
 
     deliveries    the unacknowledged deliveries in one state, which Orbit lists oldest first
     inbox         the stored results
+
+`results` only looks at the newest deliveries. So the failed results with one cause always come from `deliveries`.
 """
 
 from __future__ import annotations
@@ -93,10 +95,17 @@ def choose_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, Sou
     # Tasks that wait for others, and tasks that could not be submitted, are only in the outbox.
     if task_filter.flows or task_filter.cause == NOT_SENT or task_filter.place is Location.OUTBOX:
         return sources
-    sources |= _orbit_sources(reader, task_filter) if reader.can_read_tasks else _result_sources(reader, task_filter)
+    if reader.can_read_tasks:
+        sources |= _orbit_sources(reader, task_filter)
+    if not reader.can_read_tasks or _wants_failed_results_by_cause(task_filter):
+        sources |= _result_sources(reader, task_filter)
     if task_filter.place is Location.ORBIT:
         return sources
     return sources | _quarantine_sources(reader, task_filter)
+
+
+def _wants_failed_results_by_cause(task_filter: TaskFilter) -> bool:
+    return task_filter.state is DisplayState.FAILED and task_filter.place is Location.RESULT and bool(task_filter.cause)
 
 
 def unfinished_sources(reader: TaskReader) -> dict[str, Source]:
@@ -124,6 +133,8 @@ def _outbox_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, So
 def _orbit_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, Source]:
     state, place = task_filter.state, task_filter.place
     sources: dict[str, Source] = {}
+    if _wants_failed_results_by_cause(task_filter):
+        return sources
     for number, conditions in enumerate(_orbit_searches(reader, task_filter)):
         if state is None:  # one search finds all tasks, so none is found twice, and no home source is needed
             sources[f"orbit{number}"] = partial(read_orbit, reader, conditions, None)
@@ -143,7 +154,7 @@ def _result_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str, So
     if not only_failed and task_filter.state not in {None, DisplayState.SUCCEEDED}:
         return {}
     sources: dict[str, Source] = {
-        f"deliveries{number}": partial(read_deliveries, reader, state, only_failed=only_failed)
+        f"deliveries{number}": partial(read_deliveries, reader, state, only_failed=only_failed, cause=task_filter.cause)
         for number, state in enumerate(UNACKNOWLEDGED_STATES)
     }
     return sources if only_failed else sources | {"inbox": partial(read_inbox, reader)}
@@ -158,7 +169,7 @@ def _quarantine_sources(reader: TaskReader, task_filter: TaskFilter) -> dict[str
     state = task_filter.state
     sources: dict[str, Source] = {}
     if state is DisplayState.FAILED and task_filter.is_urgent is not False:
-        sources["quarantined"] = partial(read_quarantined, reader)
+        sources["quarantined"] = partial(read_quarantined, reader, cause=task_filter.cause)
     if state in {DisplayState.FAILED, DisplayState.CANCELLED, DisplayState.WAITING} and not task_filter.is_urgent:
         sources["given-up"] = partial(read_discarded, reader, only_requested=state is DisplayState.WAITING)
     return sources

@@ -91,7 +91,11 @@ class PossibleEffect(StrEnum):
 NOT_SENT: Final = "not sent"
 """The cause of a task that the outbox could not submit to Orbit."""
 
+NOT_STORED: Final = "not stored"
+BEING_RETRIED: Final = "being retried"
+
 _STORED: Final = "Its result is stored."
+_RETRY_FAILED: Final = "The retry that a person asked for has failed."
 _FINAL_CANCELLATIONS: Final = {
     "REVOKED": "It was revoked.",
     "EXPIRED": "It has expired before it could start.",
@@ -133,6 +137,11 @@ class TaskFacts:
         return (self.run.delivery or None) if self.run else self.record
 
     @property
+    def is_body(self) -> bool:
+        """Whether the task is known to be `exactly_once`, so that it only runs as its result is stored."""
+        return self.run is not None and bool(self.run.task.uncommitted)
+
+    @property
     def task_id(self) -> str | None:
         """The task's id in Orbit, if it is known."""
         source = self.run.task if self.run else self.refusal or self.stored or self.unstored
@@ -144,7 +153,8 @@ class TaskStatus:
     """A task's state, with a sentence (`detail`) that explains it.
 
     Tasks with the same `cause` are counted and retried together. One that `is_urgent` does not end without an operator.
-    `at` is when it entered this state, or when a scheduled task is due.
+    `at` is when it entered this state, or when a scheduled task is due. A page shows the `label` instead of the state,
+    if there is one.
     """
 
     state: DisplayState
@@ -155,6 +165,7 @@ class TaskStatus:
     actions: tuple[Action, ...] = ()
     effect: PossibleEffect | None = None
     is_urgent: bool = False
+    label: str = ""
 
     def with_sentence(self, sentence: str) -> TaskStatus:
         """Return the status with one more sentence in its `detail`."""
@@ -205,27 +216,47 @@ def _unstored_result_status(facts: TaskFacts) -> TaskStatus | None:
         at = _parse_time(run.task.updated_at)
     elif facts.unstored is not None:
         at = _parse_time(facts.unstored.occurred_at)
-    cause = strip_outcome_prefix(refusal.cause if refusal else (delivery and delivery.cause) or "unknown")
+    cause = shown_cause(refusal.cause if refusal else (delivery and delivery.cause) or None)
     is_given_up = (refusal is not None and refusal.state is QuarantineState.DISCARDED) or (
         delivery is not None and delivery.state is DeliveryState.DISCARDED
     )
     if is_given_up:
         return _discarded_result_status(facts, at, cause)
     # The body has asked for a retry, which is no failure. The delivery stays leased until that retry is due.
-    if delivery is not None and delivery.cause == RETRYING and delivery.state is not DeliveryState.EXPIRED:
+    if delivery is not None and has_asked_for_retry(delivery):
         due_at = _parse_time(delivery.lease_until) if delivery.lease_until else facts.now
         state = DisplayState.SCHEDULED if due_at > facts.now else DisplayState.WAITING
         return TaskStatus(state, Location.RESULT, due_at, "It has asked for a retry.")
     if refusal is not None or (delivery is not None and (delivery.cause or delivery.state is DeliveryState.EXPIRED)):
-        detail = f"{_describe_what_failed(run)} {_describe_next_try(refusal, delivery)}"
-        return TaskStatus(
-            DisplayState.FAILED, Location.RESULT, at, detail, cause, (Action.RETRY, Action.CANCEL), is_urgent=True
-        )
+        return _failed_result_status(facts, at, cause)
     # A result that is only on its way matters for an `exactly_once` task, whose body has yet to commit.
-    return (
-        _uncommitted_body_status(delivery, at)
-        if run is not None and delivery is not None and run.task.uncommitted
-        else None
+    return _uncommitted_body_status(delivery, at) if delivery is not None and facts.is_body else None
+
+
+def has_asked_for_retry(delivery: ResultDelivery | DeliveryRecord) -> bool:
+    """Whether the last try has ended with a body's own request for a later one, which is still to come."""
+    return delivery.cause == RETRYING and delivery.state is not DeliveryState.EXPIRED
+
+
+def _failed_result_status(facts: TaskFacts, at: datetime, cause: str) -> TaskStatus:
+    refusal, delivery = facts.refusal, facts.delivery
+    delivery_state = None if delivery is None else delivery.state
+    sentences, label = [_describe_what_failed(facts)], "" if facts.is_body else NOT_STORED
+    is_requested = refusal is not None and refusal.is_retry_requested
+    if refusal is not None and refusal.has_retry_failed:
+        sentences.append(_RETRY_FAILED)
+    if is_requested or delivery_state is DeliveryState.PENDING:
+        sentences.append("The next try waits for a worker or a receiver.")
+        # A delivery also becomes due by itself, and stays so for as long as no receiver runs.
+        if is_requested or (refusal is not None and refusal.retry is not None and not refusal.has_retry_failed):
+            label = BEING_RETRIED
+    elif delivery_state is DeliveryState.LEASED:
+        sentences.append("It is tried again from time to time.")
+    else:
+        sentences.append("It is not tried again by itself.")
+    actions = (Action.RETRY, Action.CANCEL)
+    return TaskStatus(
+        DisplayState.FAILED, Location.RESULT, at, " ".join(sentences), cause, actions, is_urgent=True, label=label
     )
 
 
@@ -250,25 +281,19 @@ def _discarded_result_status(facts: TaskFacts, at: datetime, cause: str) -> Task
     if refusal is None:
         return TaskStatus(DisplayState.FAILED, Location.RESULT, at, "Its result was given up.", cause)
     if refusal.has_given_up:  # the body has given up by itself; otherwise, an operator has discarded the result
-        return TaskStatus(DisplayState.FAILED, Location.RESULT, at, "It was rolled back.", cause, (Action.RETRY,))
-    detail = f"A person has given it up, after {cause}."
-    return TaskStatus(DisplayState.CANCELLED, Location.RESULT, at, detail, "", (Action.RETRY,))
+        status = TaskStatus(DisplayState.FAILED, Location.RESULT, at, "It was rolled back.", cause, (Action.RETRY,))
+    else:
+        detail = f"A person has given it up, after {cause}."
+        status = TaskStatus(DisplayState.CANCELLED, Location.RESULT, at, detail, "", (Action.RETRY,))
+    return status.with_sentence(_RETRY_FAILED) if refusal.has_retry_failed else status
 
 
-def _describe_what_failed(run: FoundTask | None) -> str:
-    if run is None:
-        return "Its result cannot be stored."
-    if not run.task.uncommitted:
-        return "It has ended, but its result cannot be stored, so nothing follows from it."
-    return "It was rolled back."
-
-
-def _describe_next_try(refusal: QuarantineEntry | None, delivery: ResultDelivery | DeliveryRecord | None) -> str:
-    if (refusal and refusal.is_retry_requested) or (delivery and delivery.state is DeliveryState.PENDING):
-        return "The next try waits for a worker or a receiver."
-    if delivery is not None and delivery.state is DeliveryState.LEASED:
-        return "It is tried again from time to time."
-    return "It is not tried again by itself."
+def _describe_what_failed(facts: TaskFacts) -> str:
+    if facts.is_body:
+        return "It was rolled back."
+    state = facts.run.task.state if facts.run else facts.unstored and facts.unstored.state
+    ending = "succeeded" if state == TaskState.SUCCEEDED else "ended"
+    return f"The task has {ending}, but its result cannot be stored."
 
 
 def _orbit_status(run: FoundTask, facts: TaskFacts) -> TaskStatus:
@@ -398,9 +423,9 @@ def _event_status(event: EventSummary, now: datetime) -> TaskStatus:
     return TaskStatus(state, Location.INBOX, at, cause=event.error_code)
 
 
-def strip_outcome_prefix(cause: str) -> str:
+def shown_cause(cause: str | None) -> str:
     """Return the cause of a failed delivery in the form that a failed task has: `Class at file:line`."""
-    return cause.removeprefix(f"{Outcome.HANDLER_FAILED}: ")
+    return (cause or "unknown").removeprefix(f"{Outcome.HANDLER_FAILED}: ")
 
 
 def _parse_time(text: str) -> datetime:

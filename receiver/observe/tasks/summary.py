@@ -1,7 +1,7 @@
 """Summarise all tasks for the dashboard's overview page and `receiver status`.
 
-Orbit counts the tasks that it has. Those in the outbox, and those whose result is not stored, are read and counted
-here.
+Orbit counts the tasks that it has, and the results that have failed. Tasks in the outbox, and those whose result is on
+its way or was given up, are read and counted here.
 """
 
 from __future__ import annotations
@@ -18,9 +18,11 @@ from orbit.protocol.http.search import COUNTED, FOUND_MAX, TaskFigures
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import parse_time
 from orbit.sdk.dashboard import get_task_figures
+from receiver.observe.backlog import read_backlog
 from receiver.observe.beat import BeatStore
 from receiver.observe.flow_problems import HELD
 from receiver.observe.task_counts import UNKNOWN_QUEUE
+from receiver.observe.tasks.failed_results import read_failed_results
 from receiver.observe.tasks.lists import UNFINISHED_STATES, TaskFilter, read_page, read_unfinished_outside_orbit
 from receiver.observe.tasks.queues import TaskKind
 from receiver.observe.tasks.reader import QUERY_TIMEOUT_S, SHARED_HANDLERS
@@ -31,6 +33,8 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from orbit.page.problem import Problem
+    from receiver.observe.backlog import Backlog
+    from receiver.observe.tasks.failed_results import FailedResults
     from receiver.observe.tasks.lists import TaskPage
     from receiver.observe.tasks.queues import QueueDirectory
     from receiver.observe.tasks.reader import TaskReader
@@ -44,29 +48,32 @@ beyond it appear once the newer ones are fixed.
 
 _PERMANENT_FAILURES: Final = TaskFilter(state=DisplayState.FAILED, place=Location.RESULT, is_urgent=False)
 """Tasks whose result was given up, such as an `exactly_once` task that has failed for the last time."""
-_ATTENTION_FILTERS: Final = (
-    TaskFilter(state=DisplayState.FAILED, place=Location.RESULT, is_urgent=True),
-    TaskFilter(state=DisplayState.FAILED, place=Location.OUTBOX),
-    TaskFilter(cause=HELD),
-)
-"""What Orbit's counts lack: results that cannot be stored, tasks that have failed in the outbox, and held tasks."""
+_ATTENTION_FILTERS: Final = (TaskFilter(state=DisplayState.FAILED, place=Location.OUTBOX), TaskFilter(cause=HELD))
+"""What Orbit's counts lack: tasks that have failed in the outbox, and held tasks."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CauseGroup:
-    """The tasks with one name, state and cause. With `is_capped`, there can be more. An unknown `name` is empty."""
+    """The tasks with one name, state and cause. With `is_capped`, there can be more. An unknown `name` is empty.
+
+    Results that cannot be stored are only grouped by their cause. They have `examples` of names instead.
+    """
 
     state: DisplayState
     name: str
     cause: str
     count: int
-    newest_at: datetime
+    newest_at: datetime | None
     actions: tuple[Action, ...]
     place: Location
     is_urgent: bool
     is_capped: bool
     handler: str = ""
     """Orbit's name for these tasks, which selects them if `name` is unknown."""
+    examples: tuple[str, ...] = ()
+    being_retried: int = 0
+    is_only_result: bool = False
+    """Whether the tasks have ended, and only their results have failed. That is not so with `exactly_once`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,6 +108,12 @@ class TasksOverview(NamedTuple):
     """The ids of the encryption keys that unfinished tasks need, and their workers lack."""
     has_counts: bool = True
     """False if the credential may not count tasks. Then `queues` is empty, and `figures` has at most the causes."""
+    backlog: Backlog | None = None
+
+    @property
+    def failed_results(self) -> list[CauseGroup]:
+        """The groups of the results that cannot be stored, with those of `exactly_once` tasks."""
+        return [group for group in self.groups if group.place is Location.RESULT and group.is_urgent]
 
 
 class VerdictLevel(StrEnum):
@@ -129,6 +142,8 @@ async def read_summary(reader: TaskReader) -> TasksOverview:
     unfinished = await read_unfinished_outside_orbit(reader, MAX_UNFINISHED_READ) if has_counts else []
     groups = [await _with_real_name(reader, group) for group in groups_from_causes(figures.causes)]
     groups += [group for page in failure_pages for group in groups_from_page(page)]
+    backlog = await read_backlog(reader.client, reader.settings.subscription_id, reader.quarantine)
+    groups += [_group_from_results(results, backlog) for results in await read_failed_results(reader, backlog)]
     groups.sort(key=lambda group: (not group.is_urgent, group.cause != HELD, -group.count, group.name, group.cause))
     queues = count_by_queue(reader.queues, figures, unfinished) if has_counts else []
     is_all_paused = reader.queues.is_all_paused
@@ -152,6 +167,7 @@ async def read_summary(reader: TaskReader) -> TasksOverview:
         paused=paused,
         missing_keys=find_missing_keys(reader.queues, figures),
         has_counts=has_counts,
+        backlog=backlog,
     )
 
 
@@ -253,6 +269,23 @@ def groups_from_causes(causes: TaskCauses) -> list[CauseGroup]:
     return groups
 
 
+def _group_from_results(results: FailedResults, backlog: Backlog) -> CauseGroup:
+    return CauseGroup(
+        state=DisplayState.FAILED,
+        name="",
+        cause=results.cause,
+        count=results.total,
+        newest_at=results.last_failed_at,
+        actions=(Action.RETRY, Action.CANCEL),
+        place=Location.RESULT,
+        is_urgent=True,
+        is_capped=backlog.uncounted is not None,
+        examples=tuple(sorted({task.name for task in results.examples if task.name})),
+        being_retried=results.being_retried,
+        is_only_result=not any(task.facts.is_body for task in results.examples),
+    )
+
+
 def groups_from_page(page: TaskPage) -> list[CauseGroup]:
     """Group the tasks of a page by name, cause and urgency. No I/O."""
     groups: dict[tuple[str, str, bool], CauseGroup] = {}
@@ -270,7 +303,7 @@ def groups_from_page(page: TaskPage) -> list[CauseGroup]:
             is_capped=bool(page.next),
         )
         group = groups.get(key := (task.name, status.cause, status.is_urgent), empty_group)
-        groups[key] = replace(group, count=group.count + 1, newest_at=max(group.newest_at, status.at))
+        groups[key] = replace(group, count=group.count + 1, newest_at=max(group.newest_at or status.at, status.at))
     return list(groups.values())
 
 
@@ -336,8 +369,10 @@ def decide_verdict(
         parts.append(
             "there is 1 problem" if len(other_problems) == 1 else f"there are {len(other_problems):,} problems"
         )
-    if urgent:
-        parts.append(f"{_count_with_verb(urgent, 'needs', 'need')} a person")
+    if results := [group for group in urgent if group.is_only_result]:
+        parts.append(f"{_count(results, 'result', 'results')} cannot be stored")
+    if tasks := [group for group in urgent if not group.is_only_result]:
+        parts.append(f"{_count(tasks, 'task needs', 'tasks need')} a person")
     if summary and summary.unserved:
         names = ["some waiting tasks" if name == UNKNOWN_QUEUE else f"the queue {name}" for name in summary.unserved]
         parts.append(f"no worker serves {' or '.join(names)}")
@@ -350,11 +385,11 @@ def decide_verdict(
     if warnings:
         parts.append("there is 1 warning" if len(warnings) == 1 else f"there are {len(warnings):,} warnings")
     if not parts and (failed := [group for group in groups if group.state is DisplayState.FAILED]):
-        parts.append(f"the system works, but {_count_with_verb(failed, 'has', 'have')} failed")
+        parts.append(f"the system works, but {_count(failed, 'task has', 'tasks have')} failed")
     # A chord can fail without a failed task, as by a revocation or by `mark_as_failure`.
     if not parts and (callbacks := [group for group in groups if group.cause == HELD]):
         parts.append(
-            f"the system works, but {_count_with_verb(callbacks, 'waits', 'wait')} for a chord that has failed"
+            f"the system works, but {_count(callbacks, 'task waits', 'tasks wait')} for a chord that has failed"
         )
     level_without_problems = VerdictLevel.ATTENTION if parts else VerdictLevel.GOOD
     level = VerdictLevel.PROBLEM if problems else level_without_problems
@@ -363,7 +398,7 @@ def decide_verdict(
     return Verdict(level, sentence[0].upper() + sentence[1:], [*other_problems, *warnings])
 
 
-def _count_with_verb(groups: Sequence[CauseGroup], singular_verb: str, plural_verb: str) -> str:
+def _count(groups: Sequence[CauseGroup], singular: str, plural: str) -> str:
     count = sum(group.count for group in groups)
     qualifier = "at least " if any(group.is_capped for group in groups) else ""
-    return f"{qualifier}1 task {singular_verb}" if count == 1 else f"{qualifier}{count:,} tasks {plural_verb}"
+    return f"{qualifier}{count:,} {singular if count == 1 else plural}"

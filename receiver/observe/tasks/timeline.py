@@ -87,18 +87,24 @@ def result_timeline(refusal: QuarantineEntry | None, cause: str, stored_at: date
     """Return the entries for the tries to commit a result or an `exactly_once` body.
 
     `refusal` is the result's row in the quarantine, if a try has failed. That row only has the times of the first and
-    the last failure. `cause` describes the last one.
+    the last failure, and of the last requested retry. `cause` describes the last failure.
     """
-    entries = []
-    if refusal is not None:
-        entries.append(TimelineEntry(refusal.first_seen_at, "Rolled back", cause if refusal.times_seen <= 1 else ""))
-        if refusal.times_seen > 1:
-            entries.append(
-                TimelineEntry(refusal.last_seen_at, f"Rolled back, {refusal.times_seen:,} times in all", cause)
-            )
+    entries = [] if refusal is None else _refusal_entries(refusal, cause)
     if stored_at is not None:
         entries.append(TimelineEntry(stored_at, "Committed"))
     return [entry._replace(at=entry.at.replace(tzinfo=UTC)) for entry in entries]
+
+
+def _refusal_entries(refusal: QuarantineEntry, cause: str) -> list[TimelineEntry]:
+    entries = [TimelineEntry(refusal.first_seen_at, "Rolled back")]
+    if (retry := refusal.retry) is not None:
+        failures = "1 failure" if retry.failures == 1 else f"{retry.failures:,} failures"
+        entries.append(TimelineEntry(retry.at, f"Retry requested, after {failures}"))
+    if refusal.times_seen > (retry.failures if retry else 1):
+        entries.append(TimelineEntry(refusal.last_seen_at, f"Rolled back, {refusal.times_seen:,} times in all", cause))
+    else:
+        entries[0] = entries[0]._replace(detail=cause)
+    return entries
 
 
 def _is_operator_decision(entry: AuditEntry) -> bool:

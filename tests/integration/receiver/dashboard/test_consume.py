@@ -1,6 +1,7 @@
 """An operator of `receiver consume` repairs a failed result in a real browser, with a separate Orbit."""
 
 import json
+import re
 from contextlib import asynccontextmanager
 
 import httpx
@@ -102,8 +103,9 @@ async def test_a_failed_result_is_repaired_from_its_page(failing, receiver, chro
         await receiver.sql("INSERT INTO rates VALUES (%s, 2)", MARKUP)
         await browser.follow(page.get_by_role("link", name="Retry"))
         assert await receiver.sql("SELECT * FROM payments") == []
-        await browser.follow(page.get_by_role("button", name="Retry 1 task"))
+        await browser.follow(page.get_by_role("button", name="Retry 1 result"))
         await page.locator(".headline .succeeded").wait_for(timeout=90_000)
+        assert re.search("(?s)Rolled back.*Retry requested.*Committed", await browser.text())
     assert await receiver.sql("SELECT * FROM payments") == [{"order_key": "order-17", "cents": 8500}]
 
 

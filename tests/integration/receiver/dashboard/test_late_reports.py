@@ -41,6 +41,8 @@ async def test_a_late_success_is_shown(desk, node, api, outcome, build_result, i
     text = (await desk.open(f"task?id={attempt.task_id}")).text
     assert ("has finished it" in text, "Reported a success" in text) == (is_done, is_done)
     assert "secret value" not in text
+    for selection in (f"run:{attempt.task_id}=on", "all=on&state=needs_review"):
+        assert ("has finished it" in (await desk.open(f"change?do=retry&{selection}")).text) == is_done
 
 
 @pytest.mark.long

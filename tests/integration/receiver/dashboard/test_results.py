@@ -483,7 +483,7 @@ async def test_the_index_is_enough_to_find_events_by_time(receiver: ReceiverData
     await receiver.sql("ANALYZE TABLE receiver_inbox")
     begin = datetime(2026, 2, 3, tzinfo=UTC).replace(tzinfo=None)
     given: dict[str, Any] = {"consumer_name": NAME, "queue_id": QUEUE, "at": begin, "event_id": "", "count": 5}
-    given |= {"begin": begin, "end": begin + timedelta(minutes=15)}
+    given |= {"begin": begin, "end": begin + timedelta(minutes=15), "most": 1000}
     sql = statement.sql({name: given[name] for name in statement.names}).decode()
     ((plan,),) = (row.values() for row in await receiver.sql(f"EXPLAIN FORMAT=TREE {sql}"))
     assert re.search(r"Covering index (range scan|lookup) on receiver_inbox using by_time", plan), plan

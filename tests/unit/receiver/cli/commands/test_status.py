@@ -10,7 +10,8 @@ from receiver.observe.tasks.summary import Location, TasksOverview
 
 def test_the_verdict_counts_all_problems_or_none():
     group = SimpleNamespace(is_urgent=True, is_capped=False, cause="KeyError", place=Location("result"), count=3)
+    group.is_only_result = True
     summary = TasksOverview([group], [], [], None, [], [])
     listed, other = Problem(title="refused", advice="", tasks="result"), Problem(title="paused", advice="")
-    assert state_verdict(Survey({}, [listed], []), summary).startswith("3 tasks need")
-    assert state_verdict(Survey({}, [listed, other], []), summary).startswith("There are 2 problems, and 3 tasks")
+    assert state_verdict(Survey({}, [listed], []), summary).startswith("3 results cannot")
+    assert state_verdict(Survey({}, [listed, other], []), summary).startswith("There are 2 problems, and 3 results")

@@ -1,0 +1,59 @@
+"""Serve the dashboard for `receiver dashboard`, in a process that consumes nothing.
+
+Each request opens its own connections. So the server starts during an outage, and has nothing to recover after one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import aclosing, asynccontextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from orbit.page.site import Site
+from receiver.dashboard import results, site
+from receiver.dashboard.connections import connect
+from receiver.dashboard.served import READ_TIMEOUT_S, to_page_request, to_response
+from receiver.dashboard.snapshots import PageData
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Mapping
+
+    from orbit.page.access import Access
+    from orbit.page.site import Content
+    from orbit.runtime.monitor import Address, Page, Request
+    from receiver.dashboard.request import Connections, PageRequest
+
+MAX_CONCURRENT_REQUESTS: Final = 4
+"""Further requests wait, which limits the connections to MySQL."""
+
+_LINKS: Final = {"results": "The stored results"}
+
+
+@asynccontextmanager
+async def serve_pages(access: Access, variables: Mapping[str, str]) -> AsyncIterator[Address]:
+    """Serve the pages inside this context. Yields the address with its real port. Raises CannotListen."""
+    semaphore = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
+
+    @asynccontextmanager
+    async def connect_in_turn(user: str) -> AsyncIterator[Connections]:
+        async with semaphore, connect(lambda: variables, user) as connections:
+            yield connections
+
+    async def send_page(request: Request) -> Page:
+        page_request = to_page_request(request, access, _LINKS)
+        connect_as_user = partial(connect_in_turn, page_request.user)
+        if page_request.path in results.VIEWS:
+            page = await site.respond_connected(page_request, connect_as_user, _show_results, READ_TIMEOUT_S)
+        else:
+            page = await site.respond(page_request, connect_as_user, READ_TIMEOUT_S)
+        return to_response(page_request, page)
+
+    views = {f"/{path}": send_page for path in (*site.PATHS, *results.VIEWS)}
+    async with Site("receiver.dashboard", views).served(access) as bound:
+        yield bound
+
+
+async def _show_results(connections: Connections, request: PageRequest) -> Content:
+    async with aclosing(PageData(connections)) as data:
+        return await results.VIEWS[request.path](data, request)

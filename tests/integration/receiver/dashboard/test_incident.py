@@ -1,0 +1,195 @@
+"""`receiver dashboard` while results fail, and while the receiver, the database or Orbit is down."""
+# ruff: noqa: F811 - the fixtures are imported
+
+import re
+import signal
+from contextlib import asynccontextmanager
+from urllib.parse import parse_qsl, urlsplit
+
+import httpx
+import pytest
+
+from tests.integration.receiver.cli.commands.test_failures import shop  # noqa: F401
+from tests.integration.receiver.dashboard.test_consume import LOGIN, RELOCATE
+from tests.support.browser import watched
+from tests.support.checkout import ROOT
+from tests.support.processes.waiting import eventually
+from tests.support.receiver.fixtures.dashboard import Shown
+from tests.support.receiver.fixtures.embedded import embedded, own_database  # noqa: F401
+from tests.support.receiver.fixtures.process import ReceiverProcess, message, outcome
+
+OPTIONAL_TABS = {"Flows", "Workers", "Schedules"}
+
+
+class Visitor:
+    def __init__(self, process, url, client):
+        self.process, self.url, self._client = process, url, client
+
+    async def open(self, href, form=None):
+        answer = await self._client.request("GET" if form is None else "POST", href, data=form)
+        return Shown(("", answer.text, answer.status_code))
+
+    async def press(self, href):
+        question = await self.open(href)
+        return await self.open(question.action, question.form)
+
+    async def until(self, href, words):
+        return await eventually(lambda: self.open(href), lambda page: words in page.text)
+
+
+@asynccontextmanager
+async def dashboard(variables, **process_options):
+    variables = variables | {"RECEIVER_PAGE_TOKEN": LOGIN["password"], "RECEIVER_HANDLER": "is.not:imported"}
+    command = ("dashboard", "--page", "127.0.0.1:0", "--page-buttons")
+    async with ReceiverProcess(*command, variables=variables, **process_options) as process:
+        (line,) = await process.logged(message("page"))
+        options = {"auth": tuple(LOGIN.values()), "timeout": 30, "follow_redirects": True, "trust_env": False}
+        async with httpx.AsyncClient(base_url=line["url"], **options) as client:
+            yield Visitor(process, line["url"], client)
+
+
+def counts_by_class(overview):
+    """Return the number beside each cause, and the link to its list."""
+    found = {}
+    for label, href in overview.links:
+        if label.replace(",", "").isdigit() and (cause := dict(parse_qsl(urlsplit(href).query)).get("cause")):
+            found[cause.split()[0]] = int(label.replace(",", "")), href
+    return found
+
+
+@pytest.mark.parametrize("credential", ["narrow", pytest.param("variables", marks=pytest.mark.long)])
+async def test_each_cause_has_its_true_count_and_its_list(shop, credential):
+    first, *others = await shop.fail("order-1", *(f"other-{number}" for number in range(30)))
+    # Only Orbit knows of these, as of all results after the first thousand.
+    await shop.tables.sql("DELETE FROM receiver_quarantine WHERE task_id IN %s", (first, *others[:10]))
+    variables = getattr(shop, credential)
+    async with dashboard(variables) as visitor:
+        overview = await visitor.open("./")
+        counts = counts_by_class(overview)
+        assert {name: count for name, (count, _) in counts.items()} == {"KeyError": 1, "ValueError": 30}
+        for words in ("31 results cannot be stored", "Stored in the last hour 0", "Failed 31"):
+            assert words in overview.text
+        for count, href in counts.values():
+            listed = await visitor.open(href)
+            assert (listed.html.count('type="checkbox" name='), listed.text.count("not stored")) == (count, count)
+        tabs = OPTIONAL_TABS & {label for label, _ in overview.links}
+        assert tabs == ({"Workers"} if credential == "variables" else set())
+        for href in ("list?flows=only", "results", "machinery"):
+            assert (await visitor.open(href)).status == 200
+    (status,) = (await shop.run("status --json", variables)).objects
+    assert (status["failing"], status["results_failed"], "results_failed_capped" in status) == (31, 31, False)
+
+
+async def test_a_count_that_orbit_has_capped_says_so(shop, monkeypatch):
+    await shop.fail("order-1", "order-2", "order-3")
+    await shop.tables.sql("DELETE FROM receiver_quarantine")
+    monkeypatch.setattr("orbit.server.records.failures.COUNTED_MAX", 2)
+    status = await shop.status()
+    assert (status["results_failed"], status["results_failed_capped"]) == (2, True)
+    assert "At least 2 results" in status["verdict"]
+
+
+async def test_a_retry_is_followed_until_it_has_failed_or_is_counted(shop):
+    (task_id,) = await shop.fail("order-1")
+    await shop.tables.sql("UPDATE receiver_quarantine SET times_seen = 3")
+    href = f"task?id={task_id}"
+    async with dashboard(shop.narrow) as visitor:
+        requested = await visitor.press((await visitor.open(href)).link("Retry"))
+        assert ("being retried" in requested.text, "not stored" in requested.text) == (True, False)
+        assert "1 is being retried" in (await visitor.open("./")).text
+
+        # A start makes failed deliveries due. With this cause it does not, so only the requests are carried out.
+        await shop.change("cause = 'retry'")
+        async with shop.receiver("--http", "127.0.0.1:0") as receiver:
+            (line,) = await receiver.logged(message("monitoring"))
+            await receiver.logged(message("requested retry failed"))
+            await eventually(lambda: shop.tables.sql("SELECT 1 FROM receiver_quarantine WHERE times_seen = 4"))
+            await shop.change("cause = 'discarded'")  # nor is this one probed
+            failed = await visitor.until(href, "The retry that a person asked for has failed")
+            assert ("after 3 failures" in failed.text, "4 times in all" in failed.text) == (True, True)
+
+            await shop.tables.sql("DELETE FROM broken")
+            await visitor.press(failed.link("Retry"))
+            await receiver.logged(message("requested retry stored"))
+            await receiver.logged(outcome("applied"))
+            (figures,) = (await shop.run(f"status --json --http {line['address']}")).objects
+        assert figures["events_since_start"]["applied"] == 1
+        assert "after 4 failures" in (await visitor.until(href, "Committed")).text
+    assert await shop.orders() == {task_id: 1}
+
+
+async def test_it_starts_in_an_outage_and_consumes_nothing(shop):
+    await shop.results("paid-1")
+    async with dashboard(shop.narrow | {"ORBIT_URL": "http://127.0.0.1:1"}) as visitor:
+        overview = await visitor.open("./")
+        assert (overview.status, "Orbit does not say what is waiting" in overview.text) == (200, True)
+    async with dashboard(shop.narrow) as visitor:
+        assert "Waiting for a receiver 1" in (await visitor.open("./")).text
+        async with httpx.AsyncClient(trust_env=False) as stranger:
+            assert (await stranger.get(visitor.url)).status_code == 401
+        assert (await visitor.open("change", {"do": "retry", "all": "on"})).status == 403
+        visitor.process.send(signal.SIGTERM)
+        assert await visitor.process.ended() == (0, "")
+    assert [row["epoch"] for row in (await shop.deliveries()).values()] == [0]
+    without_token = {name: value for name, value in shop.narrow.items() if "CREDENTIALS" not in name}
+    assert (await shop.run("dashboard --page 127.0.0.1:0", without_token)).code == 2
+
+
+async def test_it_needs_no_worker_for_an_embedded_orbit(embedded):
+    # A forked process would have the server of a separate Orbit already.
+    async with dashboard(embedded.variables, own_group=True) as visitor:
+        overview = await visitor.until("./", "Everything works")
+    assert "Waiting for a receiver 0" in overview.text
+
+
+async def test_a_verdict_that_cannot_be_renewed_is_withdrawn(shop, chromium):
+    async with watched(chromium, http_credentials=LOGIN) as browser:
+        async with dashboard(shop.narrow) as visitor:
+            await browser.open(visitor.url)
+            assert "Everything works" in await browser.page.title()
+            await browser.page.get_by_role("heading", level=1).select_text()  # this only keeps the rest as it is
+        await browser.page.get_by_role("alert").wait_for()
+        assert "Everything works" not in await browser.text() + await browser.page.title()
+        browser.complaints.clear()  # the browser mentions the failed request
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+async def test_screenshot_of_an_incident_that_is_repaired(shop, chromium):
+    """The image in docs/dashboard.md. One of three causes is repaired, and then the receiver is killed."""
+    sql = shop.tables.sql
+    await sql("CREATE TABLE rates (currency VARCHAR(8), rate INT)")
+    await sql("INSERT INTO rates VALUES ('EUR', 1)")
+    await sql("CREATE TABLE payments (order_key VARCHAR(64), customer VARCHAR(64) NOT NULL, cents INT)")
+    shop.variables["RECEIVER_HANDLER"] = "tests.support.receiver.three_causes:on_result"
+    sizes = {"order-EUR": 150, "guest-EUR": 1, "order-USD": 1700, "refund-EUR": 299}
+    keys = [f"{kind}-{number}" for kind, size in sizes.items() for number in range(size)]
+    for start in range(0, len(keys), 50):
+        await shop.results(*keys[start : start + 50])
+
+    viewport = {"width": 960, "height": 630}
+    async with (
+        dashboard(shop.narrow) as visitor,
+        shop.receiver() as receiver,
+        watched(chromium, http_credentials=LOGIN, viewport=viewport) as browser,
+    ):
+        page = browser.page
+        page.set_default_timeout(180_000)
+        await browser.open(visitor.url)
+        await page.get_by_role("heading", name="2,000 results cannot be stored").wait_for()
+        counts = {name: count for name, (count, _) in counts_by_class(await visitor.open("./")).items()}
+        assert counts == {"KeyError": 1700, "ValueError": 299, "IntegrityError": 1}
+        await page.locator("#dashboard-main").evaluate(RELOCATE, str(ROOT / "tests/support/receiver"))
+        await browser.keep("failed-results")
+
+        await browser.follow(page.get_by_role("link", name=re.compile("Retry .* with KeyError")))
+        await sql("INSERT INTO rates VALUES ('USD', 2)")
+        await page.get_by_role("button", name="Retry").click()
+        await page.get_by_role("heading", name="300 results cannot be stored").wait_for()
+        assert await sql("SELECT COUNT(*) AS n, COUNT(DISTINCT order_key) AS different FROM payments") == [
+            {"n": 1850, "different": 1850}
+        ]
+
+        receiver.send(signal.SIGKILL)
+        await shop.results("order-EUR-late")
+        await page.get_by_role("heading", name="no receiver takes them").wait_for()
