@@ -30,7 +30,7 @@ async function update() {
     show(new DOMParser().parseFromString(text, "text/html"));
     lost.hidden = true;
   } catch {
-    // An old "Everything works" would be believed.
+    // An old verdict would be believed.
     document.title = "No answer";
     icon().href = new URL("plain.svg", icon().href);
     main().querySelectorAll("h1.fine, h1.fine + p").forEach((verdict) => verdict.remove());

@@ -21,7 +21,7 @@
     if (focused) focusable().filter(same)[place]?.focus({ preventScroll: true });
   }
 
-  // An old "Everything works" would be believed, also in the title of a tab.
+  // An old verdict would be believed, also in the title of a tab.
   function withdrawVerdict(text) {
     const verdict = main().querySelector(".verdict");
     if (!verdict) return;

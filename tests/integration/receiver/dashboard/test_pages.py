@@ -68,6 +68,7 @@ async def test_each_task_that_needs_a_person_is_one_row_and_can_be_repaired(desk
         first, status = await desk.open("./"), await collect_status(desk.settings, None)
         assert first.title == status["verdict"] == "4 tasks need a person, and no worker serves the queue mail"
         assert status["unserved_queues"] == ["mail"]
+        assert {"Flows", "Workers", "Schedules"} <= {label for label, _ in first.links}
         assert (bool(status["problems"]), "verdict problem" in first.html) == (True, True)
         answer = await ran.one("tasks", "--json", variables=desk.variables)
         assert sorted(one["id"] for one in answer.objects) == [

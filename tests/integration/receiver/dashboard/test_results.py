@@ -324,7 +324,7 @@ async def test_it_works_on_a_phone_without_scripts_and_with_the_keyboard(scene: 
 
         await browser.open(url)
         keyboard = browser.page.keyboard
-        for name in ("Overview", "Tasks", "Results", "Flows", "Workers", "Schedules"):
+        for name in ("Overview", "Tasks", "Results", "Workers"):
             await keyboard.press("Tab")
             focused = browser.page.locator(":focus")
             assert await focused.inner_text() == name
