@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.pool import LanePool
-from orbit.sdk import OrbitClient
+from orbit.sdk import InvalidConfiguration, OrbitClient, OrbitError
 from receiver.dashboard.request import Connections, Unavailable
 from receiver.django.installed import EMBEDDED_APP, has_embedded_app, is_django_app_ready
 from receiver.embedded.access import NOT_RECORDED, may_be_embedded, variables_for_node
@@ -60,7 +60,12 @@ async def _open(stack: AsyncExitStack, variables: dict[str, str], user: str) -> 
     settings = load_consume_settings(variables)
     client = OrbitClient(settings.url, settings.credentials, transport=transport, on_behalf_of=user)
     await stack.enter_async_context(client)
-    return Connections(await with_subscription(settings, client), client, lanes, instance={})
+    try:
+        return Connections(await with_subscription(settings, client), client, lanes, instance={})
+    except InvalidConfiguration:  # Orbit has answered, and a setting is wrong
+        raise
+    except OrbitError as error:  # some pages can do with the database
+        return Connections(settings, client, lanes, instance={}, lookup_error=error)
 
 
 async def _uses_embedded(variables: Mapping[str, str], dsn: DSN) -> bool:

@@ -101,12 +101,23 @@ async def _read_result_figures(reader: TaskReader, summary: TasksOverview, surve
 
 async def _run_brief_survey(connections: Connections) -> Survey:
     """Run the cheaper survey, which leaves out some counts, and reuses recent searches for lost and stalled tasks."""
-    return await run_survey(*connections, compare_s=LOSS_CHECK_TIMEOUT_S, is_brief=True)
+    settings, client, lanes, instance, lookup_error = connections
+    failed_lookup = None if lookup_error is None else Unanswered(explain_error(lookup_error))
+    return await run_survey(
+        settings, client, lanes, instance, compare_s=LOSS_CHECK_TIMEOUT_S, is_brief=True, failed_lookup=failed_lookup
+    )
+
+
+async def open_reader(connections: Connections) -> TaskReader:
+    """Raises OrbitError and DatabaseError."""
+    if connections.lookup_error is not None:
+        raise connections.lookup_error
+    return await TaskReader.open(connections.settings, connections.client, connections.lanes)
 
 
 async def _read_summary(connections: Connections) -> tuple[TaskReader, TasksOverview] | Unanswered:
     try:
-        reader = await TaskReader.open(connections.settings, connections.client, connections.lanes)
+        reader = await open_reader(connections)
         return reader, await read_summary(reader)
     except (OrbitError, DatabaseError) as error:
         return Unanswered(describe_error(error))

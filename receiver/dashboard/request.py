@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit.mysql.pool import LanePool
-    from orbit.sdk import OrbitClient
+    from orbit.sdk import OrbitClient, OrbitError
     from receiver.settings import ConsumeSettings
 
 
@@ -53,14 +53,16 @@ class PageRequest:
 class Connections(NamedTuple):
     """What a view reads from: Orbit's `client`, which acts on behalf of the user, and the database pool `lanes`.
 
-    `settings` include the subscription's id. In a running receiver, `instance` has its readiness checks, in the form
-    that `receiver.observe.survey.run_survey` takes. Elsewhere it is empty.
+    `settings` include the subscription's id, unless `lookup_error` says why Orbit has not named it. In a running
+    receiver, `instance` has its readiness checks, in the form that `receiver.observe.survey.run_survey` takes.
+    Elsewhere it is empty.
     """
 
     settings: ConsumeSettings
     client: OrbitClient
     lanes: LanePool
     instance: dict[str, Any]
+    lookup_error: OrbitError | None = None
 
 
 class Unavailable(Exception):

@@ -18,7 +18,7 @@ from orbit.terminal.shell import option
 from receiver.dashboard.arguments import is_large, read_whole_arguments
 from receiver.dashboard.arrivals import Arrivals, find_arrivals
 from receiver.dashboard.documents import read_documents
-from receiver.dashboard.pages import describe_error
+from receiver.dashboard.pages import describe_error, open_reader
 from receiver.dashboard.stored import read_stored
 from receiver.observe.messages import parse_lookups
 from receiver.observe.tasks.history import find_earlier_step, find_task, is_ref, read_history
@@ -38,7 +38,7 @@ async def search(connections: Connections, request: PageRequest) -> Content:
     text = request.fields.get("id", "").strip()
     try:
         async with asyncio.timeout(QUERY_TIMEOUT_S):
-            reader = await TaskReader.open(connections.settings, connections.client, connections.lanes)
+            reader = await open_reader(connections)
         page = await _find(reader, request, text)
         values = {"now": reader.now, "missing_permissions": reader.left_out, **page.values}
     except (OrbitError, DatabaseError, TimeoutError) as error:

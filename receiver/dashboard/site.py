@@ -126,7 +126,7 @@ async def _run_view(connections: Connections, request: PageRequest) -> Content |
         return await _TOLERANT_VIEWS[request.path](connections, request)
     if request.path in _CHANGING_VIEWS and await is_paused(connections.lanes, connections.settings.scope):
         raise Unavailable("A backup is being restored, so nothing can be changed now. The overview says what to do.")
-    reader = await TaskReader.open(connections.settings, connections.client, connections.lanes)
+    reader = await pages.open_reader(connections)
     page = await (_READING_VIEWS | _CHANGING_VIEWS)[request.path](reader, request)
     if isinstance(page, Page):
         return page

@@ -82,10 +82,10 @@ class PageData:
     """Reads and caches what the pages show of the database and Orbit. Only a running receiver has a `monitor`."""
 
     def __init__(self, connections: Connections, monitor: Monitor | None = None) -> None:
-        settings, client, lanes, _ = connections
+        settings, client, lanes, *_ = connections
         self.settings = settings
         self.monitor = monitor
-        self._client = client
+        self._client, self._lookup_error = client, connections.lookup_error
         self.queries = Queries(lanes, **settings.scope, budget_s=QUERY_TIMEOUT_S)
         self.quarantine = Quarantine(lanes, **settings.scope)
         self.outbox = Outbox(lanes, settings.credentials.queue_id, budget_s=QUERY_TIMEOUT_S)
@@ -113,6 +113,8 @@ class PageData:
         return {} if self.monitor is None else await self.monitor.checks()
 
     async def _read_backlog(self) -> Backlog | Unanswered:
+        if self._lookup_error is not None:
+            return Unanswered(str(self._lookup_error))
         return await result_or_unanswered(read_backlog(self._client, self.settings.subscription_id, self.quarantine))
 
     async def _read_snapshot(self) -> DatabaseSnapshot | Unanswered:

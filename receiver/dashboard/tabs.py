@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 async def read_tabs(connections: Connections) -> set[str]:
     """Return the names of these tabs. An outage leaves some out, as their pages would fail too. Safe to cancel."""
-    settings, client, lanes, _ = connections
+    settings, client, lanes, *_ = connections
     tabs = set()
     with suppress(OrbitError, DatabaseError, TimeoutError):
         async with asyncio.timeout(QUERY_TIMEOUT_S):

@@ -131,7 +131,7 @@ class Dashboard:
 
         The request gets its own Orbit client, so that it takes no connection from the receiver.
         """
-        settings, receivers_client, lanes, _ = self._connections
+        settings, receivers_client, lanes, *_ = self._connections
         credentials = receivers_client.credentials  # these may have been rotated
         checks: dict[str, str | None] = {}
         try:

@@ -149,7 +149,7 @@ def move(old, new):
     connection.cursor().execute(f"RENAME TABLE {{old}} TO {{new}}")
 
 async def request():
-    async with connect(project_variables, "alice") as (settings, client, lanes, _):
+    async with connect(project_variables, "alice") as (settings, client, lanes, *_):
         await asyncio.to_thread(move, "{LAST}", "not_yet_loaded")
         changes = client.pause_queue(settings.credentials.queue_id), lanes.run(read_embedded_queue, budget_s=5)
         print(*(type(one).__name__ for one in await asyncio.gather(*changes, return_exceptions=True)))
@@ -188,9 +188,9 @@ async def test_with_a_separate_orbit_an_outage_is_a_message(mysql, tmp_path, nod
             refusing.bind(("127.0.0.1", 0))
             away = f"http://127.0.0.1:{refusing.getsockname()[1]}"
             async with site.served("sync", ORBIT_URL=away) as server, server.visitor("alice") as alice:
-                page = await alice.open("./")
-        assert (page.status, "ORBIT_URL" in page.text) == (503, True)
-        assert credentials["token"] not in page.html + server.log.read_text()
+                overview, page = await alice.open("./"), await alice.open("list")
+        assert (page.status, "ORBIT_URL" in page.text, "ORBIT_URL" in overview.text) == (503, True, True)
+        assert credentials["token"] not in overview.html + page.html + server.log.read_text()
 
 
 COMMANDS = """

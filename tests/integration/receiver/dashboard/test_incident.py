@@ -118,11 +118,19 @@ async def test_a_retry_is_followed_until_it_has_failed_or_is_counted(shop):
     assert await shop.orders() == {task_id: 1}
 
 
-async def test_it_starts_in_an_outage_and_consumes_nothing(shop):
+async def test_it_shows_what_the_database_has_while_orbit_is_down(shop):
+    await shop.fail("order-1")
+    # An empty variable counts as missing, so only Orbit could name the subscription.
+    async with dashboard(shop.narrow | {"ORBIT_URL": "http://127.0.0.1:1", "ORBIT_SUBSCRIPTION_ID": ""}) as visitor:
+        assert "Orbit does not say what is waiting" in (await visitor.open("./")).text
+        for href, words in (("task?id=order-1", "KeyError"), ("results", "KeyError"), ("machinery", "quarantined 1")):
+            page = await visitor.open(href)
+            assert (page.status, words in page.text) == (200, True), page
+        assert (await visitor.open("list")).status == 503
+
+
+async def test_it_consumes_nothing_and_needs_its_password(shop):
     await shop.results("paid-1")
-    async with dashboard(shop.narrow | {"ORBIT_URL": "http://127.0.0.1:1"}) as visitor:
-        overview = await visitor.open("./")
-        assert (overview.status, "Orbit does not say what is waiting" in overview.text) == (200, True)
     async with dashboard(shop.narrow) as visitor:
         assert "Waiting for a receiver 1" in (await visitor.open("./")).text
         async with httpx.AsyncClient(trust_env=False) as stranger:

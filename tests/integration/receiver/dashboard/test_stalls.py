@@ -28,7 +28,7 @@ async def status(desk):
 
 
 async def check(desk, most=2000):
-    async with desk.connect() as (settings, client, lanes, _):
+    async with desk.connect() as (settings, client, lanes, *_):
         return await StallCheck(client, lanes, settings.subscription_id, limit=most).run(within_s=120)
 
 
