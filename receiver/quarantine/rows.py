@@ -88,6 +88,11 @@ class QuarantineEntry(NamedTuple):
         return self.retry is not None and self.times_seen > self.retry.failures
 
     @property
+    def is_retry_awaited(self) -> bool:
+        """Whether an operator has asked for a retry, by a request or in Orbit, and no refusal has followed."""
+        return self.is_retry_requested or (self.retry is not None and not self.has_retry_failed)
+
+    @property
     def has_given_up(self) -> bool:
         return self.detail.endswith(GIVEN_UP_SUFFIX)
 

@@ -47,10 +47,10 @@ async def retry_results(
 
     Who makes the try depends on the delivery:
 
-    - PENDING: Orbit sends it again anyway. It is not hurried, because Orbit can only hurry all with the same cause.
-    - EXPIRED: Orbit is asked for one more attempt.
+    - EXPIRED: Orbit is asked for one more attempt. A second call leaves the delivery alone while that is PENDING.
     - Any other that is not stored: a retry is requested in its quarantine entry, and a receiver tries the copy there.
-      Orbit cannot make this try, because it never sends a discarded or acknowledged delivery again.
+      Orbit can only hurry all deliveries with the same cause, a due one can wait behind thousands, and a discarded or
+      acknowledged one is never sent again.
 
     A result whose entry is DISCARDED always gets that request, because a receiver does not store its event otherwise.
     """
@@ -61,13 +61,13 @@ async def retry_results(
     counting_down = {delivery.delivery_id for delivery in deliveries if _is_counting_down(delivery)} - discarded
 
     expired = {delivery.delivery_id: delivery for delivery in failed if delivery.state is DeliveryState.EXPIRED}
-    pending = _delivery_ids_in(DeliveryState.PENDING, failed)
-    await quarantine.note_retry((pending | expired.keys()) & states.keys())  # before the try can fail
+    # Before any try can fail, so that its exception is kept although the quarantine is full.
+    await add_missing_rows(client, subscription_id, quarantine, failed)
+    await quarantine.note_retry(expired.keys())
     not_granted = await _change_each(lambda delivery_id: _grant_one_more(client, expired[delivery_id]), list(expired))
-    due = pending | (expired.keys() - not_granted)
+    pending = await quarantine.find_unstored(list(_delivery_ids_in(DeliveryState.PENDING, failed)))
+    due = (expired.keys() - not_granted) | {entry.delivery_id for entry in pending if entry.is_retry_awaited}
 
-    not_due = [delivery for delivery in failed if delivery.delivery_id not in due]
-    await add_missing_rows(client, subscription_id, quarantine, not_due)
     states = await quarantine.read_states(delivery_ids)
     # Discarding an entry withdraws its request, but an entry that is already discarded can get one. If a delivery is
     # discarded in Orbit, a running receiver soon discards its open entry too. So do that now, before the request.

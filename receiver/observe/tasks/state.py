@@ -248,7 +248,7 @@ def _failed_result_status(facts: TaskFacts, at: datetime, cause: str) -> TaskSta
     if is_requested or delivery_state is DeliveryState.PENDING:
         sentences.append("The next try waits for a worker or a receiver.")
         # A delivery also becomes due by itself, and stays so for as long as no receiver runs.
-        if is_requested or (refusal is not None and refusal.retry is not None and not refusal.has_retry_failed):
+        if refusal is not None and refusal.is_retry_awaited:
             label = BEING_RETRIED
     elif delivery_state is DeliveryState.LEASED:
         sentences.append("It is tried again from time to time.")
@@ -275,9 +275,8 @@ def _discarded_result_status(facts: TaskFacts, at: datetime, cause: str) -> Task
     if run is not None and run.task.state is not TaskState.SUCCEEDED:
         return None
     if refusal is not None and refusal.is_retry_requested:
-        return TaskStatus(
-            DisplayState.WAITING, Location.RESULT, at, "A person has asked for a retry, which waits for a worker."
-        )
+        detail = "A person has asked for a retry, which waits for a worker or a receiver."
+        return TaskStatus(DisplayState.WAITING, Location.RESULT, at, detail, label=BEING_RETRIED)
     if refusal is None:
         return TaskStatus(DisplayState.FAILED, Location.RESULT, at, "Its result was given up.", cause)
     if refusal.has_given_up:  # the body has given up by itself; otherwise, an operator has discarded the result

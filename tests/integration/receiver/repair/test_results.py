@@ -60,8 +60,9 @@ async def in_orbit(shop):
 
 
 async def test_a_receiver_that_starts_later_stores_each_kind_of_result_once(shop, page):
-    failed = await shop.fail(*(f"order-{number}" for number in range(9)))
-    _waiting, without_row, expired, discarded, only_in_orbit, removed, replayed, counting, unwanted = failed.values()
+    failed = await shop.fail(*(f"order-{number}" for number in range(10)))
+    _, due, without_row, expired, discarded, only_in_orbit, removed, replayed, counting, unwanted = failed.values()
+    await change(shop, due, "state = 'PENDING'")
     await change(shop, expired, "state = 'EXPIRED', attempt_budget = attempts")
     await change(shop, only_in_orbit, "state = 'DISCARDED'")
     await change(shop, replayed, "state = 'ACKED', acked_at = UTC_TIMESTAMP()")
