@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.http.search import FOUND_MAX
 from orbit.protocol.http.tasks import DeliveryState
+from receiver.observe.backlog import read_backlog
 from receiver.observe.tasks.deliveries import read_deliveries
 from receiver.observe.tasks.state import has_asked_for_retry, shown_cause
 from receiver.quarantine.refusal import DISCARDED
@@ -41,30 +42,40 @@ class FailedResults(NamedTuple):
     """Each has another handler."""
 
 
-async def read_failed_results(reader: TaskReader, backlog: Backlog) -> list[FailedResults]:
-    """Return the failed results of all causes. Raises what `TaskReader` raises."""
-    open_entries = await if_migrated(reader.quarantine.list_open(2 * MAX_EVENTS)) or []
-    delivery_ids = [entry.delivery_id for entry in open_entries]
-    deliveries = {
-        delivery.delivery_id: delivery
-        for delivery in await read_deliveries(reader.client, reader.settings.subscription_id, delivery_ids)
-    }
-    entries = [entry for entry in open_entries if _is_still_failing(deliveries.get(entry.delivery_id))]
+async def read_failed_results(reader: TaskReader) -> tuple[list[FailedResults], Backlog]:
+    """Return the failed results of all causes, and the backlog with Orbit's counts. Raises what `TaskReader` raises."""
+    entries, deliveries = await _read_quarantined(reader)
+    # Last, so that a result which is stored meanwhile does not count both in Orbit and as an acknowledged entry.
+    backlog = await read_backlog(reader.client, reader.settings.subscription_id, reader.quarantine)
     entries_by_cause: defaultdict[str, list[QuarantineEntry]] = defaultdict(list)
     for entry in entries:
         entries_by_cause[shown_cause(entry.cause)].append(entry)
     chosen = [example for of_cause in entries_by_cause.values() for example in _choose_examples(of_cause)]
     examples = await reader.tasks_from_quarantine(chosen[:FOUND_MAX])
-    return [
+    results = [
         FailedResults(
             cause=cause,
             total=total,
             being_retried=sum(entry.is_retry_requested for entry in entries_by_cause[cause]),
-            last_failed_at=_last_failure(entries_by_cause[cause]),
+            last_failed_at=_last_failure(entries_by_cause[cause], reader.now),
             examples=[task for task in examples if task.status.cause == cause],
         )
         for cause, total in count_by_cause(backlog.failing, entries, deliveries).items()
     ]
+    return results, backlog
+
+
+async def _read_quarantined(reader: TaskReader) -> tuple[list[QuarantineEntry], dict[str, DeliveryRecord]]:
+    """Return the entries of the results that still fail, and their deliveries by id."""
+    entries = await if_migrated(reader.quarantine.list_open(2 * MAX_EVENTS)) or []
+    delivery_ids = [entry.delivery_id for entry in entries]
+    found = await read_deliveries(reader.client, reader.settings.subscription_id, delivery_ids)
+    deliveries = {delivery.delivery_id: delivery for delivery in found}
+    # These were refused by a replay, or have been stored since the entries were read.
+    acknowledged = {delivery.delivery_id for delivery in found if delivery.state is DeliveryState.ACKED}
+    stored = acknowledged - {entry.delivery_id for entry in await reader.quarantine.find_unstored(list(acknowledged))}
+    unstored = (entry for entry in entries if entry.delivery_id not in stored)
+    return [entry for entry in unstored if _is_still_failing(deliveries.get(entry.delivery_id))], deliveries
 
 
 def count_by_cause(
@@ -95,7 +106,7 @@ def _choose_examples(entries: Sequence[QuarantineEntry]) -> list[QuarantineEntry
     return [by_handler[handler] for handler in sorted(by_handler)[:MAX_EXAMPLES]]
 
 
-def _last_failure(entries: Sequence[QuarantineEntry]) -> datetime | None:
+def _last_failure(entries: Sequence[QuarantineEntry], now: datetime) -> datetime | None:
     # During a request, `last_seen_at` can be the end of a worker's lease.
-    times = (entry.last_seen_at.replace(tzinfo=UTC) for entry in entries if not entry.is_retry_requested)
+    times = (min(now, entry.last_seen_at.replace(tzinfo=UTC)) for entry in entries if not entry.is_retry_requested)
     return max(times, default=None)

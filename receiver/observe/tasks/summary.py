@@ -18,7 +18,6 @@ from orbit.protocol.http.search import COUNTED, FOUND_MAX, TaskFigures
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import parse_time
 from orbit.sdk.dashboard import get_task_figures
-from receiver.observe.backlog import read_backlog
 from receiver.observe.beat import BeatStore
 from receiver.observe.flow_problems import HELD
 from receiver.observe.task_counts import UNKNOWN_QUEUE
@@ -142,8 +141,8 @@ async def read_summary(reader: TaskReader) -> TasksOverview:
     unfinished = await read_unfinished_outside_orbit(reader, MAX_UNFINISHED_READ) if has_counts else []
     groups = [await _with_real_name(reader, group) for group in groups_from_causes(figures.causes)]
     groups += [group for page in failure_pages for group in groups_from_page(page)]
-    backlog = await read_backlog(reader.client, reader.settings.subscription_id, reader.quarantine)
-    groups += [_group_from_results(results, backlog) for results in await read_failed_results(reader, backlog)]
+    failed_results, backlog = await read_failed_results(reader)
+    groups += [_group_from_results(results, backlog) for results in failed_results]
     groups.sort(key=lambda group: (not group.is_urgent, group.cause != HELD, -group.count, group.name, group.cause))
     queues = count_by_queue(reader.queues, figures, unfinished) if has_counts else []
     is_all_paused = reader.queues.is_all_paused
