@@ -159,6 +159,7 @@ async def _confirmation_page(
         "gaps": sorted(resends.gaps),
         # For a task whose result is not stored, the action applies to that result, so the page explains it differently.
         "has_results": any(task.status.place is Location.RESULT for task in tasks),
+        "has_given_up": any(task.status.place is Location.RESULT and not task.status.is_urgent for task in tasks),
         "has_others": any(task.status.place is not Location.RESULT for task in tasks),
         "effects": Counter(task.status.effect for task in tasks if task.status.effect),
         "tasks": shown,

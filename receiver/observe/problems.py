@@ -420,8 +420,8 @@ def _waiting_deliveries_problems(
             source="Orbit",
             title="The subscription is closed",
             advice="Orbit neither sends nor keeps results for this receiver. If it is still needed, unset any"
-            " ORBIT_SUBSCRIPTION_ID, and subscribe again:",
-            command="receiver init --subscribe",
+            " ORBIT_SUBSCRIPTION_ID, subscribe again, and fetch the results in between:",
+            command="receiver init --subscribe && receiver replay --all",
             urgent=True,
         )
     elif not backlog.enabled:

@@ -90,6 +90,11 @@ async def test_a_closed_receiver_ends_and_its_name_can_subscribe_again(variables
         await stored(receiver, "audit", 3)
         status, verify = await ran("status", "verify", variables=variables)
         assert (status.code, verify.code) == (0, 0), (status, verify)
+    # The replay has also put the closed subscription's result under the loss check.
+    for table in ("receiver_inbox", "receiver_task_views"):
+        await receiver.sql(f"DELETE FROM {table}")
+    (status,) = await ran("status", variables=variables)
+    assert "missing_at_least=3" in status.out.split()
 
 
 @pytest.mark.long
