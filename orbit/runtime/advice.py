@@ -11,14 +11,14 @@ import shlex
 from typing import Final
 
 COMMANDS: Final = (
-    "bind|completion|consume|demo|dismiss|doctor|init|make-key|migrate|outbox|prune|quarantine|rebuild-view|replay"
-    "|reprocess|show|status|tail|tasks|verify|work"
+    "bind|completion|consume|dashboard|demo|dismiss|doctor|init|make-key|migrate|outbox|prune|quarantine|rebuild-view"
+    "|replay|reprocess|show|status|tail|tasks|verify|work"
 )
 ORBIT_COMMANDS: Final = "queue|schedule|sub|task"
 """The commands of `orbit` that find Orbit by the receiver's settings."""
 IN_DJANGO: Final = "python manage.py receiver"
 
-_BEFORE: Final = r"(^|[:.] |`|RECEIVER_NAME=\S+ )"
+_BEFORE: Final = r"(^|[:.] |&& |`|RECEIVER_NAME=\S+ )"
 _COMMAND: Final = re.compile(rf"{_BEFORE}receiver(?= (?:{COMMANDS})\b)")
 _ORBIT_COMMAND: Final = re.compile(rf"{_BEFORE}orbit(?= (?:{ORBIT_COMMANDS})\b)")
 _NAME_IN_PROGRAM: Final = re.compile(r"(?<= )receiver(?=$| '?--)|^receiver(?= -A )")

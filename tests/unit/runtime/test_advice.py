@@ -16,6 +16,7 @@ def test_all_commands_are_known():
         ("receiver outbox list", "X receiver outbox list"),
         ("run: receiver verify, or `receiver bind`", "run: X receiver verify, or `X receiver bind`"),
         ("Look. receiver status", "Look. X receiver status"),
+        ("receiver init && receiver replay", "X receiver init && X receiver replay"),
         ("run: RECEIVER_NAME=a receiver consume", "run: RECEIVER_NAME=a X receiver consume"),
         ("the receiver status uses a handler", "the receiver status uses a handler"),
     ],
