@@ -103,7 +103,7 @@ class Watch:
         """Whether there was a notification since `arm`."""
         return self._notified.is_set()
 
-    async def wait(self, timeout_s: float) -> bool:
+    async def wait(self, timeout_s: float | None) -> bool:
         """Wait at most `timeout_s` for a notification since `arm`. Return whether there was one. Safe to cancel."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):

@@ -154,7 +154,13 @@ async def keep_discarding(platform: Platform) -> None:
     """
     with platform.wake.watch(closed_key()) as closed:
         while True:
-            await closed.wait((1 + random.random() / 4) * DISCARD_EVERY_S)  # noqa: S311 - spreads passes, guards nothing
+            pause_s = (1 + random.random() / 4) * DISCARD_EVERY_S  # noqa: S311 - spreads passes, guards nothing
+            # A timer, because this pause is no time limit that anything could miss.
+            timer = asyncio.get_running_loop().call_later(pause_s, closed.notify)
+            try:
+                await closed.wait(None)
+            finally:
+                timer.cancel()
             closed.arm()
             try:
                 await discard_leftovers(platform)
