@@ -109,6 +109,7 @@ REPEATABLE: Final = {
     "bind_subscription",
     "rebind_subscription",
     "resume_subscription",
+    "close_subscription",
     "set_subscription_window",
     "schedule",
     "declare_schedule",

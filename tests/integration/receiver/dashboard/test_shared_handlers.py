@@ -18,7 +18,7 @@ def decline(payload):
 async def test_a_row_retries_only_its_own_tasks(desk):
     runner = WorkerRunner()
     runner.handler(DJANGO_TASK_HANDLER)(decline)
-    async with desk.connect() as (_, client, _, _):
+    async with desk.connect() as (_, client, *_):
         running = asyncio.create_task(runner.run(client))
         try:
             for name in NAMES:
