@@ -45,11 +45,11 @@ class _ReceiverAccess:
         return variables
 
     async def find_resent(self, client: object, task_ids: Sequence[str]) -> object:
-        """Return the answer of `receiver.cli.commands.resends`, or None without a receiver. Safe to cancel."""
+        """Return the answer of `receiver.dashboard.commands.resends`, or None without a receiver. Safe to cancel."""
         if not self._is_configured():
             return None
         try:
-            find = load("receiver.cli.commands.resends:find_resent", "receiver")
+            find = load("receiver.dashboard.commands.resends:find_resent", "receiver")
         except MissingExtra as error:
             return set(), {f"the search for messages {error}"}
         return await find(client, task_ids)

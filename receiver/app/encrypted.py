@@ -36,7 +36,7 @@ from receiver.encryption.keys import KEYS_SETTING, read_keys
 from receiver.flows.outcome import TaskOutcome, build_result
 from receiver.handler.encryption_scope import EncryptionScope, use_encryption_scope
 from receiver.outbox.keys import canonical_arguments
-from receiver.records.outbox.inserts import DIGEST_LABEL
+from receiver.outbox.records.inserts import DIGEST_LABEL
 
 if TYPE_CHECKING:
     from orbit.sdk.runner.handlers import RegisteredHandler, TaskContext

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Protocol
 from orbit.protocol import marker
 from orbit.sdk.runner.outcome import Withdrew
 from orbit.sdk.runner.service import registry_of
+from receiver.app.revoked import RevocationLookup
 from receiver.flows.outcome import has_only_states
-from receiver.outbox.revoked import RevocationLookup
-from receiver.records.revocations.rows import REVOKED, make_target
+from receiver.outbox.records.revocations import REVOKED, make_target
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from orbit.sdk.runner.call import AnyCall
     from orbit.sdk.runner.outcome import HandlerOutcome
     from receiver.app.definition import App
-    from receiver.outbox.revoked import RevocationReader
-    from receiver.records.revocations.rows import Revocation
+    from receiver.app.revoked import RevocationReader
+    from receiver.outbox.records.revocations import Revocation
 
 
 class ReportLimit(Protocol):

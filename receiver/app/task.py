@@ -35,9 +35,9 @@ from receiver.handler.encryption_scope import has_decrypted
 from receiver.handler.router import STATES
 from receiver.outbox.keys import generate_key
 from receiver.outbox.progress import build_task_result
+from receiver.outbox.records import revocations
+from receiver.outbox.records.progress import progress_parameters
 from receiver.outbox.request import build_revocation, build_row, with_payload_comparison
-from receiver.records.outbox.progress import progress_parameters
-from receiver.records.revocations import rows as revocations
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -53,8 +53,8 @@ if TYPE_CHECKING:
     from receiver.handler.function import UserFunction
     from receiver.handler.transaction import SyncTransaction, Transaction
     from receiver.outbox.progress import TaskResult
+    from receiver.outbox.records.sqlalchemy_insert import TaskInsert
     from receiver.outbox.request import Options
-    from receiver.records.outbox.sqlalchemy_insert import TaskInsert
 
 T = TypeVar("T")
 R = TypeVar("R")

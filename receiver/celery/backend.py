@@ -39,10 +39,10 @@ from receiver.celery.results.waiting import WaitHint
 from receiver.celery.sending import collecting, own_connection
 from receiver.celery.tracer import awaiting, errbacks
 from receiver.flows.outcome import BackendState
+from receiver.flows.records.results import rows as results
+from receiver.flows.records.results.rows import stored_id
 from receiver.handler.encryption_scope import note_decrypted
 from receiver.records.outbox.states import NEVER_S
-from receiver.records.results import rows as results
-from receiver.records.results.rows import stored_id
 
 _MAX_OPEN_CHORDS: Final = 1000
 """Nested chords are open at the same time, and one whose sender has raised an exception is never closed, so the oldest

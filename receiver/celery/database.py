@@ -36,7 +36,7 @@ def dsn_from_settings(celery: Any) -> str | None:
 
 @lru_cache(maxsize=16)
 def _url_to_dsn(url: object) -> str:
-    from receiver.config.url import dsn_of_url  # a sender without the setting needs no SQLAlchemy
+    from receiver.celery.database_url import dsn_of_url  # a sender without the setting needs no SQLAlchemy
 
     dsns_from_celery.add(dsn := dsn_of_url(url))
     return dsn

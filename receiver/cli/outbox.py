@@ -27,7 +27,7 @@ def outbox() -> None:
     """
 
 
-@outbox.command("list", cls=LazyCommand, work="receiver.cli.commands.outbox:list_entries")
+@outbox.command("list", cls=LazyCommand, work="receiver.outbox.commands:list_entries")
 @click.option("--all", "everything", is_flag=True, help="Also list tasks that were submitted or discarded.")
 @json_option
 def list_entries() -> None:
@@ -36,7 +36,7 @@ def list_entries() -> None:
 
 @outbox.command(
     cls=LazyCommand,
-    work="receiver.cli.commands.outbox:retry",
+    work="receiver.outbox.commands:retry",
     epilog=examples("receiver outbox retry order-17", "receiver outbox retry --all"),
 )
 @_keys_argument
@@ -51,7 +51,7 @@ def retry() -> None:
 
 
 @outbox.command(
-    cls=LazyCommand, work="receiver.cli.commands.outbox:discard", epilog=examples("receiver outbox discard order-17")
+    cls=LazyCommand, work="receiver.outbox.commands:discard", epilog=examples("receiver outbox discard order-17")
 )
 @_keys_argument
 @_all_option
@@ -64,7 +64,7 @@ def discard() -> None:
     """
 
 
-@outbox.command(cls=LazyCommand, work="receiver.cli.commands.outbox:resubmit")
+@outbox.command(cls=LazyCommand, work="receiver.outbox.commands:resubmit")
 def resubmit() -> None:
     """Submit again all tasks that have no stored result.
 

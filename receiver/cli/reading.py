@@ -93,7 +93,7 @@ def status() -> None:
 
 @click.command(
     cls=LazyCommand,
-    work="receiver.cli.commands.tasks:tasks",
+    work="receiver.tracking.commands.tasks:tasks",
     epilog=examples("receiver tasks", "receiver tasks --state waiting --queue mail"),
 )
 @click.option(
@@ -162,7 +162,7 @@ def show_event() -> None:
 @show.command(
     "message",
     cls=LazyCommand,
-    work="receiver.cli.commands.messages:show_message",
+    work="receiver.receipts.commands.messages:show_message",
     epilog=examples("receiver show message evt_123", "receiver show message evt_123 --source stripe"),
 )
 @click.argument("key", callback=parse_message_part)

@@ -169,7 +169,7 @@ class WorkCommand(LazyCommand):
 
 @click.command(
     cls=WorkCommand,
-    work="receiver.cli.commands.work:work",
+    work="receiver.app.commands.work:work",
     epilog=examples("receiver work shop:app --processes", "python manage.py receiver work --reload"),
 )
 @click.argument("name", metavar="[MODULE:APP]", required=False)
@@ -216,7 +216,7 @@ def work() -> None:
 
 @click.command(
     cls=LazyCommand,
-    work="receiver.cli.commands.dashboard:dashboard_command",
+    work="receiver.dashboard.commands.dashboard:dashboard_command",
     epilog=examples("receiver dashboard", "receiver dashboard --page 0.0.0.0:9482 --page-buttons"),
 )
 # RECEIVER_PAGE is not read: if this command took the address of a receiver that is down, that could not start again.

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from orbit.sdk import OrbitClient
 from receiver.app.detection import is_app
 from receiver.consume.database import Database
-from receiver.restore.derived_tasks import compare_derived_tasks
+from receiver.flows.derived_tasks import compare_derived_tasks
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

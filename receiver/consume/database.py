@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from orbit.mysql.connection.hosts import Hosts
 from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
-from receiver.embedded.halt import halt_after_restore
 from receiver.restore.fence import Fence
+from receiver.restore.halt import halt_after_restore
 from receiver.setup.admission import Admission
 from receiver.setup.probe import Probe
 

@@ -15,8 +15,8 @@ from receiver.consume.database import Database
 from receiver.consume.early_retry import EarlyRetry
 from receiver.consume.leases import log_leased_results
 from receiver.consume.path import EventPath
+from receiver.embedded.node_client import EmbeddedNodeClient
 from receiver.inbox.store import Store
-from receiver.observe.embedded_node import EmbeddedNodeClient
 from receiver.observe.hangs import HangWatch
 from receiver.observe.mistakes import keep_recording_mistakes
 from receiver.observe.monitor import Monitor

@@ -15,14 +15,14 @@ from orbit.protocol.celery_names import LARGE_HANDLER
 from orbit.protocol.encrypted import key_id_in
 from orbit.runtime.exceptions import class_name
 from orbit.runtime.logs import get_logger
-from receiver.observe.tasks.reader import QUERY_TIMEOUT_S, format_arguments
+from receiver.outbox.records.bodies.parts import READ_PARTS
 from receiver.records.access import RowReader, pyformat_sql
-from receiver.records.bodies.parts import READ_PARTS
+from receiver.tracking.reader import QUERY_TIMEOUT_S, format_arguments
 
 if TYPE_CHECKING:
     from orbit.protocol.http.celery import CeleryCall
-    from receiver.observe.tasks.history import TaskHistory
-    from receiver.observe.tasks.reader import TaskReader
+    from receiver.tracking.history import TaskHistory
+    from receiver.tracking.reader import TaskReader
 
 _TITLES: Final = {"argsrepr": "Arguments as JSON", "kwargsrepr": "Keyword arguments as JSON"}
 _REPR_LEVELS: Final = (*range(3, 33), 0)

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.celery import ID_LENGTH
 from orbit.runtime.advice import as_typed
-from receiver.observe.messages import search_messages
-from receiver.observe.tasks.history import find_last_sent
+from receiver.receipts.message_search import search_messages
+from receiver.tracking.history import find_last_sent
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from receiver.observe.messages import Lookup
-    from receiver.observe.tasks.reader import Task, TaskReader
-    from receiver.records.message_search import StoredMessage
+    from receiver.receipts.message_search import Lookup
+    from receiver.receipts.records.message_search import StoredMessage
+    from receiver.tracking.reader import Task, TaskReader
 
 MAX_SHOWN: Final = 20
 """Each message costs a search for its task."""

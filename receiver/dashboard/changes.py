@@ -1,6 +1,6 @@
 """Apply an operator's action (retry, resolve, start or cancel) to tasks, after the operator has confirmed it.
 
-How a task is changed depends on where its state was decided. See `receiver.observe.tasks.state.Location`.
+How a task is changed depends on where its state was decided. See `receiver.tracking.state.Location`.
 
 Everything here is safe to repeat and to cancel. A run is retried and resolved with an idempotency key that depends on
 its id alone, so a double click, or two operators at once, only act once.
@@ -18,17 +18,17 @@ from orbit.protocol.celery import ID_LABEL
 from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError, Resolution, ResolveTask
 from receiver.flows import repairs
-from receiver.observe.tasks.state import Action, DisplayState, Location
+from receiver.outbox.records import revocations
 from receiver.records.access import pyformat_sql
 from receiver.records.outbox.rows import CALL_TIMEOUT_S, Outbox
 from receiver.records.outbox.states import RowState
-from receiver.records.revocations import rows as revocations
 from receiver.repair.results import discard_results, retry_results
+from receiver.tracking.state import Action, DisplayState, Location
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from receiver.observe.tasks.reader import Task, TaskReader
+    from receiver.tracking.reader import Task, TaskReader
 
 MAX_CONCURRENT_CALLS: Final = 4
 """More calls at a time would take the database's connections from the workers."""

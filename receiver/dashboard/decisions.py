@@ -55,16 +55,16 @@ from receiver.dashboard.fields import (
 from receiver.dashboard.request import Unavailable
 from receiver.dashboard.resends import ResendCheck
 from receiver.explanations import explain_error
-from receiver.observe.tasks.history import has_succeeded_late, is_ref
-from receiver.observe.tasks.lists import read_page
-from receiver.observe.tasks.state import Action, DisplayState, Location
+from receiver.tracking.history import has_succeeded_late, is_ref
+from receiver.tracking.lists import read_page
+from receiver.tracking.state import Action, DisplayState, Location
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from receiver.dashboard.request import PageRequest
-    from receiver.observe.tasks.lists import TaskFilter
-    from receiver.observe.tasks.reader import Task, TaskReader
+    from receiver.tracking.lists import TaskFilter
+    from receiver.tracking.reader import Task, TaskReader
 
 REQUEST_BUDGET_S: Final = 2.0
 """No further tasks are counted or changed after this time, so that a request ends before any web server's limit."""

@@ -11,8 +11,8 @@ from orbit.protocol.encrypted import ENCRYPTED, key_id_in
 from receiver.restore.deliveries import fetch_events
 
 if TYPE_CHECKING:
-    from receiver.observe.tasks.reader import Task, TaskReader
     from receiver.quarantine.failure import Failure
+    from receiver.tracking.reader import Task, TaskReader
 
 
 class Documents(NamedTuple):

@@ -16,13 +16,13 @@ import msgspec
 
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import format_time, parse_time
-from receiver.observe.tasks.lists import TaskFilter
-from receiver.observe.tasks.state import DisplayState, Location
+from receiver.tracking.lists import TaskFilter
+from receiver.tracking.state import DisplayState, Location
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from receiver.observe.tasks.lists import Cursors
+    from receiver.tracking.lists import Cursors
 
 TIME_WINDOWS: Final = {"hour": timedelta(hours=1), "day": timedelta(days=1), "week": timedelta(weeks=1)}
 """Values of `since`, which can also be a time."""

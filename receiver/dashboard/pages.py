@@ -15,17 +15,17 @@ from orbit.protocol.celery import is_hashed
 from orbit.protocol.http.search import FOUND_MAX
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import DeliveryState, ErrorCode, HTTPError, OrbitError
+from receiver.celery.beat.status import BeatStore, beat_problems
+from receiver.celery.records.beat.entries import MAX_ENTRIES
 from receiver.dashboard.fields import format_cursors, link, parse_cursors, parse_filter, pick_conditions
 from receiver.explanations import explain_error
-from receiver.observe.beat import BeatStore, beat_problems
 from receiver.observe.survey import run_survey
-from receiver.observe.tasks.lists import read_page
-from receiver.observe.tasks.reader import QUERY_TIMEOUT_S, SHARED_HANDLERS, TaskReader
-from receiver.observe.tasks.state import Action
-from receiver.observe.tasks.summary import decide_verdict, read_summary
 from receiver.observe.unanswered import Unanswered
-from receiver.records.beat.entries import MAX_ENTRIES
 from receiver.records.queries import TooLarge
+from receiver.tracking.lists import read_page
+from receiver.tracking.reader import QUERY_TIMEOUT_S, SHARED_HANDLERS, TaskReader
+from receiver.tracking.state import Action
+from receiver.tracking.summary import decide_verdict, read_summary
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from orbit.protocol.http.search import PeriodFigures
     from receiver.dashboard.request import Connections, PageRequest
     from receiver.observe.survey import Survey
-    from receiver.observe.tasks.summary import TasksOverview
+    from receiver.tracking.summary import TasksOverview
 
 PAGE_SIZE: Final = 50
 LOSS_CHECK_TIMEOUT_S: Final = 3.0

@@ -9,16 +9,16 @@ from datetime import UTC
 from typing import TYPE_CHECKING
 
 from orbit.protocol.json.values import parse_time
-from receiver.observe.messages import parse_lookups, search_messages
-from receiver.observe.tasks.history import find_last_sent, key_of
-from receiver.observe.tasks.lists import changed_at
-from receiver.observe.tasks.state import Action, Location
+from receiver.receipts.message_search import parse_lookups, search_messages
+from receiver.tracking.history import find_last_sent, key_of
+from receiver.tracking.lists import changed_at
+from receiver.tracking.state import Action, Location
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from datetime import datetime
 
-    from receiver.observe.tasks.reader import Task, TaskReader
+    from receiver.tracking.reader import Task, TaskReader
 
 
 class ResendCheck:

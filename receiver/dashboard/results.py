@@ -15,7 +15,7 @@ from receiver.app.definition import App
 from receiver.dashboard.pages import PAGE_SIZE
 from receiver.dashboard.snapshots import PERIOD
 from receiver.dashboard.stored import EventRow
-from receiver.observe.flow_problems import describe_failed_chords
+from receiver.flows.problems import describe_failed_chords
 from receiver.observe.unanswered import Unanswered
 from receiver.records.event_sql import CREATE_TIME_INDEX
 

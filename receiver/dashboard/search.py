@@ -20,14 +20,14 @@ from receiver.dashboard.arrivals import Arrivals, find_arrivals
 from receiver.dashboard.documents import read_documents
 from receiver.dashboard.pages import describe_error, open_reader
 from receiver.dashboard.stored import read_stored
-from receiver.observe.messages import parse_lookups
-from receiver.observe.tasks.history import find_earlier_step, find_task, is_ref, read_history
-from receiver.observe.tasks.reader import DELIVERY_PREFIX, QUERY_TIMEOUT_S, TaskReader
+from receiver.receipts.message_search import parse_lookups
 from receiver.records.access import if_migrated
+from receiver.tracking.history import find_earlier_step, find_task, is_ref, read_history
+from receiver.tracking.reader import DELIVERY_PREFIX, QUERY_TIMEOUT_S, TaskReader
 
 if TYPE_CHECKING:
     from receiver.dashboard.request import Connections, PageRequest
-    from receiver.observe.tasks.reader import Task
+    from receiver.tracking.reader import Task
 
 _NAME_AND_ID: Final = re.compile(r"\S*\[(.+)\]")
 """Celery's log writes a task as `name[id]`, and an operator can paste that into the search."""

@@ -30,13 +30,13 @@ from receiver.dashboard.frame import STATIC_FILES, Fragment, static_file
 from receiver.dashboard.request import Connections, Unavailable
 from receiver.dashboard.search import search
 from receiver.dashboard.tabs import read_tabs
-from receiver.observe.flow_problems import MEMBER_STATE_PHRASES, describe_completed_members
-from receiver.observe.tasks.causes import explain_cause
-from receiver.observe.tasks.reader import TaskReader, format_arguments
-from receiver.observe.tasks.state import DisplayState
+from receiver.flows.problems import MEMBER_STATE_PHRASES, describe_completed_members
+from receiver.observe.causes import explain_cause
 from receiver.quarantine.failure import NOT_KEPT
 from receiver.records.fence import is_paused
 from receiver.records.queries import TooLarge
+from receiver.tracking.reader import TaskReader, format_arguments
+from receiver.tracking.state import DisplayState
 
 if TYPE_CHECKING:
     from jinja2 import Environment

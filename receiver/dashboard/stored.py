@@ -6,22 +6,22 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 from orbit.sdk.task_ids import as_orbit_id
+from receiver.flows.problems import describe_progress
 from receiver.flows.reading import FlowReader
 from receiver.observe.find import EventSummary, add_flow_progress, find_events_by_key, summarize_event
-from receiver.observe.flow_problems import describe_progress
-from receiver.observe.tasks.history import is_ref, key_of
-from receiver.observe.tasks.reader import QUERY_TIMEOUT_S
 from receiver.quarantine.rows import Quarantine
 from receiver.records.body import classify_body
 from receiver.records.outbox.rows import Outbox
 from receiver.records.queries import Queries, TooLarge
+from receiver.tracking.history import is_ref, key_of
+from receiver.tracking.reader import QUERY_TIMEOUT_S
 
 if TYPE_CHECKING:
     from receiver.dashboard.request import Connections
-    from receiver.observe.tasks.reader import Task
     from receiver.quarantine.rows import QuarantineEntry
     from receiver.records.outbox.rows import OutboxEntry
     from receiver.records.queries import StoredEvent, View
+    from receiver.tracking.reader import Task
 
 
 class EventRow(NamedTuple):

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 from orbit.mysql.errors import DatabaseError
 from orbit.protocol.http.permissions import Permission
 from orbit.sdk import OrbitError
-from receiver.observe.beat import BeatStore
-from receiver.observe.tasks.reader import QUERY_TIMEOUT_S
+from receiver.celery.beat.status import BeatStore
 from receiver.records.access import RowReader
 from receiver.records.privileges import select_any
 from receiver.records.schema import receiver_outbox
 from receiver.setup.binding import none_if_unsupported
+from receiver.tracking.reader import QUERY_TIMEOUT_S
 
 if TYPE_CHECKING:
     from receiver.dashboard.request import Connections

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from orbit.page.access import Access
     from orbit.page.site import View
     from orbit.runtime.monitor import Address, Request
-    from receiver.observe.embedded_node import EmbeddedNodeClient
+    from receiver.embedded.node_client import EmbeddedNodeClient
     from receiver.observe.monitor import Monitor
     from receiver.settings import ConsumeSettings
 

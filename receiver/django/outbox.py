@@ -22,15 +22,15 @@ from receiver.django.installed import (
 )
 from receiver.outbox import after, tenants
 from receiver.outbox.poll_timer import note_write
+from receiver.outbox.records.inserts import insert_for, outbox_advice, query_for_keys
+from receiver.outbox.records.progress import progress_parameters
 from receiver.outbox.request import QUEUE_VARIABLE, build_row
-from receiver.records.outbox.inserts import insert_for, outbox_advice, query_for_keys
-from receiver.records.outbox.progress import progress_parameters
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from receiver.outbox.records.inserts import CompanionWrite
     from receiver.outbox.request import Options
-    from receiver.records.outbox.inserts import CompanionWrite
 
 __all__ = ["submit"]
 
@@ -153,7 +153,7 @@ def _require_mysql(connection: Any) -> None:
 
 
 def read_progress(query: str, handler: str, key: str) -> Sequence[Sequence[Any]]:
-    """Run a query of `receiver.records.outbox.progress`, which tells how far the task with this key has got."""
+    """Run a query of `receiver.outbox.records.progress`, which tells how far the task with this key has got."""
     connection = connections[database_alias()]
     with connection.cursor() as cursor:
         cursor.execute(_qualify_if_shared(query, connection), progress_parameters(receiver_name(), handler, key))

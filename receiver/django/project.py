@@ -13,9 +13,9 @@ from receiver.app.definition import App
 from receiver.app.options import parse_app_defaults
 from receiver.django import outbox
 from receiver.django.installed import DEFAULTS_SETTING, database_alias, receiver_name
+from receiver.outbox.records import revocations
+from receiver.outbox.records.progress import progress_query
 from receiver.outbox.request import QUEUE_VARIABLE, build_revocation, with_payload_comparison
-from receiver.records.outbox.progress import progress_query
-from receiver.records.revocations import rows as revocations
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

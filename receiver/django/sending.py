@@ -22,7 +22,7 @@ from django.db import Error, InterfaceError, OperationalError, connections
 from receiver.django import outbox
 from receiver.django.installed import database_alias
 from receiver.outbox.connections import ANSWER_TIMEOUT_S, LOCK_TIMEOUT_S, OwnConnections
-from receiver.records.outbox.inserts import CompanionWrite
+from receiver.outbox.records.inserts import CompanionWrite
 
 T = TypeVar("T")
 

@@ -19,8 +19,8 @@ from receiver.app.encrypted import decrypt_payload
 from receiver.django.outbox import read_progress
 from receiver.django.task_apis import TasksApi, find_api
 from receiver.flows.outcome import strip_outcome
+from receiver.outbox.records import progress
 from receiver.outbox.request import decode_request
-from receiver.records.outbox import progress
 
 if TYPE_CHECKING:
     from django.tasks import Task, TaskResult

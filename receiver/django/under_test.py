@@ -10,7 +10,7 @@ import sys
 from django.db import connections
 
 from receiver.django.installed import database_alias, is_test_database
-from receiver.records.testing import DELETE_ALL
+from receiver.outbox.records.testing import DELETE_ALL
 
 
 def create_test_tables(using: str, **_: object) -> None:

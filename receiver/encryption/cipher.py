@@ -16,7 +16,7 @@ from orbit.sdk.errors import InvalidConfiguration
 from receiver.encryption.keys import HOW_TO_MAKE, KEYS_SETTING, Key, configured_keys
 from receiver.handler.guard import Advice
 from receiver.inbox.cause import HasSubject
-from receiver.records.outbox.inserts import DIGEST_LENGTH
+from receiver.outbox.records.inserts import DIGEST_LENGTH
 
 RESTORE_KEY_ADVICE: Final = f"Put that key back into {KEYS_SETTING}, and restart the workers."
 _MAX_DIGESTS: Final = 7

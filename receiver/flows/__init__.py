@@ -3,7 +3,7 @@
 What follows is the *outcome* of a Celery task (its states and next steps), and the release of tasks that wait for it.
 
 A task that waits for others is a `blocked` row of the outbox, and to *release* it is to unblock that row. The option
-`after` and Celery's chords both make a join; `receiver.records.joins` has its states.
+`after` and Celery's chords both make a join; `receiver.flows.records.joins` has its states.
 
 outcome      no I/O: the format in which an outcome travels in a task's result
 commit_hook  writes outcomes and counts members, just before the results commit

@@ -19,14 +19,15 @@ import msgspec
 
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
 from receiver.flows import joins
+from receiver.flows.records import blocked
+from receiver.flows.records.joins import changes, lookups
 from receiver.outbox import after
 from receiver.outbox.outcome import DAMAGED
 from receiver.outbox.poll_timer import note_write
+from receiver.outbox.records.progress import Progress
 from receiver.records.access import RowReader
-from receiver.records.joins import changes, lookups
-from receiver.records.joins.states import MISSING, OPEN_JOIN_STATES, PENDING, SUCCEEDED, Join, JoinState, after_join_id
-from receiver.records.outbox import blocked, successors, transitions
-from receiver.records.outbox.progress import Progress
+from receiver.records.join_states import MISSING, OPEN_JOIN_STATES, PENDING, SUCCEEDED, Join, JoinState, after_join_id
+from receiver.records.outbox import successors, transitions
 from receiver.records.outbox.states import NO_QUEUE
 
 if TYPE_CHECKING:

@@ -16,14 +16,14 @@ from weakref import WeakKeyDictionary, proxy
 from receiver.flows import joins
 from receiver.flows.decision import should_update_member
 from receiver.flows.outcome import has_outcome, parse_result
+from receiver.flows.records.joins import changes, lookups
+from receiver.flows.records.results import rows as results
+from receiver.flows.records.results.statements import WRITE_OUTCOMES
 from receiver.outbox.poll_timer import note_write
-from receiver.records.joins import changes, lookups
-from receiver.records.joins.states import FAILED, SUCCEEDED, Join, JoinState, chord_join_id
+from receiver.outbox.records.progress import Progress
+from receiver.records.join_states import FAILED, SUCCEEDED, Join, JoinState, chord_join_id
 from receiver.records.outbox import successors, transitions
-from receiver.records.outbox.progress import Progress
 from receiver.records.outbox.states import RowState
-from receiver.records.results import rows as results
-from receiver.records.results.statements import WRITE_OUTCOMES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence, Set

@@ -19,14 +19,14 @@ import msgspec
 
 from orbit.protocol.errors import InvalidJSON
 from receiver.flows.decision import failure_key, next_state, should_update_member, with_updated_counts
+from receiver.flows.records import blocked, revocations
+from receiver.flows.records.joins import changes, lookups
 from receiver.outbox.request import decode_request
-from receiver.records.joins import changes, lookups
-from receiver.records.joins.states import FAILED, OPEN_JOIN_STATES, PENDING, Join, JoinState
-from receiver.records.outbox import blocked, transitions
+from receiver.records.join_states import FAILED, OPEN_JOIN_STATES, PENDING, Join, JoinState
+from receiver.records.outbox import transitions
 from receiver.records.outbox.order import head_start_s
 from receiver.records.outbox.replayed import is_unchecked
 from receiver.records.outbox.states import RowState, valid_time
-from receiver.records.revocations import statements as revocations
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction

@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit.mysql.transaction import Transaction
 from receiver.flows import joins
 from receiver.flows.reading import FlowReader
+from receiver.flows.records import blocked
+from receiver.flows.records.joins import changes, lookups
 from receiver.records.access import if_migrated
-from receiver.records.joins import changes, lookups
-from receiver.records.joins.states import CHORD_PREFIX, Join, JoinState
-from receiver.records.outbox import blocked, transitions
+from receiver.records.join_states import CHORD_PREFIX, Join, JoinState
+from receiver.records.outbox import transitions
 from receiver.records.outbox.rows import CALL_TIMEOUT_S
 from receiver.records.outbox.successors import RESULT_DISCARDED
 

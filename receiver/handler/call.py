@@ -57,7 +57,7 @@ from receiver.handler.transaction import OnResult, Transaction
 from receiver.handler.unwritten import OwnSessions, install_session_hooks
 from receiver.handler.watch import install_hooks, report_late_write
 from receiver.inbox.outcome import HandlerFailed
-from receiver.records.outbox.inserts import outbox_advice
+from receiver.outbox.records.inserts import outbox_advice
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

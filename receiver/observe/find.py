@@ -12,8 +12,8 @@ import msgspec
 from orbit.protocol.celery import continuation_in
 from orbit.protocol.http.replay import ReplaySource
 from orbit.sdk import OrbitError
+from receiver.flows.problems import describe_progress
 from receiver.inbox.attempts import RETRYING
-from receiver.observe.flow_problems import describe_progress
 from receiver.records.event_sql import CREATE_KEY_INDEX
 from receiver.records.outbox.states import RowState
 from receiver.records.queries import TooLarge

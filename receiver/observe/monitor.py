@@ -20,9 +20,9 @@ from orbit.runtime import metrics
 from orbit.runtime.advice import as_typed
 from orbit.runtime.monitor import alive, health
 from orbit.runtime.recent import CachedValue
+from receiver.celery.beat.status import BeatStore, is_scheduler_working
 from receiver.flows.reading import FlowOverview, FlowReader
 from receiver.inbox.outcome import Outcome
-from receiver.observe.beat import BeatStore, is_scheduler_working
 from receiver.observe.hangs import HangWatch
 from receiver.records.outbox.rows import Outbox, OutboxSummary
 
@@ -34,15 +34,15 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.runtime.monitor import Page, Pages
     from orbit.sdk import EventConsumer
+    from receiver.celery.records.beat.lease import Lease
+    from receiver.embedded.node_client import EmbeddedNodeClient
     from receiver.handler.mistakes import Mistakes
     from receiver.inbox.health import Health
     from receiver.inbox.store import Store
-    from receiver.observe.embedded_node import EmbeddedNodeClient
     from receiver.observe.tally import Tally
     from receiver.outbox.relay import Relay
     from receiver.quarantine.keeper import QuarantineWriter
     from receiver.quarantine.rows import Quarantine
-    from receiver.records.beat.lease import Lease
     from receiver.restore.watch import LossWatch
 
 DATABASE_TIMEOUT_S: Final = 2.0

@@ -16,26 +16,26 @@ from orbit.page.words import span
 from orbit.protocol.http.unattended import UNATTENDED_S
 from orbit.runtime import advice as runtime_advice
 from orbit.terminal.shell import option
+from receiver.celery.beat.status import beat_problems
 from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
+from receiver.flows.problems import flow_problems
 from receiver.handler.hand_backs import USE_ONCE_ADVICE
 from receiver.inbox.cause import CONNECTION_LOST, WATCHDOG_ADVICE, read_cause
 from receiver.inbox.outcome import Outcome
 from receiver.observe.backlog import REPORTED_ATTEMPTS
-from receiver.observe.beat import beat_problems
-from receiver.observe.flow_problems import flow_problems
-from receiver.observe.outbox_problems import lost_tasks_problem, outbox_problems
 from receiver.observe.tally import FAILURE_THRESHOLD
 from receiver.observe.unanswered import Unanswered
+from receiver.outbox.problems import lost_tasks_problem, outbox_problems
 from receiver.quarantine.refusal import DISCARDED
 from receiver.records.quarantine import MAX_EVENTS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+    from receiver.celery.records.beat.lease import Lease
     from receiver.flows.reading import FlowOverview
     from receiver.observe.backlog import Backlog
     from receiver.observe.mistakes import RecordedMistake
-    from receiver.records.beat.lease import Lease
     from receiver.records.outbox.rows import OutboxSummary, TaskList
 
 RECENTLY_STORED_S: Final = UNATTENDED_S

@@ -26,25 +26,25 @@ from orbit.protocol.json.values import format_time
 from orbit.runtime.advice import as_typed
 from orbit.sdk import OrbitClient, OrbitError
 from receiver.app.detection import is_app
+from receiver.celery.beat.status import BeatStore, beat_status_fields
+from receiver.celery.records.beat.lease import Lease
 from receiver.explanations import explain_error
+from receiver.flows.problems import describe_failed_chords, flow_status_fields
 from receiver.flows.reading import FlowOverview, FlowReader
-from receiver.observe.backlog import read_backlog
-from receiver.observe.beat import BeatStore, beat_status_fields
-from receiver.observe.flow_problems import describe_failed_chords, flow_status_fields
-from receiver.observe.mistakes import RecordedMistake, read_mistakes
-from receiver.observe.problems import NO_QUARANTINE, RECENTLY_STORED_S, find_problems
-from receiver.observe.search_cache import EmptySearchCache
-from receiver.observe.stalls.flows import BRIEF_SEARCH_LIMIT, SEARCH_LIMIT, SEARCH_TIMEOUT_S, StallCheck, StallReport
-from receiver.observe.stalls.internal import CancelledChord, find_cancelled_chords, find_failing_internal_tasks
-from receiver.observe.stalls.report import (
+from receiver.flows.stalls.flows import BRIEF_SEARCH_LIMIT, SEARCH_LIMIT, SEARCH_TIMEOUT_S, StallCheck, StallReport
+from receiver.flows.stalls.internal import CancelledChord, find_cancelled_chords, find_failing_internal_tasks
+from receiver.flows.stalls.report import (
     cancelled_chord_problem,
     internal_task_note,
     internal_task_problem,
     stall_problems,
 )
+from receiver.observe.backlog import read_backlog
+from receiver.observe.mistakes import RecordedMistake, read_mistakes
+from receiver.observe.problems import NO_QUARANTINE, RECENTLY_STORED_S, find_problems
+from receiver.observe.search_cache import EmptySearchCache
 from receiver.observe.unanswered import Unanswered, reason_if_unanswered
 from receiver.quarantine.rows import Quarantine
-from receiver.records.beat.lease import Lease
 from receiver.records.fence import is_paused
 from receiver.records.outbox.rows import Outbox, OutboxSummary
 from receiver.records.queries import Queries, TooLarge
@@ -58,8 +58,8 @@ from receiver.setup.startup import check_quarantine
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
 
+    from receiver.flows.stalls.internal import FailingInternalTask
     from receiver.observe.backlog import Backlog
-    from receiver.observe.stalls.internal import FailingInternalTask
 
 QUERY_TIMEOUT_S: Final = 5.0
 LOSS_CHECK_TIMEOUT_S: Final = 60.0

@@ -18,7 +18,7 @@ from threading import Semaphore
 from typing import Any, Final, TypeVar
 
 from receiver.outbox.outages import NoPrimary, waits_out_outages
-from receiver.records.outbox.inserts import CompanionWrite, outbox_advice
+from receiver.outbox.records.inserts import CompanionWrite, outbox_advice
 
 T = TypeVar("T")
 

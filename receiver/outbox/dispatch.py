@@ -18,7 +18,7 @@ from receiver.records.outbox.states import NO_QUEUE
 if TYPE_CHECKING:
     from collections.abc import Sequence, Set
 
-    from receiver.records.outbox.claims import PollResult
+    from receiver.outbox.records.claims import PollResult
 
 
 class Role(Enum):

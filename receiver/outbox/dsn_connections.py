@@ -17,7 +17,7 @@ from orbit.sdk.greenlets import separate_loops
 from receiver.config.names import DSN_VARIABLE
 from receiver.outbox.connections import ANSWER_TIMEOUT_S, LOCK_TIMEOUT_S, OwnConnections
 from receiver.outbox.poll_timer import note_write
-from receiver.records.outbox.inserts import CompanionWrite, insert_for, outbox_advice
+from receiver.outbox.records.inserts import CompanionWrite, insert_for, outbox_advice
 
 
 class DSNConnections(OwnConnections):

@@ -17,7 +17,7 @@ from orbit.protocol.encrypted import ENCRYPTED
 from orbit.protocol.json import strict
 from orbit.protocol.json.values import new_id
 from receiver.handler.origin import ORIGIN, NotDerivable
-from receiver.records.outbox.inserts import DIGEST_LABEL
+from receiver.outbox.records.inserts import DIGEST_LABEL
 
 if TYPE_CHECKING:
     from orbit.protocol.http.tasks import SubmitTask, Task

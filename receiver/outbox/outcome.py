@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.sdk import ErrorCode, HTTPError, InvalidRequest, OrbitError
 from receiver.outbox.keys import share_digest
-from receiver.records.outbox.claims import SendResult
-from receiver.records.outbox.inserts import DIGEST_LABEL
+from receiver.outbox.records.claims import SendResult
+from receiver.outbox.records.inserts import DIGEST_LABEL
 from receiver.records.outbox.states import RowState
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
-from receiver.records.outbox.progress import furthest_progress
+from receiver.outbox.records.progress import furthest_progress
 from receiver.records.outbox.successors import RESUBMITTED
 
 if TYPE_CHECKING:

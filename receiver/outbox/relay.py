@@ -2,7 +2,7 @@
 
 A row's *outcome* is submitted, refused, or waiting for another try. Rows are sent in one of three ways:
 
-1. *Claimed*: the relay first commits a short lease; see `receiver.records.outbox.claims`.
+1. *Claimed*: the relay first commits a short lease; see `receiver.outbox.records.claims`.
 2. *Unclaimed*: the leader may send a few rows as its poll has read them, which saves a COMMIT; see `unclaimed`.
 3. *In place*: a fallback without a lease, while a lock of the application blocks both claims and outcomes.
 
@@ -32,11 +32,12 @@ from orbit.sdk import OrbitError
 from receiver.outbox.dispatch import Action, DispatchPolicy, RelayStatus, Role, determine_role, queues_with_one_sender
 from receiver.outbox.leadership import Leadership
 from receiver.outbox.poll_timer import PollTimer
+from receiver.outbox.records import claims
+from receiver.outbox.records.claims import LOCKED_REASON
 from receiver.outbox.sending import Sender
 from receiver.outbox.unclaimed import UnclaimedRows
 from receiver.records.access import if_migrated, retry_transient
-from receiver.records.outbox import changed_payloads, claims
-from receiver.records.outbox.claims import LOCKED_REASON
+from receiver.records.outbox import changed_payloads
 from receiver.records.outbox.rows import Outbox
 from receiver.records.outbox.states import LEASE_S, NO_QUEUE, RowState
 
@@ -46,8 +47,8 @@ if TYPE_CHECKING:
 
     from orbit.mysql.pool import LanePool
     from orbit.sdk import OrbitClient
+    from receiver.outbox.records.claims import DueTask, PollResult, SendResult
     from receiver.outbox.sending import OwnWorker
-    from receiver.records.outbox.claims import DueTask, PollResult, SendResult
 
 MAX_CONCURRENT_BATCHES: Final = 2
 """While Orbit works on one batch, the database works on the other."""

@@ -37,11 +37,11 @@ from receiver.handler.current import CURRENT_CALL
 from receiver.handler.origin import REPLAYED_TASK
 from receiver.outbox.after import as_blocked_row, parse_after
 from receiver.outbox.keys import DerivedKey
-from receiver.records.outbox.inserts import AFTER_PAYLOAD, BEFORE_PAYLOAD, DIGEST_LABEL, PAYLOAD_PARAMETERS
+from receiver.outbox.records.inserts import AFTER_PAYLOAD, BEFORE_PAYLOAD, DIGEST_LABEL, PAYLOAD_PARAMETERS
+from receiver.outbox.records.revocations import insert_parameters, make_target
 from receiver.records.outbox.order import head_start_s
 from receiver.records.outbox.replayed import unchecked_reason
 from receiver.records.outbox.states import NO_QUEUE, RowState, without_keys
-from receiver.records.revocations.rows import insert_parameters, make_target
 
 QUEUE_VARIABLE: Final = "ORBIT_QUEUE_ID"
 
@@ -140,7 +140,7 @@ def build_row(
 def with_payload_comparison(row: dict[str, Any], key: str) -> dict[str, Any]:
     """Extend a row of `build_row`, so that its INSERT compares only the payload with a row that has the same key.
 
-    `receiver.records.outbox.inserts` says what counts as the same task, and why.
+    `receiver.outbox.records.inserts` says what counts as the same task, and why.
     """
     if isinstance(key, DerivedKey):
         if (replayed_task_id := REPLAYED_TASK.get()) is not None:

@@ -23,9 +23,9 @@ from orbit.protocol.trace import TraceContext
 from orbit.sdk import OrbitError
 from receiver.outbox.keys import is_derived
 from receiver.outbox.outcome import AMBIGUOUS_QUEUE, DAMAGED, OLDER_THAN_RETENTION, classify_answer
+from receiver.outbox.records.claims import SendResult
+from receiver.outbox.records.inserts import DIGEST_LABEL
 from receiver.outbox.request import decode_request
-from receiver.records.outbox.claims import SendResult
-from receiver.records.outbox.inserts import DIGEST_LABEL
 from receiver.records.outbox.states import RowState
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
     from orbit.protocol.http.tasks import SubmitTask
     from orbit.sdk import OrbitClient
-    from receiver.records.outbox.claims import DueTask
+    from receiver.outbox.records.claims import DueTask
 
     _Tasks: TypeAlias = dict[DueTask, "_Submission"]
 

@@ -27,11 +27,11 @@ from receiver.handler.guard import NotAllowed
 from receiver.outbox import after
 from receiver.outbox.autocommit import has_autocommit
 from receiver.outbox.poll_timer import note_write
+from receiver.outbox.records.inserts import outbox_advice, query_for_keys
+from receiver.outbox.records.progress import progress_query
+from receiver.outbox.records.sqlalchemy_insert import TaskInsert, build_core_insert, to_named_style
 from receiver.outbox.request import build_row
 from receiver.outbox.routing import route_like_flushes
-from receiver.records.outbox.inserts import outbox_advice, query_for_keys
-from receiver.records.outbox.progress import progress_query
-from receiver.records.outbox.sqlalchemy_insert import TaskInsert, build_core_insert, to_named_style
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -39,8 +39,8 @@ if TYPE_CHECKING:
     from sqlalchemy.engine import ExceptionContext
 
     from receiver.handler.scope import CallScope
+    from receiver.outbox.records.inserts import CompanionWrite
     from receiver.outbox.request import Options
-    from receiver.records.outbox.inserts import CompanionWrite
 
 NOT_EXECUTED_MESSAGE: Final = (
     "outbox.task() or statement() made a statement that was never executed: pass it to execute() of SQLAlchemy or of"

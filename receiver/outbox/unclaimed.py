@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
     from typing import TypeAlias
 
-    from receiver.records.outbox.claims import DueTask, SendResult
+    from receiver.outbox.records.claims import DueTask, SendResult
 
     RecordOutcomes: TypeAlias = Callable[[str, Mapping[DueTask, SendResult]], Awaitable[Collection[DueTask] | None]]
     """Records the outcomes of rows with one `queue_id`. Returns the rows that were locked, or None if it fails."""

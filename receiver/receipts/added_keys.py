@@ -21,7 +21,7 @@ from receiver.receipts.callers import is_other_call
 from receiver.receipts.functions import defined_key_of, is_other_line, short_name
 from receiver.receipts.handling import handled_exception
 from receiver.receipts.notes import NO_NOTE, Note
-from receiver.records import receipts
+from receiver.receipts.records import receipts
 
 if TYPE_CHECKING:
     from receiver.receipts.runs import Run

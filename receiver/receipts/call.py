@@ -31,10 +31,10 @@ from receiver.receipts.functions import identity_of
 from receiver.receipts.keyless import Choice, KeylessCalls
 from receiver.receipts.lost_value import lost_value
 from receiver.receipts.notes import NO_NOTE, SEPARATE_KEY_PREFIX, Note, describe_key
+from receiver.receipts.records import receipts
 from receiver.receipts.runs import AFTER_END_MESSAGE, Run, logged_error
 from receiver.receipts.stale_sessions import kill_stale_session
 from receiver.receipts.statements import DEADLOCK, DUPLICATE_KEY, LOCK_WAIT_TIMEOUT
-from receiver.records import receipts
 
 if TYPE_CHECKING:
     from receiver.receipts.transaction import Transaction

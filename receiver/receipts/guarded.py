@@ -21,9 +21,9 @@ from sqlalchemy.exc import DBAPIError
 
 from receiver.receipts.commits import warn_about_commit
 from receiver.receipts.pending_work import WRITING_TRANSACTIONS
+from receiver.receipts.records.receipts import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
 from receiver.receipts.runs import logged_error
 from receiver.receipts.statements import DEADLOCK, error_number
-from receiver.records.receipts import ROLLBACK_TO_SAVEPOINT, SAVEPOINT
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import ExceptionContext

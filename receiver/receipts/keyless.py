@@ -25,7 +25,7 @@ from receiver.receipts.functions import digests_of_others, short_name
 from receiver.receipts.handling import handled_exception
 from receiver.receipts.notes import SEPARATE_KEY_PREFIX, Note
 from receiver.receipts.reasons import declared_reasons
-from receiver.records import receipts
+from receiver.receipts.records import receipts
 
 if TYPE_CHECKING:
     from receiver.receipts.runs import Run

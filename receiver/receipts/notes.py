@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from receiver.handler.encryption_scope import has_decrypted
 from receiver.receipts.functions import is_among, is_gone
-from receiver.records.receipts import note_step_of
+from receiver.receipts.records.receipts import note_step_of
 
 SEPARATE_KEY_PREFIX: Final = "function "
 """Begins the key that a call without a key gets if another function has its receipt. No user's key begins like this."""

@@ -24,13 +24,13 @@ from sqlalchemy.util import await_only
 from orbit.sdk.runner.current import reraising_interruption
 from receiver.outbox import outages
 from receiver.outbox.autocommit import has_autocommit
+from receiver.outbox.records.sqlalchemy_insert import to_named_style
 from receiver.outbox.tenants import qualify_tables
 from receiver.receipts import deferred_tasks, guarded, pending_work
 from receiver.receipts.binding import Binding, current_binding
 from receiver.receipts.default_bind import AmbiguousBind, bind_of
 from receiver.receipts.runs import current_run, logged_error
 from receiver.receipts.statements import NO_SUCH_TABLE, TABLE_DENIED, error_number
-from receiver.records.outbox.sqlalchemy_insert import to_named_style
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from logging import getLogger
 from typing import TYPE_CHECKING, Any, Final
 
-from receiver.records import receipts
+from receiver.receipts.records import receipts
 
 if TYPE_CHECKING:
     from receiver.receipts.transaction import Transaction

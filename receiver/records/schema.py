@@ -19,7 +19,7 @@ from sqlalchemy import Column, Index, MetaData, String, Table, text
 from sqlalchemy.dialects.mysql import BIGINT, DATETIME, INTEGER, MEDIUMTEXT, TEXT, TINYINT
 
 from orbit.mysql.checks.tables import TableShape, expected_shape
-from receiver.records.messages import KEY_CHARACTERS, SOURCE_CHARACTERS
+from receiver.receipts.records.messages import KEY_CHARACTERS, SOURCE_CHARACTERS
 
 CONSUMER_NAME_LENGTH: Final = 64
 

@@ -36,6 +36,7 @@ from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from orbit.sdk import DeliveryState, HTTPError
 from orbit.sdk.http.waiting import patiently
+from receiver.flows.derived_tasks import compare_derived_tasks
 from receiver.handler.call import Handler
 from receiver.handler.origin import REPLAYED_TASK
 from receiver.inbox.decision import Acknowledge, QueueTimeout
@@ -47,7 +48,6 @@ from receiver.quarantine.refusal import RefusedEvent, UnparsedEvent
 from receiver.quarantine.rows import Quarantine, QuarantineFull
 from receiver.records.state import why_unusable
 from receiver.restore.deliveries import filter_by_state
-from receiver.restore.derived_tasks import compare_derived_tasks
 from receiver.restore.exemptions import read_exemptions
 from receiver.setup.binding import none_if_unsupported
 

@@ -18,13 +18,13 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from receiver.flows.records import blocked
+from receiver.flows.records.joins import lookups
 from receiver.outbox import after
+from receiver.receipts.retention.receipts import keys_with_receipts
 from receiver.records.access import RowReader, keyset_pages
-from receiver.records.joins import lookups
-from receiver.records.outbox import blocked
 from receiver.records.outbox.rows import CALL_TIMEOUT_S
 from receiver.records.outbox.states import NO_QUEUE
-from receiver.retention.receipts import keys_with_receipts
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

@@ -25,19 +25,19 @@ from orbit.protocol.json.values import format_time, parse_time
 from orbit.runtime.logs import get_logger
 from orbit.runtime.progress import idle, watched
 from orbit.sdk import OrbitError
+from receiver.celery.retention.expiry import remove_expired
+from receiver.celery.retention.leftovers import LeftoverCleanup
+from receiver.flows.retention.joins import JoinCleanup
+from receiver.receipts.retention.databases import other_aliases, remove_messages_in
+from receiver.receipts.retention.messages import OldMessages, describe_ambiguous_period
+from receiver.receipts.retention.receipts import ReceiptCleanup, may_write_receipts
 from receiver.records import state
 from receiver.records.access import RowReader, if_migrated
 from receiver.records.outbox import pruning as outbox
 from receiver.repair import RepairRefused
 from receiver.restore.loss import LossCheck
 from receiver.retention.common import run_paced
-from receiver.retention.databases import other_aliases, remove_messages_in
 from receiver.retention.dependencies import Dependencies
-from receiver.retention.expiry import remove_expired
-from receiver.retention.joins import JoinCleanup
-from receiver.retention.leftovers import LeftoverCleanup
-from receiver.retention.messages import OldMessages, describe_ambiguous_period
-from receiver.retention.receipts import ReceiptCleanup, may_write_receipts
 from receiver.retention.removal import Cutoffs
 from receiver.retention.requirements import advice_to_grant
 from receiver.retention.sweep import Sweep

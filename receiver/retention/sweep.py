@@ -19,6 +19,7 @@ from msgspec import UNSET
 from orbit.protocol.json.values import format_time, parse_time
 from orbit.sdk import ErrorCode, HTTPError
 from receiver.quarantine.rows import Quarantine
+from receiver.receipts.retention.receipts import keys_with_receipts
 from receiver.records import event_sql, quarantine, state, view_sql
 from receiver.records.access import LONG_AGO, RowReader, keyset_pages
 from receiver.records.event_sql import OldEvent
@@ -34,7 +35,6 @@ from receiver.retention.common import Cleanup, run_paced, split_outbox_entries
 from receiver.retention.dependencies import Dependencies
 from receiver.retention.failures import remove_orphaned_failures
 from receiver.retention.horizon import settled_until
-from receiver.retention.receipts import keys_with_receipts
 from receiver.retention.removal import BATCH_SIZE, sort_originals_first, split_into_batches, with_their_retries
 
 if TYPE_CHECKING:

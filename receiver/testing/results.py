@@ -25,9 +25,9 @@ from receiver.encryption.messages import decrypt_message
 from receiver.handler.call import Handler
 from receiver.inbox.outcome import HandlerFailed, Outcome
 from receiver.inbox.store import STORE_TIMEOUT_S, Store
+from receiver.outbox.records.testing import WRITTEN
 from receiver.outbox.request import decode_request
 from receiver.records.access import RowReader, sql
-from receiver.records.testing import WRITTEN
 from receiver.settings import DEFAULT_NAME, check_handler, load_mistakes
 from receiver.setup.install import AlreadyInstalled, init
 

@@ -33,6 +33,7 @@ from orbit.sdk.runner.outcome import Withdrew, judge
 from orbit.sdk.runner.threads import Threads
 from receiver.app.gate import gate_of
 from receiver.app.retries import DeclaredFailure
+from receiver.app.revoked import RevocationReader
 from receiver.django.config import get_test_dsn, get_test_dsn_async
 from receiver.django.installed import receiver_name
 from receiver.exactly_once.notice import failure_notice_row, notice_insert_statement
@@ -40,12 +41,11 @@ from receiver.flows.checks import JoinChecker
 from receiver.handler.adapters import as_handler
 from receiver.inbox.attempts import ATTEMPTS, GivingUp, Retrying
 from receiver.inbox.store import STORE_TIMEOUT_S
+from receiver.outbox.records.revocations import REVOKED
+from receiver.outbox.records.testing import WAITING, WITH_AFTER
 from receiver.outbox.request import decode_request
-from receiver.outbox.revoked import RevocationReader
 from receiver.records.access import RowReader, sql
 from receiver.records.outbox.transitions import MARK_SUBMITTED
-from receiver.records.revocations.rows import REVOKED
-from receiver.records.testing import WAITING, WITH_AFTER
 from receiver.testing.results import QUEUE_ID, apply, make_event
 
 if TYPE_CHECKING:

@@ -80,7 +80,7 @@ def test_the_outbox_has_the_defaults_of_the_client():
 def test_the_lists_of_tasks_need_neither_django_nor_celery():
     code = (
         "import sys; sys.modules.update(django=None, celery=None, kombu=None, starlette=None)\n"
-        "import receiver.cli.commands.show, receiver.cli.commands.status, receiver.cli.commands.tasks\n"
+        "import receiver.cli.commands.show, receiver.cli.commands.status, receiver.tracking.commands.tasks\n"
         "import receiver.dashboard.worker"
     )
     subprocess.run([sys.executable, "-c", code], check=True)

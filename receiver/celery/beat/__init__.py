@@ -7,7 +7,7 @@ An entry is one periodic task, a run is one due sending of it, and a tick is one
 
 The worker holds the lease. For each due run, the child commits one transaction with the task, the entry's time of last
 run, and a check of the lease. So the child has no state that is not in the database. Whatever goes wrong, it is killed,
-and the next turn loads everything again. That also settles a COMMIT that got no answer. `receiver.records.beat` has the
+and the next turn loads everything again. That also settles a COMMIT that got no answer. `receiver.celery.records.beat` has the
 SQL for the lease and the schedule's entries.
 
 turns           leader election in the worker: acquires, renews and releases the lease

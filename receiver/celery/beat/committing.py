@@ -24,14 +24,14 @@ from celery.schedules import schedstate
 from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.logs import get_logger
 from receiver.celery.beat.connections import is_transient, standalone_transaction
+from receiver.celery.records.beat import entries, lease
 from receiver.celery.sending import writing
-from receiver.records.beat import entries, lease
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
     from contextlib import AbstractContextManager
 
-    from receiver.records.beat.entries import BeatWriter, EntryRow
+    from receiver.celery.records.beat.entries import BeatWriter, EntryRow
 
 RECHECK_S: Final = 1.0
 

@@ -16,13 +16,13 @@ from orbit.mysql.errors import DEADLOCK, LOCK_WAIT_TIMEOUT
 from receiver.config.logins import load_dsn
 from receiver.outbox.dsn_connections import single_connection
 from receiver.outbox.outages import is_outage
-from receiver.records.outbox.inserts import insert_for
+from receiver.outbox.records.inserts import insert_for
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-    from receiver.records.beat.entries import BeatWriter
-    from receiver.records.outbox.inserts import CompanionWrite
+    from receiver.celery.records.beat.entries import BeatWriter
+    from receiver.outbox.records.inserts import CompanionWrite
 
 IDLE_TIMEOUT_S: Final = 10
 """MySQL closes a connection that is idle for this long. That is shorter than the leader's lease, so a frozen child

@@ -22,17 +22,17 @@ from kombu.utils import json
 
 from receiver.celery.beat.committing import RECHECK_S, CommittingScheduler
 from receiver.celery.beat.connections import SET_IDLE_TIMEOUTS
+from receiver.celery.records.beat import entries
+from receiver.celery.records.beat.entries import MAX_ENTRIES
 from receiver.django import outbox
 from receiver.django.installed import database_alias
-from receiver.records.beat import entries
-from receiver.records.beat.entries import MAX_ENTRIES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from receiver.celery.beat.committing import DueRun
-    from receiver.records.beat.entries import BeatWriter, EntryRow
-    from receiver.records.outbox.inserts import CompanionWrite
+    from receiver.celery.records.beat.entries import BeatWriter, EntryRow
+    from receiver.outbox.records.inserts import CompanionWrite
 
 _SCHEDULE_FOREIGN_KEYS: Final = ("interval_id", "crontab_id", "solar_id", "clocked_id")
 

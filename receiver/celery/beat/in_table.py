@@ -14,14 +14,14 @@ from orbit.runtime.exceptions import class_name
 from orbit.runtime.logs import get_logger
 from receiver.celery.beat.committing import CommittingScheduler
 from receiver.celery.beat.connections import standalone_transaction
-from receiver.records.beat import entries
+from receiver.celery.records.beat import entries
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
     from contextlib import AbstractContextManager
 
     from receiver.celery.beat.committing import DueRun
-    from receiver.records.beat.entries import BeatWriter, EntryRow
+    from receiver.celery.records.beat.entries import BeatWriter, EntryRow
 
 _log: Final = get_logger(__name__)
 

@@ -18,9 +18,9 @@ from orbit.sdk.errors import InvalidConfiguration
 from receiver.celery.beat.committing import CommittingScheduler
 from receiver.celery.beat.in_table import BeatTableScheduler
 from receiver.celery.messages import encrypted
+from receiver.celery.records.beat.entries import display_name
 from receiver.django.installed import RECEIVER_APP, is_django_app_ready
 from receiver.encryption.keys import KEYS_SETTING, configured_keys
-from receiver.records.beat.entries import display_name
 
 _DJANGO_BEAT_MODULE: Final = "django_celery_beat.schedulers"
 _ALTERNATIVE: Final = "run `celery beat` as a process of its own"

@@ -20,10 +20,10 @@ from celery.beat import Scheduler
 from kombu.exceptions import OperationalError
 
 from orbit.runtime.settings import unless_blank
+from receiver.celery.records.beat import entries
+from receiver.celery.records.beat.lease import LEASE_NAME, READ_LEASES_OF_ALL_QUEUES, parse_lease
 from receiver.celery.sending import own_connection
 from receiver.django.installed import receiver_name
-from receiver.records.beat import entries
-from receiver.records.beat.lease import LEASE_NAME, READ_LEASES_OF_ALL_QUEUES, parse_lease
 from receiver.records.state import RECEIVED_QUEUES
 
 CHECK_INTERVAL_S: Final = 60

@@ -16,8 +16,8 @@ from orbit.sdk.errors import InvalidConfiguration
 from receiver.app.tables import check_tables
 from receiver.celery.beat import schedulers
 from receiver.celery.beat.process import SchedulerProcess, start_fork_server
-from receiver.records.beat import lease
-from receiver.records.beat.lease import LEASE_S, read_lease
+from receiver.celery.records.beat import lease
+from receiver.celery.records.beat.lease import LEASE_S, read_lease
 from receiver.records.schema import receiver_beat, receiver_outbox, receiver_state
 
 if TYPE_CHECKING:

@@ -26,8 +26,8 @@ from receiver.celery.messages.conversion import PAYLOAD_VERSION
 from receiver.celery.sending.own_connection import get_pool
 from receiver.celery.sending.refused import NotOffered
 from receiver.celery.sending.writing import configured_queue
+from receiver.outbox.records.counts import NOT_RELAYED, WITHOUT_RESULT
 from receiver.outbox.request import QUEUE_VARIABLE
-from receiver.records.outbox.counts import NOT_RELAYED, WITHOUT_RESULT
 from receiver.records.outbox.states import NO_QUEUE
 from receiver.records.state import RECEIVED_QUEUES
 from receiver.records.view_sql import SCOPES

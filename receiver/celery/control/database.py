@@ -23,6 +23,7 @@ from orbit.runtime.advice import as_typed
 from orbit.runtime.settings import Environment, unless_blank
 from receiver.celery.control.replies import serialize_message
 from receiver.celery.database import database_variables
+from receiver.celery.records import control as table
 from receiver.celery.sending.refused import NotOffered
 from receiver.celery.sending.writing import configured_queue
 from receiver.config.logins import load_dsn
@@ -30,7 +31,6 @@ from receiver.config.names import DSN_VARIABLE
 from receiver.django.installed import database_alias, django_settings, is_django_app_configured
 from receiver.outbox.dsn_connections import single_connection
 from receiver.outbox.request import QUEUE_VARIABLE
-from receiver.records import control as table
 from receiver.records.outbox.states import NO_QUEUE
 from receiver.records.state import RECEIVED_QUEUES
 

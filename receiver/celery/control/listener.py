@@ -17,7 +17,7 @@ from orbit.mysql.lane import Lane
 from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.logs import get_logger
 from orbit.runtime.progress import idle, watched
-from receiver.records import control as table
+from receiver.celery.records import control as table
 from receiver.records.access import if_migrated, retry_transient
 
 if TYPE_CHECKING:

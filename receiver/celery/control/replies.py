@@ -9,7 +9,7 @@ from kombu import serialization
 from kombu.utils import json
 from kombu.utils.encoding import ensure_bytes
 
-from receiver.records.control import MAX_MESSAGE_BYTES
+from receiver.celery.records.control import MAX_MESSAGE_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -45,8 +45,8 @@ from receiver.encryption.cipher import argument_digests
 from receiver.encryption.messages import decrypt_message, find_ciphertext
 from receiver.handler import hand_backs
 from receiver.outbox.keys import DerivedKey, derive_key, generate_key
+from receiver.outbox.records.inserts import DIGEST_LABEL
 from receiver.outbox.request import Options
-from receiver.records.outbox.inserts import DIGEST_LABEL
 
 PAYLOAD_VERSION: Final = CELERY_PAYLOAD_VERSION
 INTERNAL_OPTIONS: Final[Options] = {"idempotent": True, "max_attempts": 100, "priority": 9}

@@ -30,15 +30,15 @@ from receiver.celery.messages.conversion import (
     Submission,
     parse_stored_message,
 )
-from receiver.records.bodies.parts import INSERT_PART
-from receiver.records.results.rows import UNUSED_PIECES_S
+from receiver.flows.records.results.rows import UNUSED_PIECES_S
+from receiver.outbox.records.bodies.parts import INSERT_PART
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from receiver.celery.messages.conversion import Message
+    from receiver.outbox.records.inserts import CompanionWrite
     from receiver.outbox.request import Options
-    from receiver.records.outbox.inserts import CompanionWrite
 
 MESSAGE_MISSING: Final = "MESSAGE_MISSING"
 

@@ -16,16 +16,16 @@ from celery import states
 from celery.result import AsyncResult, ResultSet
 
 from receiver.celery.sending import own_connection
+from receiver.flows.records.results import rows as results
+from receiver.flows.records.results.rows import stored_id
 from receiver.outbox.connections import IS_READ_ONLY
-from receiver.records.results import rows as results
-from receiver.records.results.rows import stored_id
 
 _BATCH_SIZE: Final = 200
 _PREFETCHER: Final[ContextVar[_Prefetcher | None]] = ContextVar("receiver_celery_read_ahead", default=None)
 
 
 def read_in_batches(query: str, ids: Sequence[str], **parameters: object) -> Iterable[tuple[str, str]]:
-    """Run a query of `receiver.records.results.rows` for these ids, and yield each found id with its content."""
+    """Run a query of `receiver.flows.records.results.rows` for these ids, and yield each found id with its content."""
     # `own_connection` avoids a read-only server, whose rows may be stale. On such a server, this addition returns a row
     # of NULLs, which saves `fetch` a separate query to find out.
     query += f" UNION ALL SELECT NULL, NULL FROM DUAL WHERE {IS_READ_ONLY}"  # noqa: S608 - a constant

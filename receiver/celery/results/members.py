@@ -22,7 +22,7 @@ from receiver.celery.results import packing
 from receiver.celery.sending import collecting, own_connection, writing
 from receiver.celery.sending.collecting import OutcomeCollector
 from receiver.flows.outcome import MemberReport
-from receiver.records.results.rows import stored_id
+from receiver.flows.records.results.rows import stored_id
 
 _CHORD_OPTIONS: Final = ("chord", "group_id", "group_index")
 

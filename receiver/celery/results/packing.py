@@ -23,13 +23,13 @@ from orbit.protocol.limits import KIB, Limits
 from receiver.celery.messages.conversion import build_any_worker_announcement
 from receiver.celery.sending import writing
 from receiver.flows.outcome import BackendState, MemberReport, NewChord, OutboxStep, TaskOutcome, step_from_row
-from receiver.records.joins import chords
-from receiver.records.results import rows as results
+from receiver.flows.records.joins import chords
+from receiver.flows.records.results import rows as results
 
 if TYPE_CHECKING:
     from receiver.celery.messages.conversion import Submission
     from receiver.celery.sending.collecting import OutboxRows, OutcomeCollector
-    from receiver.records.outbox.inserts import CompanionWrite
+    from receiver.outbox.records.inserts import CompanionWrite
 
 CARRIED: Final = "CARRIED"
 """Marks a carrier task, whose message has the field `"end": {"state": CARRIED, "part": ...}`."""

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 from kombu.exceptions import OperationalError
 
 from receiver.celery.sending import own_connection
-from receiver.records.results.awaited import write_awaited
+from receiver.flows.records.results.awaited import write_awaited
 
 if TYPE_CHECKING:
     from collections.abc import Collection

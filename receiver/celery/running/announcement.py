@@ -26,8 +26,8 @@ from receiver.celery.messages import steps, values
 from receiver.celery.sending import collecting, late_retries
 from receiver.celery.tracer.run import COMMITTED, TracedRun
 from receiver.celery.tracer.task_proxy import FailedTaskProxy
-from receiver.records.results.rows import stored_id
-from receiver.records.revocations.rows import REVOKED
+from receiver.flows.records.results.rows import stored_id
+from receiver.outbox.records.revocations import REVOKED
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -22,11 +22,11 @@ from receiver.celery.running.announcement import AnnouncementRun
 from receiver.celery.sending import own_connection, writing
 from receiver.celery.sending.collecting import OutcomeCollector
 from receiver.flows.outcome import build_result
+from receiver.flows.records.joins.chords import SELECT_STATE_AND_KEY
+from receiver.outbox.records.progress import REQUEST_OF_KEY
+from receiver.outbox.records.revocations import REVOKED
 from receiver.outbox.request import decode_request
-from receiver.records.joins.chords import SELECT_STATE_AND_KEY
-from receiver.records.joins.states import JoinState, chord_join_id
-from receiver.records.outbox.progress import REQUEST_OF_KEY
-from receiver.records.revocations.rows import REVOKED
+from receiver.records.join_states import JoinState, chord_join_id
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event

@@ -17,7 +17,7 @@ from orbit.sdk.runner.handlers import TaskContext, WorkerFailure
 from receiver.celery.messages import large
 from receiver.celery.messages.conversion import REFERENCE_FIELD, build_announcement, parse_stored_message
 from receiver.celery.sending import outages, own_connection, writing
-from receiver.records.bodies.parts import READ_PARTS
+from receiver.outbox.records.bodies.parts import READ_PARTS
 
 Handler: TypeAlias = Callable[[Raw, TaskContext], object]
 

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from receiver.celery.messages.conversion import Submission
     from receiver.flows.outcome import BackendState, MemberReport
-    from receiver.records.outbox.inserts import CompanionWrite
+    from receiver.outbox.records.inserts import CompanionWrite
 
 OutboxRows: TypeAlias = "tuple[dict[str, Any], list[CompanionWrite]]"
 """A task's row for the outbox, and the statements that store its message if that is large."""

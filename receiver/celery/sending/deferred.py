@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from sqlalchemy.engine import ExceptionContext
     from sqlalchemy.orm import SessionTransaction
 
-    from receiver.records.outbox.inserts import CompanionWrite
+    from receiver.outbox.records.inserts import CompanionWrite
 
 _ER_LOCK_DEADLOCK: Final = 1213
 

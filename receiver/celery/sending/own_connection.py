@@ -25,7 +25,7 @@ from receiver.django.installed import database_alias, is_django_app_configured
 
 if TYPE_CHECKING:
     from receiver.outbox.connections import OwnConnections
-    from receiver.records.outbox.inserts import CompanionWrite
+    from receiver.outbox.records.inserts import CompanionWrite
 
 _ADVICE_FOR_TESTS: Final = 'For tests without MySQL, add this line to their settings: {} = "cache+memory://"'
 

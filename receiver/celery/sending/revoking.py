@@ -24,8 +24,8 @@ from msgspec.json import decode, encode
 from orbit.protocol.json.values import new_id
 from receiver.celery.messages.conversion import ANNOUNCE_HANDLER, INTERNAL_OPTIONS, PAYLOAD_VERSION, Submission
 from receiver.celery.sending import collecting, writing
+from receiver.outbox.records.revocations import INSERT, Target, TargetKind, insert_parameters, make_target
 from receiver.outbox.request import Options
-from receiver.records.revocations.rows import INSERT, Target, TargetKind, insert_parameters, make_target
 
 COMMANDS: Final = frozenset({"revoke", "terminate", "revoke_by_stamped_headers"})
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from sqlalchemy import Engine
 
-    from receiver.records.outbox.inserts import CompanionWrite
+    from receiver.outbox.records.inserts import CompanionWrite
 
 
 def write(session: Any, row: dict[str, Any] | None, before: Sequence[CompanionWrite]) -> Any:

@@ -31,9 +31,9 @@ from receiver.celery.sending.transactional import is_transactional
 from receiver.django.installed import django_settings, is_django_app_configured
 from receiver.handler.current import CURRENT_CALL
 from receiver.handler.origin import ORIGIN
+from receiver.outbox.records.inserts import CompanionWrite
 from receiver.outbox.request import QUEUE_VARIABLE, build_row, resolve_queue_id, with_payload_comparison
 from receiver.receipts.deferred_tasks import defer_task, is_deferring_tasks
-from receiver.records.outbox.inserts import CompanionWrite
 
 if TYPE_CHECKING:
     from sqlalchemy import Executable

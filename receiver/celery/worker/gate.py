@@ -25,6 +25,7 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk.runner.outcome import Crashed, Failed, Returned, Uncalled, Withdrew
 from orbit.sdk.runner.processes.children import ChildCall
 from receiver.app.gate import AppGate
+from receiver.app.revoked import RevocationLookup
 from receiver.celery.backend import is_used_by
 from receiver.celery.messages import envelope, first_sent
 from receiver.celery.messages.conversion import (
@@ -35,10 +36,9 @@ from receiver.celery.messages.conversion import (
 )
 from receiver.celery.sending import revoking
 from receiver.celery.worker.rates import ROUND_TRIP_S, RateLimiter
+from receiver.flows.records.results.rows import stored_id
 from receiver.outbox.poll_timer import note_write
-from receiver.outbox.revoked import RevocationLookup
-from receiver.records.results.rows import stored_id
-from receiver.records.revocations.rows import REVOKED
+from receiver.outbox.records.revocations import REVOKED
 
 if TYPE_CHECKING:
     from orbit.protocol.json.strict import Value

@@ -14,11 +14,11 @@ from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import get_logger
 from orbit.runtime.process import systemd
 from orbit.runtime.shutdown import shutdown_signals
-from receiver.cli.commands.page_servers import make_dashboard_server
 from receiver.cli.commands.run import EXIT_FAILURE, fail, read_settings, run_or_exit
 from receiver.cli.commands.waiting import wait_for_services
 from receiver.consume.run import DRAIN_S, consume
 from receiver.consume.subscription import resolve_subscription
+from receiver.dashboard.commands.page_servers import make_dashboard_server
 from receiver.django.missing_app import warn_of_missing_app
 from receiver.fatal_errors import log_fatal_error
 from receiver.ignored_settings import warn_of_ignored_settings

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
 from orbit.terminal.lines import printable
+from receiver.celery.beat.status import BeatStore
 from receiver.cli.commands.run import connect_orbit_and_database, print_stderr, with_settings
 from receiver.flows.repairs import dismiss_chords, dismiss_lost
+from receiver.flows.stalls.internal import find_cancelled_chords
 from receiver.observe import mistakes
-from receiver.observe.beat import BeatStore
-from receiver.observe.stalls.internal import find_cancelled_chords
-from receiver.records.joins.states import JoinState
+from receiver.records.join_states import JoinState
 from receiver.records.outbox.rows import Outbox
 from receiver.records.state import CALL_TIMEOUT_S
 from receiver.restore.permanent_loss import PermanentLosses

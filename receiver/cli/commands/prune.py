@@ -25,7 +25,8 @@ from orbit.protocol.json.values import format_time
 from orbit.runtime.output import write_lines
 from orbit.sdk import ErrorCode, HTTPError, OrbitClient
 from orbit.terminal.progress import progress
-from receiver.cli.commands.messages import prune_message
+from receiver.celery.retention.expiry import remove_expired
+from receiver.celery.retention.leftovers import LeftoverCleanup
 from receiver.cli.commands.run import (
     EXIT_USAGE,
     fail,
@@ -34,6 +35,11 @@ from receiver.cli.commands.run import (
     read_settings,
     run_or_exit,
 )
+from receiver.flows.retention.joins import JoinCleanup
+from receiver.receipts.commands.messages import prune_message
+from receiver.receipts.retention.databases import other_aliases, remove_messages_in
+from receiver.receipts.retention.messages import OldMessages
+from receiver.receipts.retention.receipts import ReceiptCleanup
 from receiver.records.access import RowReader
 from receiver.records.outbox.pruning import remove_entries
 from receiver.records.outbox.rows import CALL_TIMEOUT_S, Outbox
@@ -41,15 +47,9 @@ from receiver.repair import RepairRefused
 from receiver.repair.verify.reading import TableReader
 from receiver.restore.permanent_loss import PermanentLosses
 from receiver.retention.common import split_outbox_entries
-from receiver.retention.databases import other_aliases, remove_messages_in
 from receiver.retention.dependencies import Dependencies
-from receiver.retention.expiry import remove_expired
 from receiver.retention.horizon import read_horizon
-from receiver.retention.joins import JoinCleanup
-from receiver.retention.leftovers import LeftoverCleanup
-from receiver.retention.messages import OldMessages
 from receiver.retention.prune import PruneCounts, Pruner
-from receiver.retention.receipts import ReceiptCleanup
 from receiver.retention.removal import Cutoffs
 from receiver.settings import (
     DSN_VARIABLE,

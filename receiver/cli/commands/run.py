@@ -79,7 +79,7 @@ def _export_app_settings(*, stores_results: bool) -> None:
         read_settings(partial(set_up_django_and_read_variables, stores_results=stores_results and not app_option))
     )
     if app_option:
-        from receiver.cli.commands.application import resolve_app_option, use_app  # only needed with --app
+        from receiver.app.commands.application import resolve_app_option, use_app  # only needed with --app
 
         # `read_settings` only supplies the error handling.
         read_settings(lambda _: use_app(resolve_app_option(app_option)))

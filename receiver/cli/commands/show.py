@@ -35,9 +35,8 @@ from receiver.cli.commands.inspection import (
     resolve_task,
     try_orbit_request,
 )
-from receiver.cli.commands.outbox import outbox_fields
 from receiver.cli.commands.run import EXIT_FAILURE, fail, print_stderr, with_settings
-from receiver.cli.commands.tasks import print_task_state
+from receiver.flows.problems import describe_progress
 from receiver.flows.reading import FlowReader
 from receiver.observe.find import (
     FailedResult,
@@ -48,12 +47,13 @@ from receiver.observe.find import (
     last_task_event,
     summarize_event,
 )
-from receiver.observe.flow_problems import describe_progress
+from receiver.outbox.commands import outbox_fields
 from receiver.records.body import BodyState, classify_body
 from receiver.records.outbox.rows import Outbox
 from receiver.records.outbox.states import RowState
 from receiver.records.quarantine import QuarantineState
 from receiver.settings import load_settings
+from receiver.tracking.commands.tasks import print_task_state
 
 if TYPE_CHECKING:
     from orbit.terminal.lines import Members

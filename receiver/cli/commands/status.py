@@ -34,22 +34,22 @@ from receiver.inbox.outcome import Outcome
 from receiver.observe.problems import NO_QUARANTINE
 from receiver.observe.survey import CHECKS_KEY, Survey, result_or_unanswered, run_survey
 from receiver.observe.task_counts import is_queue_paused, read_causes, sum_reviews, sum_unstarted
-from receiver.observe.tasks.reader import TaskReader
-from receiver.observe.tasks.state import DisplayState
-from receiver.observe.tasks.summary import decide_verdict, read_summary
 from receiver.observe.unanswered import Unanswered
 from receiver.records.outbox.rows import MAX_ROWS
 from receiver.records.queries import MAX_COUNTED
 from receiver.settings import load_consume_settings
 from receiver.setup.subscribe import with_subscription
+from receiver.tracking.reader import TaskReader
+from receiver.tracking.state import DisplayState
+from receiver.tracking.summary import decide_verdict, read_summary
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from orbit.runtime.monitor import Address
     from orbit.sdk import TaskCauses
-    from receiver.observe.tasks.summary import TasksOverview
     from receiver.settings import ConsumeSettings
+    from receiver.tracking.summary import TasksOverview
 
 QUERY_TIMEOUT_S: Final = 5.0
 _LATE_OUTBOX_FIELDS: Final = (

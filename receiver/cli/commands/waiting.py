@@ -21,7 +21,7 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import alive, health, monitoring
 from orbit.runtime.shutdown import HARD_S, shutdown_signals
 from orbit.sdk import HTTPError, InvalidResponse, OrbitClient, TransportError
-from receiver.cli.commands.reload import drain_when_pipe_closes
+from receiver.app.commands.reload import drain_when_pipe_closes
 from receiver.cli.commands.run import read_settings, run_or_exit
 from receiver.consume.subscription import UNAVAILABLE_STATUSES
 from receiver.django.installed import has_embedded_app

@@ -19,6 +19,7 @@ from typing import Any, Final, Protocol
 
 from receiver.django.installed import configured_database_name, database_alias, has_transaction
 from receiver.outbox.autocommit import has_autocommit
+from receiver.receipts.records.messages import READ_RESULT_CHARSET, SET_RESULT_CHARSET
 from receiver.receipts.statements import (
     DUPLICATE_KEY,
     NO_SUCH_TABLE,
@@ -27,7 +28,6 @@ from receiver.receipts.statements import (
     error_number,
     in_database,
 )
-from receiver.records.messages import READ_RESULT_CHARSET, SET_RESULT_CHARSET
 
 _ADVICE: Final = {
     TABLE_DENIED: "first_time needs SELECT and INSERT on this table",

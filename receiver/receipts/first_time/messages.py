@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
 from receiver.receipts.content import Conflict, differs, part_to_store
-from receiver.records import messages
+from receiver.receipts.records import messages
 
 if TYPE_CHECKING:
     from receiver.receipts.first_time.connections import Connection

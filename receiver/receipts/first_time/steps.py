@@ -16,8 +16,8 @@ from receiver.receipts.first_time.direct_calls import is_direct_call
 from receiver.receipts.functions import identity_of_frame, line_of_frame
 from receiver.receipts.keyless import Choice, KeylessCalls
 from receiver.receipts.notes import Note, describe_key
+from receiver.receipts.records import receipts
 from receiver.receipts.runs import Run, current_run, logged_error
-from receiver.records import receipts
 
 if TYPE_CHECKING:
     from receiver.receipts.first_time.connections import Connection

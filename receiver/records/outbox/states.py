@@ -19,7 +19,7 @@ from time to time, in case it has missed their ends.
 
 The column `request` can have two JSON documents. The first `request_bytes` bytes are the request to Orbit. In a new
 blocked row, the keys of the option `after` follow, until a receiver moves them into the tables of
-`receiver.records.joins`. That is because an application executes one statement for a task, and one statement can only
+`receiver.flows.records.joins`. That is because an application executes one statement for a task, and one statement can only
 write one table.
 """
 

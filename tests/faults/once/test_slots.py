@@ -3,7 +3,7 @@
 
 import pytest
 
-from receiver.records.receipts import PAGE_SIZE
+from receiver.receipts.records.receipts import PAGE_SIZE
 from tests.support.django_once.site import KINDS, UNSUCCESSFUL, rows_of_import, site  # noqa: F401
 from tests.support.processes.waiting import eventually
 

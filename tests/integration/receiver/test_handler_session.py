@@ -16,7 +16,7 @@ from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import Kind, NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
-from receiver.config.url import dsn_of_url
+from receiver.celery.database_url import dsn_of_url
 from receiver.handler.guard import NotAllowed, StatementGuard
 from receiver.handler.pipeline import Outgoing, pipeline_of
 from receiver.inbox.outcome import HandlerFailed

@@ -10,7 +10,7 @@ from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
-from receiver.records.beat.lease import LEASE_NAME, parse_lease
+from receiver.celery.records.beat.lease import LEASE_NAME, parse_lease
 from tests.support.beat_fleet import app
 from tests.support.database.admin import named_rows, session, sql
 from tests.support.database.copies import install_or_copy

@@ -12,7 +12,7 @@ from tests.support.celery_compared.broker import ON_OUTBOX, OUR_BACKEND
 from tests.support.processes.fork_server import next_child, run
 
 OF_OUR_WORKER = (
-    *("orbit.launch", "receiver.cli", "receiver.cli.commands.work", "receiver.celery.worker.tasks"),
+    *("orbit.launch", "receiver.cli", "receiver.app.commands.work", "receiver.celery.worker.tasks"),
     *("receiver.celery.worker.lifecycle", "orbit.sdk.runner.worker", "httpcore", "anyio._backends._asyncio"),
 )
 OF_CELERY_WORKER = ("celery.bin.celery", "celery.worker.consumer", "celery.worker.components")

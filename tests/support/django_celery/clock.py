@@ -15,7 +15,7 @@ from django_celery_beat.models import PeriodicTask
 from freezegun import api, freeze_time
 
 from receiver.celery.beat import schedulers
-from receiver.records.beat.lease import Holder
+from receiver.celery.records.beat.lease import Holder
 from tests.support.django_celery.tasks import app
 
 NIGHT = timedelta(hours=5)

@@ -21,7 +21,7 @@ from pydantic import BaseModel, SecretStr
 from orbit.sdk.runner.current import ATTEMPT
 from receiver import first_time, once
 from receiver.django.project import DjangoApp
-from receiver.records.receipts import IS_RECEIPT
+from receiver.receipts.records.receipts import IS_RECEIPT
 from receiver.testing import run_tasks_sync
 
 BACKENDS = pytest.mark.parametrize("celery", ["receiver.celery:Backend", None], indirect=True)

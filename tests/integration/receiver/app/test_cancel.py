@@ -6,9 +6,9 @@ import pytest
 
 from orbit.mysql.pool import LanePool
 from orbit.sdk import InvalidRequest
-from receiver.outbox.revoked import RevocationLookup, RevocationReader
-from receiver.records.revocations.rows import make_target
-from receiver.records.revocations.statements import FIND
+from receiver.app.revoked import RevocationLookup, RevocationReader
+from receiver.flows.records.revocations import FIND
+from receiver.outbox.records.revocations import make_target
 from receiver.testing import apply, make_event, run_tasks
 from receiver.testing.results import QUEUE_ID
 from tests.support.processes.waiting import until

@@ -9,7 +9,7 @@ from sqlalchemy import NullPool
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Session
 
-from receiver.records.outbox import progress
+from receiver.outbox.records import progress
 from receiver.testing import apply, make_event, run_tasks
 from tests.support.receiver.apps import jobs
 from tests.support.receiver.fixtures.manual_examples import engine_of

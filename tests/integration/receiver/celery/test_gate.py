@@ -9,8 +9,8 @@ import pytest
 from celery import chain
 
 from receiver.app.gate import gate_of
+from receiver.app.revoked import RevocationReader
 from receiver.celery import app_of, joining
-from receiver.outbox.revoked import RevocationReader
 from receiver.testing import apply, run_tasks
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.manual_examples import engine_of

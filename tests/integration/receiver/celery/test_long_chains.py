@@ -5,7 +5,7 @@ import json
 import pytest
 from celery import chain, chord
 
-from receiver.retention.chords import decode_for_search
+from receiver.flows.retention.chords import decode_for_search
 from tests.support.database.revealing import OLD_KEY
 from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 

@@ -17,7 +17,7 @@ from kombu.exceptions import ContentDisallowed
 from receiver.celery.messages import values
 from receiver.celery.messages.conversion import build_announcement
 from receiver.handler.origin import ORIGIN, Origin
-from receiver.records.outbox.inserts import DIGEST_LABEL
+from receiver.outbox.records.inserts import DIGEST_LABEL
 from receiver.testing import run_tasks
 
 PAIRS = {7: (1, 2)}

@@ -8,11 +8,11 @@ import pytest
 from celery import exceptions
 
 from receiver.app.gate import gate_of
+from receiver.app.revoked import RevocationReader
 from receiver.celery import app_of
 from receiver.celery.messages.conversion import PAYLOAD_VERSION
 from receiver.celery.results.waiting import WaitHint
-from receiver.outbox.revoked import RevocationReader
-from receiver.records.revocations.statements import FIND_WITH_AWAITED
+from receiver.flows.records.revocations import FIND_WITH_AWAITED
 from tests.support.database import admin
 from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 

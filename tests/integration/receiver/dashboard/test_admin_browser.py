@@ -6,7 +6,7 @@ from itertools import product
 import pytest
 from celery import chord
 
-from receiver.records.beat.lease import LEASE_NAME
+from receiver.celery.records.beat.lease import LEASE_NAME
 from receiver.records.state import DATABASE_ID
 from tests.support.browser import BIDI, SCREENSHOTS, watched
 from tests.support.django_admin.site import PASSWORD, TASKS, installed

@@ -2,8 +2,8 @@
 
 import pytest
 
-from receiver.observe.tasks.summary import MAX_UNFINISHED_READ
 from receiver.restore.lost_tasks import SPOT_CHECKS
+from receiver.tracking.summary import MAX_UNFINISHED_READ
 from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually

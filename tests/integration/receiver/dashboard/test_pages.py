@@ -10,7 +10,7 @@ from orbit.sdk import HTTPError, TaskState
 from orbit.server.records.tables import schedules
 from receiver.cli.commands.status import collect_status
 from receiver.dashboard import decisions
-from receiver.observe.tasks.state import DisplayState, Location
+from receiver.tracking.state import DisplayState, Location
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.celery_apps.failing_jobs import (

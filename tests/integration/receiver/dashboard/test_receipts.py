@@ -6,9 +6,9 @@ from secrets import token_urlsafe
 
 import pytest
 
-from receiver.observe.tasks import history
-from receiver.observe.tasks.state import DisplayState
-from receiver.observe.tasks.summary import read_summary
+from receiver.tracking import history
+from receiver.tracking.state import DisplayState
+from receiver.tracking.summary import read_summary
 from tests.support.database.admin import sql
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.apps.receipt_jobs import endless, endless_in_app, gains_key, load, reject, working

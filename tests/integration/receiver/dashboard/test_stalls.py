@@ -9,7 +9,7 @@ import pytest
 from celery import chord, group
 
 from receiver.cli.commands.status import collect_status
-from receiver.observe.stalls.flows import StallCheck, StallReport
+from receiver.flows.stalls.flows import StallCheck, StallReport
 from tests.integration.receiver.dashboard.test_cost import copy_row
 from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database.admin import named_rows

@@ -6,8 +6,8 @@ from asyncio import to_thread
 import pytest
 
 from orbit.server.services.access import Permission
-from receiver.observe.tasks.state import DisplayState
 from receiver.setup.install import init
+from receiver.tracking.state import DisplayState
 from tests.integration.receiver.embedded.test_page import ANY_PORT, PASSWORD, visitor
 from tests.support.browser import watched
 from tests.support.platform.nodes import fresh_credentials

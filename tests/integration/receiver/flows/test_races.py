@@ -12,14 +12,14 @@ from orbit.mysql.errors import CommitUnconfirmed
 from orbit.protocol.json.values import new_id
 from orbit.sdk import InvalidRequest
 from receiver import App
+from receiver.app.revoked import RevocationLookup, RevocationReader
 from receiver.flows.decision import failure_key
 from receiver.flows.outcome import MemberReport, NewChord, TaskOutcome, build_result, step_from_row
 from receiver.handler.mistakes import Mistakes
 from receiver.inbox.calls import HandlerCalls
 from receiver.inbox.store import Store
+from receiver.outbox.records.revocations import make_target
 from receiver.outbox.request import build_row
-from receiver.outbox.revoked import RevocationLookup, RevocationReader
-from receiver.records.revocations.rows import make_target
 from receiver.restore.replay import ReplayHandler
 from receiver.settings import DEFAULT_NAME
 from receiver.testing import make_event

@@ -3,9 +3,9 @@
 import httpx
 import pytest
 
+from receiver.celery.beat.status import BeatStore
+from receiver.celery.records.beat.lease import LEASE_S
 from receiver.cli.commands.status import collect_status
-from receiver.observe.beat import BeatStore
-from receiver.records.beat.lease import LEASE_S
 from tests.support.database.admin import sql
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.scraped import Scraped

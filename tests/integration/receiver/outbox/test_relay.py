@@ -15,8 +15,9 @@ from orbit.sdk import OrbitClient
 from orbit.server.services.access import Permission
 from receiver import metadata, outbox
 from receiver.outbox import relay, unclaimed
-from receiver.records.outbox import claims, rows
-from receiver.records.outbox.claims import LOCKED_REASON, SendResult
+from receiver.outbox.records import claims
+from receiver.outbox.records.claims import LOCKED_REASON, SendResult
+from receiver.records.outbox import rows
 from receiver.records.outbox.states import LEASE_S, RowState
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.processes.scraped import Scraped

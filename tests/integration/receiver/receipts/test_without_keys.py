@@ -9,7 +9,7 @@ from functools import wraps
 import pytest
 
 from receiver import App, first_time, once
-from receiver.records import receipts
+from receiver.receipts.records import receipts
 from receiver.testing import run_tasks_sync
 from tests.support.receiver.fixtures.once_sessions import Sessions, Word, crash_first, shop, shop_dsn  # noqa: F401
 

@@ -9,9 +9,9 @@ from celery import chord
 from orbit.mysql.lane import Lane
 from orbit.sdk import OrbitClient
 from receiver.celery.messages import large
+from receiver.celery.retention import expiry
+from receiver.celery.retention.leftovers import LeftoverCleanup
 from receiver.records.outbox.rows import Outbox
-from receiver.retention import expiry
-from receiver.retention.leftovers import LeftoverCleanup
 from receiver.testing import run_tasks
 from tests.support.database.binlog import transaction_sizes
 from tests.support.processes.waiting import eventually

@@ -5,7 +5,7 @@ Asking this module for a name makes that mistake.
 
 from receiver.flows import joins
 from receiver.flows.decision import next_state
-from receiver.records.joins.states import JoinState
+from receiver.records.join_states import JoinState
 from tests.support.chaos.flows.app import celery
 
 

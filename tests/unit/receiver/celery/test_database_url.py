@@ -11,9 +11,9 @@ from sqlalchemy import URL, make_url
 from orbit.mysql.dsn import DSN
 from receiver.celery.apps import TRANSPORT, uses_our_transport
 from receiver.celery.database import dsn_variable_from_celery
+from receiver.celery.database_url import dsn_of_url
 from receiver.celery.sending.misspelt import find_ignored_options
 from receiver.celery.worker.tasks import TaskRegistrar
-from receiver.config.url import dsn_of_url
 from receiver.settings import DSN_VARIABLE, SETTINGS_ERRORS
 
 SHOP = "mysql+pymysql://shop:hunter2@db/shop"

@@ -6,7 +6,7 @@ import pytest
 from msgspec import UNSET
 
 from orbit.sdk import DeliveryState
-from receiver.observe.tasks.failed_results import count_by_cause
+from receiver.tracking.failed_results import count_by_cause
 
 OLD, NEW = "handler_failed: KeyError at a.py:1", "handler_failed: ValueError at a.py:2"
 CASES = {

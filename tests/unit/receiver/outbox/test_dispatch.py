@@ -4,7 +4,7 @@ import pytest
 
 from receiver.outbox.dispatch import Action, DispatchPolicy, RelayStatus, Role, queues_with_one_sender
 from receiver.outbox.poll_timer import STANDBY_PAUSE_S
-from receiver.records.outbox.claims import POLL_LIMIT, DueTask, PollResult
+from receiver.outbox.records.claims import POLL_LIMIT, DueTask, PollResult
 
 USUAL = RelayStatus(can_start_task=True, max_unclaimed=100, has_own_work=False)
 

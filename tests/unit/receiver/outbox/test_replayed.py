@@ -6,7 +6,7 @@ import pytest
 
 from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
 from receiver.outbox.keys import has_same_arguments
-from receiver.records.outbox.inserts import DIGEST_LABEL
+from receiver.outbox.records.inserts import DIGEST_LABEL
 
 
 def task(payload, handler="mail", digest=None):

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from receiver import once
 from receiver.app.once import is_wholly_once
+from receiver.receipts.records.receipts import step_of
 from receiver.receipts.values import VALUE_BYTES, dump, key_text, load
-from receiver.records.receipts import step_of
 
 SCALARS = st.one_of(
     *(st.none(), st.booleans(), st.integers(), st.floats(allow_nan=False), st.text(), st.binary(), st.uuids()),

@@ -16,12 +16,12 @@ from orbit.server.records.depths import read_depths
 from orbit.server.web.pages.problems import problems
 from receiver.cli.commands.status import collect_status
 from receiver.observe.backlog import read_backlog
-from receiver.observe.tasks.history import find_task, read_history
-from receiver.observe.tasks.lists import TaskFilter, read_page
-from receiver.observe.tasks.reader import TaskReader
-from receiver.observe.tasks.summary import read_summary
 from receiver.quarantine.rows import Quarantine
 from receiver.settings import load_consume_settings
+from receiver.tracking.history import find_task, read_history
+from receiver.tracking.lists import TaskFilter, read_page
+from receiver.tracking.reader import TaskReader
+from receiver.tracking.summary import read_summary
 from tests.integration.receiver.cli.commands.test_failures import Shop, shop  # noqa: F401
 from tests.integration.receiver.test_permissions import CONSUME, narrow
 from tests.support.database.admin import named_rows

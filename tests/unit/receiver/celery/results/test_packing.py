@@ -13,7 +13,7 @@ from receiver.celery.results import packing
 from receiver.celery.sending import writing
 from receiver.celery.sending.collecting import CollectedTask, OutcomeCollector
 from receiver.flows.outcome import BackendState, MemberReport
-from receiver.records.results import rows as results
+from receiver.flows.records.results import rows as results
 
 HEADERS = {"task": "work", "id": "own"}
 KIB = 1024

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from orbit.page.problem import Problem
 from receiver.cli.commands.status import state_verdict
 from receiver.observe.survey import Survey
-from receiver.observe.tasks.summary import Location, TasksOverview
+from receiver.tracking.summary import Location, TasksOverview
 
 
 def test_the_verdict_counts_all_problems_or_none():

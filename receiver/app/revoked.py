@@ -1,0 +1,123 @@
+"""Let a worker find out whether a task has been revoked (cancelled), before it starts the task.
+
+The worker has no connections of its own. It reads revocations through the lanes of its process's receiver, which has
+another event loop.
+
+A *termination* is a revocation that also stops a running task, as with Celery's `revoke(terminate=True)`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from orbit.mysql.errors import NotCommitted, log_fields
+from orbit.runtime.batched_calls import BatchedCalls
+from orbit.runtime.logs import get_logger
+from receiver.flows.records.revocations import find_revocations_and_awaited, find_written_at
+from receiver.outbox.records.revocations import Revocation, Target
+from receiver.records.access import RowReader
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from datetime import datetime
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+
+CALL_TIMEOUT_S: Final = 5.0
+RETRY_PAUSE_S: Final = 0.5
+_MAX_LOOKUPS_PER_QUERY: Final = 64
+_MAX_AWAITED_IDS: Final = 1000
+
+_log: Final = get_logger("receiver.outbox.revoked")  # users' filters know this name
+
+
+class RevocationLookup(NamedTuple):
+    """The question whether one task is revoked.
+
+    - `key` is the task's key in the outbox, and `targets` are all identifiers by which it can be revoked.
+    - `reach_s` is for `Revocation.covers`. For a Celery task, it is Celery's REVOKE_EXPIRES.
+    - The time of sending is that of the task's outbox row. `sent_by` is a time by which the task was certainly sent,
+      for the case that this row is gone or was written again.
+    - `result_id` is the task's id in our Celery result backend; see `RevocationReader.awaited`.
+    """
+
+    key: str
+    targets: tuple[Target, ...]
+    reach_s: float
+    sent_by: datetime | None = None
+    result_id: str | None = None
+
+
+class RevocationReader:
+    """Answers lookups in batches. Create it in the lanes' event loop. `find` may be called from the worker's loop."""
+
+    def __init__(self, lanes: Lane | LanePool, queue_id: str) -> None:
+        self._rows = RowReader(lanes, {"queue_id": queue_id}, CALL_TIMEOUT_S)
+        self._loop = asyncio.get_running_loop()
+        self._calls = BatchedCalls(self._read_in_own_loop, calls=_MAX_LOOKUPS_PER_QUERY)
+        self._has_revocations = True
+        self._retrying: set[RevocationLookup] = set()
+        self.awaited: deque[str] = deque(maxlen=_MAX_AWAITED_IDS)
+        """The latest result ids for which a caller of `get()` was waiting. Any thread can test them with `in`."""
+
+    @property
+    def problem(self) -> str | None:
+        """Why new tasks cannot start now, or None."""
+        return "revocations cannot be read" if self._retrying else None
+
+    async def start(self) -> None:
+        """Learn whether the table has any revocation, by looking up a key that no task has. Safe to cancel."""
+        try:
+            await self._read([RevocationLookup("", (Target("key", ""),), 0)])
+        except NotCommitted:
+            self._has_revocations = True
+
+    async def find(self, lookup: RevocationLookup) -> Revocation | None:
+        """Return the newest termination of a task, or else its newest revocation. Safe to cancel.
+
+        While the database does not answer, this keeps trying, so that no revoked task starts. But if the table was
+        empty at the last query, the application does not seem to revoke tasks, and this returns None so that they go
+        on.
+        """
+        try:
+            while True:
+                try:
+                    return await self._calls.call_soon(lookup)  # tasks that start together need one query
+                except NotCommitted as error:
+                    if not self._has_revocations:
+                        return None
+                    if not self._retrying:
+                        _log.warning("revocations cannot be read", effect="new tasks wait", **log_fields(error))
+                    self._retrying.add(lookup)
+                await asyncio.sleep(RETRY_PAUSE_S)
+        finally:
+            self._retrying.discard(lookup)
+
+    async def _read_in_own_loop(self, lookups: Sequence[RevocationLookup]) -> list[Revocation | None]:
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._read(lookups), self._loop))
+
+    async def _read(self, lookups: Sequence[RevocationLookup]) -> list[Revocation | None]:
+        targets = {target for lookup in lookups for target in lookup.targets}
+        result_ids = [lookup.result_id for lookup in lookups if lookup.result_id]
+        stored, awaited = await find_revocations_and_awaited(self._rows, targets, result_ids)
+        self.awaited.extend(awaited)
+        self._has_revocations = stored is not None
+        return [await self._choose_revocation(lookup, stored or []) for lookup in lookups]
+
+    async def _choose_revocation(
+        self, lookup: RevocationLookup, stored: list[tuple[Target, Revocation]]
+    ) -> Revocation | None:
+        matching = [revocation for target, revocation in stored if target in lookup.targets]
+        if not matching:
+            return None
+        written_at = await find_written_at(self._rows, lookup.key)
+        sent_at = min((time for time in (written_at, lookup.sent_by) if time), default=None)
+        applicable = [revocation for revocation in matching if revocation.covers(sent_at, lookup.reach_s)]
+        return max(
+            applicable,
+            key=lambda revocation: (revocation.terminate_signal is not None, revocation.revoked_at),
+            default=None,
+        )

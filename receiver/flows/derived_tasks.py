@@ -1,0 +1,169 @@
+"""After a replay, make sure that the tasks which the handler has submitted again do not run twice.
+
+A replay calls the handler again, which then also submits its follow-up tasks, the *derived* tasks, a second time. Their
+rows in the outbox are written in the state `refused`, so that nothing sends them, and their `reason` marks them as
+*unchecked*; see `receiver.records.outbox.replayed`.
+
+This module compares these rows with Orbit. If Orbit has a task with the row's idempotency key, the row becomes
+`submitted`, and nothing is sent. If that task has other arguments, an operator is warned, because its result is for the
+first ones. Any other row is left to an operator, because the first call may have sent its work under another key.
+
+Celery chords need more, because Celery generates a new id for a chord's group in each call. The members' keys are the
+same, so they are not sent again, and they report to the first id. The chord with the new id would wait for ever, so it
+is discarded. This hides no problem: the first chord has either sent its callback, or `receiver status` reports it as
+lost once a member has finished.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from orbit.protocol.errors import ErrorCode, InvalidJSON
+from orbit.runtime.progress import idle, watched
+from orbit.sdk import HTTPError
+from orbit.sdk.http.waiting import patiently
+from receiver.encryption.cipher import Damaged, KeyMissing
+from receiver.encryption.messages import append_plaintexts
+from receiver.flows.records.joins import changes
+from receiver.outbox.keys import has_same_arguments
+from receiver.outbox.records import claims
+from receiver.outbox.request import decode_request
+from receiver.records.access import RowReader, if_migrated
+from receiver.records.join_states import OPEN_JOIN_STATES, chord_join_id
+from receiver.records.outbox import changed_payloads
+from receiver.records.outbox.replayed import NO_PERMISSION, UNCHECKED, UNKNOWN_TO_ORBIT, is_unchecked
+from receiver.records.outbox.rows import Outbox
+from receiver.records.outbox.states import NO_QUEUE, RowState
+from receiver.records.outbox.transitions import CHOOSE_QUEUE, DISCARD_SUPERSEDED, LEAVE_TO_OPERATOR, MARK_SUBMITTED
+from receiver.records.state import CALL_TIMEOUT_S
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Sequence
+
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.transaction import Transaction
+    from orbit.sdk import OrbitClient, Task
+
+BATCH_SIZE: Final = 50
+"""The number of tasks that are compared at a time. Each has its two payloads in memory."""
+RETRY_FOR_S: Final = 30.0
+
+SUPERSEDED: Final = "a replay has sent this chord again, but its members belong to the first one"
+
+_GROUP_ID: Final = re.compile(rb'"(?:group|group_id)\\?":\s*\\?"([0-9a-f-]{36})\\?"')
+"""Finds the ids of groups in a Celery message.
+
+A member has the id in a header. An earlier task in a member's chain has it in its body, which is JSON in a string.
+"""
+
+
+class ComparisonCounts(NamedTuple):
+    """`held` tasks now wait for an operator, and `changed` tasks had other arguments than those in Orbit."""
+
+    held: int = 0
+    changed: int = 0
+
+
+async def compare_derived_tasks(client: OrbitClient, lanes: LanePool) -> ComparisonCounts:
+    """Compare all rows that replays have written for the client's queue, including those of an interrupted replay.
+
+    Raises OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
+    """
+    own_queue_id = client.credentials.queue_id
+    held = changed_count = 0
+    async for page in Outbox(lanes, own_queue_id).pages(RowState.REFUSED):
+        # Only the credential of another queue can ask for that queue's tasks.
+        keys = [
+            entry.key for entry in page if is_unchecked(entry.reason) and entry.queue_id in {own_queue_id, NO_QUEUE}
+        ]
+        for start in range(0, len(keys), BATCH_SIZE):
+            # All rows of a page have the same `queue_id`: the client's, or NO_QUEUE if their senders named none.
+            counts = await _compare_batch(client, lanes, page[0].queue_id, keys[start : start + BATCH_SIZE])
+            held, changed_count = held + counts.held, changed_count + counts.changed
+    return ComparisonCounts(held, changed_count)
+
+
+async def _compare_batch(client: OrbitClient, lanes: LanePool, queue_id: str, keys: Sequence[str]) -> ComparisonCounts:
+    own_queue_id, reason = client.credentials.queue_id, UNKNOWN_TO_ORBIT
+    try:
+        known = await _fetch_tasks(client, keys)
+    except HTTPError as error:
+        if error.code != ErrorCode.PERMISSION_DENIED:
+            raise
+        known, reason = {}, NO_PERMISSION
+    unknown = [key for key in keys if key not in known]
+    requests = await RowReader(lanes, {}, CALL_TIMEOUT_S).fetch(claims.REQUESTS, queue_id=queue_id, keys=list(known))
+    changed_keys = [key for key, request in requests if _has_other_arguments(request, known[key])]
+    groups: set[str] = set()
+    for key, request in requests:
+        groups |= groups_only_in(request, bytes(known[key].payload))
+    if groups:
+        # Discard the doubled chords before `record`. After a crash between the two, the rows are then compared again.
+        await if_migrated(lanes.run_again(partial(discard_chords, groups), budget_s=CALL_TIMEOUT_S))
+
+    async def record(transaction: Transaction) -> None:
+        if unknown:
+            await transaction.execute(
+                LEAVE_TO_OPERATOR, {"queue_id": queue_id, "keys": unknown, "unchecked": UNCHECKED, "why": reason}
+            )
+        if known:
+            known_rows = {"queue_id": queue_id, "keys": list(known)}
+            # A row that names no queue records that its task is in ours. So MARK_SUBMITTED needs no `chosen` queue.
+            await transaction.execute(CHOOSE_QUEUE, {**known_rows, "own": own_queue_id})
+            await transaction.execute(
+                MARK_SUBMITTED, {**known_rows, "chosen": None, "task_ids": [task.task_id for task in known.values()]}
+            )
+        await changed_payloads.add_keys(transaction, own_queue_id, changed_keys)
+
+    await lanes.run_again(record, budget_s=CALL_TIMEOUT_S)
+    changed_payloads.warn(changed_keys)
+    return ComparisonCounts(len(unknown), len(changed_keys))
+
+
+async def _fetch_tasks(client: OrbitClient, keys: Sequence[str]) -> dict[str, Task]:
+    tasks: dict[str, Task] = {}
+
+    @watched("replayed tasks")
+    async def find(key: str) -> None:
+        for first in (await patiently(partial(client.find_tasks, key, limit=1), RETRY_FOR_S)).tasks:
+            tasks[key] = await patiently(partial(client.get_task, first.task_id), RETRY_FOR_S)
+
+    try:
+        with idle():  # each lookup is watched itself
+            async with asyncio.TaskGroup() as group:
+                for key in keys:
+                    group.create_task(find(key))
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+    return {key: tasks[key] for key in keys if key in tasks}
+
+
+def _has_other_arguments(request: bytes, original: Task) -> bool:
+    try:
+        return not has_same_arguments(decode_request(request, original.queue_id), original)
+    except (InvalidJSON, msgspec.MsgspecError):  # somebody has edited the row
+        return True
+
+
+def groups_only_in(replayed: bytes, original: bytes) -> set[str]:
+    """Return the group ids that occur in a replayed message, but not in the original one in Orbit. No I/O.
+
+    If the messages cannot be decrypted, only their readable parts are compared.
+    """
+    with suppress(KeyMissing, Damaged):
+        replayed, original = append_plaintexts(replayed), append_plaintexts(original)
+    return {group.decode() for group in _GROUP_ID.findall(replayed) if group not in original}
+
+
+async def discard_chords(groups: Collection[str], tx: Transaction) -> None:
+    """Discard the chords of these groups, if a replay has written them. Safe to cancel and to repeat."""
+    for join in await changes.lock(tx, [chord_join_id(group_id) for group_id in groups]):
+        row = {"key": join.key, "queue_id": join.queue_id, "reason": SUPERSEDED, "unchecked": UNCHECKED}
+        if join.state in OPEN_JOIN_STATES and (await tx.execute(DISCARD_SUPERSEDED, row)).rowcount:
+            await changes.close(tx, join)

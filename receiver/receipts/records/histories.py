@@ -1,0 +1,90 @@
+"""Find, count and delete the receipts of a task's history, for retention and the dashboard.
+
+A history is identified by the idempotency key of its first task, which a receipt has as `task_key`, while `task_id` is
+the task in Orbit that wrote it. An operator's retry has that key too. But a Celery task that is retried or sent again
+has a *successor* with a new key, which we compute (a *derived* key). Its message in the outbox names the first key as
+its `lineage`.
+
+A history can have any number of receipts, so no query may read them all. A query reads a page of at most PAGE_SIZE
+rows, and groups them by task or key. The next page begins `$after` the last task or key, and skips its remaining
+receipts, because one is enough to know that it has any. The functions raise NotCommitted, and are safe to cancel.
+"""
+# ruff: noqa: S608 - only constants are formatted
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from receiver.receipts.records.receipts import IS_RECEIPT
+from receiver.records.access import keyset_pages, sql
+from receiver.records.outbox.states import REQUEST_TEXT
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+    from datetime import datetime
+
+    from receiver.records.access import RowReader
+
+PAGE_SIZE: Final = 500
+
+_BY_TASK: Final = "FROM receiver_receipts FORCE INDEX (by_task) WHERE queue_id = $queue_id"
+_BY_KEY: Final = "FROM receiver_receipts FORCE INDEX (PRIMARY) WHERE queue_id = $queue_id"
+
+ANY: Final = sql(f"SELECT 1 {_BY_TASK} LIMIT 1")
+WRITERS: Final = sql(
+    "SELECT task_id, task_key, COUNT(celery_id) > 0, MAX(written_at) FROM (SELECT task_id, task_key, celery_id,"
+    f" written_at {_BY_TASK} AND task_id > $after AND task_id < $before_id ORDER BY task_id LIMIT {PAGE_SIZE}) AS page"
+    " GROUP BY task_id, task_key ORDER BY task_id"
+)
+"""A task's id begins with its creation time, so the oldest come first, and `$before_id` leaves out those that are too
+young for retention.
+"""
+_KEYS_WITH_RECEIPTS: Final = sql(
+    f"SELECT DISTINCT task_key FROM (SELECT task_key {_BY_KEY} AND task_key IN ($keys) AND task_key > $after"
+    f" ORDER BY task_key LIMIT {PAGE_SIZE}) AS page ORDER BY task_key"
+)
+COUNT: Final = sql(
+    f"SELECT COUNT(*) FROM (SELECT 1 {_BY_KEY} AND task_key = $task_key AND {IS_RECEIPT} LIMIT $most) AS counted"
+)
+SIZES: Final = sql(
+    f"SELECT task_key, queue_id, step, task_id, COALESCE(LENGTH(value), 0) {_BY_TASK} AND task_id IN ($task_ids)"
+    f" ORDER BY task_id LIMIT {PAGE_SIZE}"
+)
+DELETE: Final = sql(
+    "DELETE FROM receiver_receipts"
+    " WHERE task_key = $task_key AND queue_id = $queue_id AND step = $step AND task_id = $task_id"
+)
+"""`task_id` is not in the primary key, but is compared too. Otherwise, a slow process could delete the receipt of a new
+task that has used the same key since SIZES was read.
+"""
+
+_IN_OUTBOX: Final = "FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE queue_id IN ($queue_id, '')"
+# LOCATE saves parsing the requests that have no lineage, and JSON_VALID keeps a damaged one from failing the query.
+_LINEAGES: Final = sql(
+    f"SELECT operation_key, JSON_VALUE(IF(JSON_VALID({REQUEST_TEXT}), {REQUEST_TEXT}, NULL), '$.payload.lineage')"
+    f""" {_IN_OUTBOX} AND operation_key IN ($keys) AND LOCATE('"lineage"', request)"""
+)
+KEYS_LIKE: Final = sql(
+    f"SELECT operation_key {_IN_OUTBOX} AND operation_key LIKE $pattern AND operation_key > $after"
+    " ORDER BY operation_key LIMIT $most"
+)
+
+
+class ReceiptWriter(NamedTuple):
+    """A task that has written receipts, as a row of WRITERS. `written_at` is the time of one of them."""
+
+    task_id: str
+    task_key: str
+    is_celery: bool
+    written_at: datetime
+
+
+async def find_lineages(rows: RowReader, derived_keys: Collection[str]) -> dict[str, str]:
+    """Map each of these keys that belongs to a successor to the key of its history."""
+    key_and_lineage = await rows.fetch_if_migrated(_LINEAGES, keys=list(derived_keys))
+    return {key: lineage for key, lineage in key_and_lineage if lineage}
+
+
+async def find_keys_with_receipts(rows: RowReader, task_keys: Collection[str]) -> set[str]:
+    pages = keyset_pages(lambda after: rows.fetch(_KEYS_WITH_RECEIPTS, keys=list(task_keys), after=after), after="")
+    return {task_key async for page in pages for (task_key,) in page}
