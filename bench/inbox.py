@@ -12,7 +12,7 @@ from bench.harness.rounds import Run, Sample, Side
 from bench.harness.system import System
 from bench.orbit import mysql_settings, run_folder
 from orbit.sandbox import RECEIVER_INIT_PRIVILEGES, RECEIVER_RUN_PRIVILEGES, mysql_server
-from receiver.setup.install import init
+from receiver.core.setup.install import init
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -13,7 +13,7 @@ from orbit.sandbox.mysql.cache import Cache, cache_root
 from orbit.sandbox.mysql.server import admin_cursor
 from orbit.sandbox.stack import Sandbox, open_sandbox
 from orbit.sdk import OrbitClient
-from receiver.setup.install import init
+from receiver.core.setup.install import init
 
 if TYPE_CHECKING:
     from collections import Counter

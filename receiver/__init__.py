@@ -69,14 +69,14 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver import outbox
     from receiver.app.definition import App
-    from receiver.handler.router import Router
-    from receiver.handler.transaction import SyncTransaction, Transaction
+    from receiver.core.handler.router import Router
+    from receiver.core.handler.transaction import SyncTransaction, Transaction
+    from receiver.core.records.schema import include_name, include_name_embedded, metadata
+    from receiver.core.setup.binding import BindingRefused
     from receiver.outbox.progress import TaskResult
     from receiver.receipts.decorator import once
     from receiver.receipts.first_time.function import first_time
-    from receiver.records.schema import include_name, include_name_embedded, metadata
     from receiver.service import Receiver
-    from receiver.setup.binding import BindingRefused
 else:
     # Each of these modules is only imported when one of its names is first used. A subpackage, such as `outbox`, is
     # found without an entry.
@@ -86,12 +86,12 @@ else:
             "orbit.protocol.events.event": "Event",
             "receiver.app.definition": "App",
             "receiver.receipts.first_time.function": "first_time",
-            "receiver.handler.router": "Router",
-            "receiver.handler.transaction": "SyncTransaction Transaction",
-            "receiver.records.schema": "include_name include_name_embedded metadata",
+            "receiver.core.handler.router": "Router",
+            "receiver.core.handler.transaction": "SyncTransaction Transaction",
+            "receiver.core.records.schema": "include_name include_name_embedded metadata",
             "receiver.outbox.progress": "TaskResult",
             "receiver.receipts.decorator": "once",
             "receiver.service": "Receiver",
-            "receiver.setup.binding": "BindingRefused",
+            "receiver.core.setup.binding": "BindingRefused",
         },
     )

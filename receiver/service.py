@@ -25,21 +25,21 @@ from orbit.runtime.records import enable_loggers
 from orbit.runtime.shutdown import Shutdown
 from orbit.sdk import InvalidConfiguration
 from orbit.sdk.greenlets import separate_loops
-from receiver.consume.run import consume
-from receiver.consume.subscription import resolve_subscription
+from receiver.core.consume.run import consume
+from receiver.core.consume.subscription import resolve_subscription
+from receiver.core.fatal_errors import describe_fatal_error, log_fatal_error
+from receiver.core.ignored_settings import warn_of_ignored_settings
+from receiver.core.settings import SETTINGS_ERRORS, settings_from_arguments, warn_of_weak_tls
+from receiver.core.setup.patches import check_patches
 from receiver.django.config import from_running_django
 from receiver.django.missing_app import warn_of_missing_app
-from receiver.fatal_errors import describe_fatal_error, log_fatal_error
-from receiver.ignored_settings import warn_of_ignored_settings
-from receiver.settings import SETTINGS_ERRORS, settings_from_arguments, warn_of_weak_tls
-from receiver.setup.patches import check_patches
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit.sdk import Credentials
-    from receiver.handler.call import OnResult
-    from receiver.observe.monitor import Monitor
+    from receiver.core.handler.call import OnResult
+    from receiver.core.observe.monitor import Monitor
 
 
 class Receiver:

@@ -17,9 +17,9 @@ from bench.events import QUEUE
 from bench.harness.agent import serve
 from bench.harness.work import side_by_side, timed
 from orbit.mysql.dsn import DSN
-from receiver.handler.call import Handler
-from receiver.inbox.record import record_of
-from receiver.inbox.statements import ADVANCE_VIEW, INSERT_INBOX
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.record import record_of
+from receiver.core.inbox.statements import ADVANCE_VIEW, INSERT_INBOX
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -11,14 +11,14 @@ from orbit.mysql.pool import LanePool
 from orbit.protocol.events.event import Event
 from orbit.protocol.json.values import new_id
 from orbit.runtime import lease_clock
-from receiver.inbox.queue import InboxQueue
-from receiver.inbox.store import Store
+from receiver.core.inbox.queue import InboxQueue
+from receiver.core.inbox.store import Store
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
     from orbit.mysql.statement import Statement
-    from receiver.inbox.calls import Dispatcher
+    from receiver.core.inbox.calls import Dispatcher
 
 NAME: Final = "bench"
 LANES: Final = 4

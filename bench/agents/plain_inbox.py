@@ -17,8 +17,8 @@ from bench.harness.agent import serve
 from bench.harness.wallets import CREDIT, RECORD, WALLETS
 from bench.harness.work import side_by_side, timed
 from orbit.mysql.dsn import DSN
-from receiver.inbox.record import record_of
-from receiver.inbox.statements import ADVANCE_VIEW, INSERT_INBOX
+from receiver.core.inbox.record import record_of
+from receiver.core.inbox.statements import ADVANCE_VIEW, INSERT_INBOX
 
 STATEMENTS: Final = text(CREDIT), text(RECORD)
 

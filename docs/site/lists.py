@@ -13,7 +13,7 @@ from pathlib import Path
 from docs.site import commands, log_events, metrics, names
 from orbit.mysql.checks.profiles import OCEANBASE, profile_of
 from orbit.sdk.runner.outcome import REASONS
-from receiver.repair.verify.rules import Problem
+from receiver.core.repair.verify.rules import Problem
 
 COMMAND = "python -m docs.site"
 START = f"<!-- made by {COMMAND} -->"

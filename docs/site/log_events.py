@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
-from receiver.inbox.outcome import Outcome
+from receiver.core.inbox.outcome import Outcome
 
 ROOT = Path(__file__).parents[2]
 SOURCES = {"Receiver": "receiver", "Orbit": "orbit/server", "Both": "orbit/runtime"}
@@ -16,21 +16,21 @@ EXPLAINED_IN = {
     "receiver.celery.running": "[encryption](../encryption.md#if-a-key-is-missing)",
     "receiver.celery.worker": "[the worker](celery.md#the-worker)",
     "receiver.cli.commands": "[waiting at startup](receiver.md#waiting-at-startup)",
-    "receiver.consume": (
+    "receiver.core.consume": (
         "[refused events](stored-events.md#refused-events), [a failing handler](handlers.md#when-it-fails)"
     ),
     "receiver.dashboard": "[the dashboard](../dashboard.md)",
     "receiver.django": "[Django](django.md#what-the-orm-does-in-a-handler)",
     "receiver.embedded": "[an embedded Orbit](receiver.md#an-embedded-orbit)",
     "receiver.exactly_once": "[a failing body](exactly-once.md#when-a-body-fails)",
-    "receiver.handler": "[listeners](handlers.md#listeners-and-plugins)",
-    "receiver.inbox": "[the lost COMMIT](../inbox.md#the-lost-commit), [outages](../operations.md#receivercannotstore)",
-    "receiver.observe": "[a process hangs](../operations.md#a-process-hangs)",
+    "receiver.core.handler": "[listeners](handlers.md#listeners-and-plugins)",
+    "receiver.core.inbox": "[the lost COMMIT](../inbox.md#the-lost-commit), [outages](../operations.md#receivercannotstore)",
+    "receiver.core.observe": "[a process hangs](../operations.md#a-process-hangs)",
     "receiver.outbox": "[the outbox](outbox.md), [outages](celery.md#during-an-outage)",
-    "receiver.records.outbox": "[replays](../replay.md#tasks-with-other-arguments)",
-    "receiver.retention": "[retention](stored-events.md#retention)",
-    "receiver.restore": "[restore and replay](../replay.md)",
-    "receiver.setup": "[the receiver](receiver.md)",
+    "receiver.core.records.outbox": "[replays](../replay.md#tasks-with-other-arguments)",
+    "receiver.core.retention": "[retention](stored-events.md#retention)",
+    "receiver.core.restore": "[restore and replay](../replay.md)",
+    "receiver.core.setup": "[the receiver](receiver.md)",
     "orbit.server.services.schedules": "[OrbitSchedulesStuck](../operations.md#orbitschedulesstuck)",
 }
 """Where the manual explains the events of a package."""

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-SOURCES = {"Receiver": "receiver/observe/monitor.py", "Orbit": "orbit/server/run/monitor.py"}
+SOURCES = {"Receiver": "receiver/core/observe/monitor.py", "Orbit": "orbit/server/run/monitor.py"}
 
 
 class Metric(NamedTuple):

@@ -25,12 +25,12 @@ from receiver.app.extension import EXTENSIONS
 from receiver.app.options import TaskDefaults, TaskOptions, parse_app_defaults
 from receiver.app.queues import DEFAULT_QUEUE, check_queues_exist, parse_queue_names
 from receiver.app.task import Task
-from receiver.config.names import DEFAULT_NAME
+from receiver.core.config.names import DEFAULT_NAME
+from receiver.core.handler import hand_backs
+from receiver.core.handler.encryption_scope import note_decrypted
+from receiver.core.handler.router import OTHER_TYPES, NoRoute, Router
 from receiver.encryption.keys import configured_keys
 from receiver.flows.outcome import has_outcome, parse_result, strip_outcome
-from receiver.handler import hand_backs
-from receiver.handler.encryption_scope import note_decrypted
-from receiver.handler.router import OTHER_TYPES, NoRoute, Router
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
@@ -41,8 +41,8 @@ if TYPE_CHECKING:
     from orbit.protocol.worker.frames import Capability
     from orbit.sdk import OrbitClient, RunnerCounts
     from orbit.sdk.runner.handlers import RegisteredHandler
-    from receiver.handler.function import UserFunction
-    from receiver.handler.router import FollowUpWriter
+    from receiver.core.handler.function import UserFunction
+    from receiver.core.handler.router import FollowUpWriter
     from receiver.outbox.request import Options
 
 __all__ = ["App", "Task", "TaskOptions"]

@@ -31,10 +31,10 @@ from orbit.sdk.runner.handlers import WorkerCancelled, WorkerFailure
 from orbit.sdk.submission import json_of
 from orbit.sdk.usercode.functions import is_pending
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
+from receiver.core.handler.encryption_scope import EncryptionScope, use_encryption_scope
 from receiver.encryption.cipher import Damaged, argument_digests, decrypt, encrypt, key_id_of
 from receiver.encryption.keys import KEYS_SETTING, read_keys
 from receiver.flows.outcome import TaskOutcome, build_result
-from receiver.handler.encryption_scope import EncryptionScope, use_encryption_scope
 from receiver.outbox.keys import canonical_arguments
 from receiver.outbox.records.inserts import DIGEST_LABEL
 

@@ -22,9 +22,9 @@ from orbit.runtime.task_logs import enter_task
 from orbit.sdk.errors import InvalidConfiguration, InvalidRequest
 from orbit.sdk.usercode.results import TooLarge, Unfit, text_of
 from receiver.app import encrypted
-from receiver.handler.encryption_scope import note_decrypted
-from receiver.handler.function import UserFunction
-from receiver.handler.hand_backs import handed_back_payload
+from receiver.core.handler.encryption_scope import note_decrypted
+from receiver.core.handler.function import UserFunction
+from receiver.core.handler.hand_backs import handed_back_payload
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
-from receiver.handler.adapters import ADAPTERS
+from receiver.core.handler.adapters import ADAPTERS
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.protocol.http.permissions import Permission
     from orbit.runtime.shutdown import Shutdown
-    from receiver.settings import ConsumeSettings
+    from receiver.core.settings import ConsumeSettings
 
 AppT = TypeVar("AppT")
 """Always `App`. It is a type parameter to avoid an import cycle, because the module of `App` imports this one."""

@@ -12,8 +12,8 @@ from orbit.runtime.settings import unless_blank
 from orbit.sdk.errors import InvalidConfiguration
 from receiver.app.detection import is_app
 from receiver.app.extension import EXTENSIONS, IgnoredSetting
+from receiver.core.setup.spelling import SETTINGS, similar_setting
 from receiver.encryption.keys import configured_keys, encrypts_all
-from receiver.setup.spelling import SETTINGS, similar_setting
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

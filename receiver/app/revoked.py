@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from orbit.mysql.errors import NotCommitted, log_fields
 from orbit.runtime.batched_calls import BatchedCalls
 from orbit.runtime.logs import get_logger
+from receiver.core.records.access import RowReader
 from receiver.flows.records.revocations import find_revocations_and_awaited, find_written_at
 from receiver.outbox.records.revocations import Revocation, Target
-from receiver.records.access import RowReader
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

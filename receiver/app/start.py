@@ -12,13 +12,13 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk import HTTPError, InvalidConfiguration, InvalidRequest, OrbitClient
 from orbit.terminal.lines import printable
 from receiver.app.extension import EXTENSIONS
-from receiver.setup.binding import none_if_unsupported
-from receiver.setup.subscribe import subscribe, with_subscription
+from receiver.core.setup.binding import none_if_unsupported
+from receiver.core.setup.subscribe import subscribe, with_subscription
 
 if TYPE_CHECKING:
     from orbit.protocol.http.schedules import Schedule, ScheduleSummary
     from receiver.app.definition import App
-    from receiver.settings import ConsumeSettings
+    from receiver.core.settings import ConsumeSettings
 
 _REQUIRED_PERMISSIONS: Final = (
     Permission.TASKS_SUBMIT,

@@ -29,10 +29,10 @@ from receiver.app.signatures import (
     with_decoded_result,
     with_result_check,
 )
+from receiver.core.handler.encryption_scope import has_decrypted
+from receiver.core.handler.router import STATES
 from receiver.encryption.keys import configured_keys, should_encrypt
 from receiver.flows.outcome import strip_outcome
-from receiver.handler.encryption_scope import has_decrypted
-from receiver.handler.router import STATES
 from receiver.outbox.keys import generate_key
 from receiver.outbox.progress import build_task_result
 from receiver.outbox.records import revocations
@@ -50,8 +50,8 @@ if TYPE_CHECKING:
     from orbit.protocol.json.decoding import Decoder
     from orbit.sdk.runner.handlers import RegisteredHandler
     from receiver.app.options import TaskOptions
-    from receiver.handler.function import UserFunction
-    from receiver.handler.transaction import SyncTransaction, Transaction
+    from receiver.core.handler.function import UserFunction
+    from receiver.core.handler.transaction import SyncTransaction, Transaction
     from receiver.outbox.progress import TaskResult
     from receiver.outbox.records.sqlalchemy_insert import TaskInsert
     from receiver.outbox.request import Options

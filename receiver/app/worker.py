@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from orbit.sdk import WorkerRunner
-    from receiver.settings import Settings
+    from receiver.core.settings import Settings
 
 
 @asynccontextmanager

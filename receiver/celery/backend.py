@@ -38,11 +38,11 @@ from receiver.celery.results import bulk, chords, contents, members
 from receiver.celery.results.waiting import WaitHint
 from receiver.celery.sending import collecting, own_connection
 from receiver.celery.tracer import awaiting, errbacks
+from receiver.core.handler.encryption_scope import note_decrypted
+from receiver.core.records.outbox.states import NEVER_S
 from receiver.flows.outcome import BackendState
 from receiver.flows.records.results import rows as results
 from receiver.flows.records.results.rows import stored_id
-from receiver.handler.encryption_scope import note_decrypted
-from receiver.records.outbox.states import NEVER_S
 
 _MAX_OPEN_CHORDS: Final = 1000
 """Nested chords are open at the same time, and one whose sender has raised an exception is never closed, so the oldest

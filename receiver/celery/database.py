@@ -16,7 +16,7 @@ from celery._state import _get_active_apps
 
 from orbit.runtime import advice
 from orbit.runtime.settings import Environment, SettingsError
-from receiver.config.names import DSN_VARIABLE, PREFIXED_URL_SETTING, URL_SETTING, dsns_from_celery
+from receiver.core.config.names import DSN_VARIABLE, PREFIXED_URL_SETTING, URL_SETTING, dsns_from_celery
 from receiver.django.installed import is_django_app_configured
 
 if TYPE_CHECKING:

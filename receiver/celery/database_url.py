@@ -17,7 +17,7 @@ from sqlalchemy.exc import ArgumentError
 
 from orbit.mysql.dsn import DEFAULT_PORT, DSN, SERVER_ZONE
 from orbit.runtime.settings import SettingsError
-from receiver.config.names import URL_SETTING
+from receiver.core.config.names import URL_SETTING
 
 _EXAMPLE_URL: Final = "mysql+pymysql://user:password@host/database"
 _OPTION_ALIASES: Final = {"passwd": "password", "db": "database", "username": "user"}

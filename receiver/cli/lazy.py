@@ -30,7 +30,7 @@ class LazyCommand(click.Command):
     def invoke(self, ctx: click.Context) -> Any:
         """Import the implementation, prepare the process, and call it. Raises MissingExtra."""
         implementation = load(self.work, "receiver")
-        from receiver.cli.commands.run import prepare_process
+        from receiver.core.command.run import prepare_process
 
         module = implementation.__module__.rpartition(".")[2]
         prepare_process(module, implementation.__name__, ctx.params.get("log_level"))

@@ -13,7 +13,7 @@ from orbit.terminal.ids import IdArgument, TaskIdArgument
 from orbit.terminal.options import json_option
 from receiver.cli.lazy import LazyCommand
 from receiver.cli.options import http_option, log_level_option, parse_message_part
-from receiver.repair.verify.rules import Problem
+from receiver.core.repair.verify.rules import Problem
 
 TAIL_MAX: Final = 200
 """The limit of `receiver tail --lines`. That command reads the earlier events in one page of this size."""

@@ -15,8 +15,8 @@ from orbit.protocol.celery_names import LARGE_HANDLER
 from orbit.protocol.encrypted import key_id_in
 from orbit.runtime.exceptions import class_name
 from orbit.runtime.logs import get_logger
+from receiver.core.records.access import RowReader, pyformat_sql
 from receiver.outbox.records.bodies.parts import READ_PARTS
-from receiver.records.access import RowReader, pyformat_sql
 from receiver.tracking.reader import QUERY_TIMEOUT_S, format_arguments
 
 if TYPE_CHECKING:

@@ -17,12 +17,12 @@ import msgspec
 from orbit.protocol.celery import ID_LABEL
 from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError, Resolution, ResolveTask
+from receiver.core.records.access import pyformat_sql
+from receiver.core.records.outbox.rows import CALL_TIMEOUT_S, Outbox
+from receiver.core.records.outbox.states import RowState
+from receiver.core.repair.results import discard_results, retry_results
 from receiver.flows import repairs
 from receiver.outbox.records import revocations
-from receiver.records.access import pyformat_sql
-from receiver.records.outbox.rows import CALL_TIMEOUT_S, Outbox
-from receiver.records.outbox.states import RowState
-from receiver.repair.results import discard_results, retry_results
 from receiver.tracking.state import Action, DisplayState, Location
 
 if TYPE_CHECKING:

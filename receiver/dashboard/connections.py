@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.mysql.pool import LanePool
 from orbit.sdk import InvalidConfiguration, OrbitClient, OrbitError
+from receiver.core.handler.call import HANDLER_VARIABLE
+from receiver.core.records.access import if_migrated
+from receiver.core.records.state import CALL_TIMEOUT_S, read_embedded_queue
+from receiver.core.settings import SETTINGS_ERRORS, URL_VARIABLE, load_consume_settings, load_dsn
+from receiver.core.setup.subscribe import with_subscription
 from receiver.dashboard.request import Connections, Unavailable
 from receiver.django.installed import EMBEDDED_APP, has_embedded_app, is_django_app_ready
 from receiver.embedded.access import NOT_RECORDED, may_be_embedded, variables_for_node
-from receiver.handler.call import HANDLER_VARIABLE
-from receiver.records.access import if_migrated
-from receiver.records.state import CALL_TIMEOUT_S, read_embedded_queue
-from receiver.settings import SETTINGS_ERRORS, URL_VARIABLE, load_consume_settings, load_dsn
-from receiver.setup.subscribe import with_subscription
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping

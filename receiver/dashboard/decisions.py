@@ -41,6 +41,7 @@ from orbit.protocol.json.values import format_time, new_id, parse_id
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import Page, plain
 from orbit.sdk import OrbitError, Resolution
+from receiver.core.explanations import explain_error
 from receiver.dashboard.changes import Decision, apply_decision
 from receiver.dashboard.fields import (
     format_cursors,
@@ -54,7 +55,6 @@ from receiver.dashboard.fields import (
 )
 from receiver.dashboard.request import Unavailable
 from receiver.dashboard.resends import ResendCheck
-from receiver.explanations import explain_error
 from receiver.tracking.history import has_succeeded_late, is_ref
 from receiver.tracking.lists import read_page
 from receiver.tracking.state import Action, DisplayState, Location

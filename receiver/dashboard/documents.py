@@ -8,10 +8,10 @@ import msgspec
 
 from orbit.protocol.celery import has_end, has_message, without_end
 from orbit.protocol.encrypted import ENCRYPTED, key_id_in
-from receiver.restore.deliveries import fetch_events
+from receiver.core.restore.deliveries import fetch_events
 
 if TYPE_CHECKING:
-    from receiver.quarantine.failure import Failure
+    from receiver.core.quarantine.failure import Failure
     from receiver.tracking.reader import Task, TaskReader
 
 

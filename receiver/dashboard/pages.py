@@ -17,11 +17,11 @@ from orbit.protocol.json.values import parse_time
 from orbit.sdk import DeliveryState, ErrorCode, HTTPError, OrbitError
 from receiver.celery.beat.status import BeatStore, beat_problems
 from receiver.celery.records.beat.entries import MAX_ENTRIES
+from receiver.core.explanations import explain_error
+from receiver.core.observe.survey import run_survey
+from receiver.core.observe.unanswered import Unanswered
+from receiver.core.records.queries import TooLarge
 from receiver.dashboard.fields import format_cursors, link, parse_cursors, parse_filter, pick_conditions
-from receiver.explanations import explain_error
-from receiver.observe.survey import run_survey
-from receiver.observe.unanswered import Unanswered
-from receiver.records.queries import TooLarge
 from receiver.tracking.lists import read_page
 from receiver.tracking.reader import QUERY_TIMEOUT_S, SHARED_HANDLERS, TaskReader
 from receiver.tracking.state import Action
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from datetime import tzinfo
 
     from orbit.protocol.http.search import PeriodFigures
+    from receiver.core.observe.survey import Survey
     from receiver.dashboard.request import Connections, PageRequest
-    from receiver.observe.survey import Survey
     from receiver.tracking.summary import TasksOverview
 
 PAGE_SIZE: Final = 50

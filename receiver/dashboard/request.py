@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.pool import LanePool
     from orbit.sdk import OrbitClient, OrbitError
-    from receiver.settings import ConsumeSettings
+    from receiver.core.settings import ConsumeSettings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,7 +54,7 @@ class Connections(NamedTuple):
     """What a view reads from: Orbit's `client`, which acts on behalf of the user, and the database pool `lanes`.
 
     `settings` include the subscription's id, unless `lookup_error` says why Orbit has not named it. In a running
-    receiver, `instance` has its readiness checks, in the form that `receiver.observe.survey.run_survey` takes.
+    receiver, `instance` has its readiness checks, in the form that `receiver.core.observe.survey.run_survey` takes.
     Elsewhere it is empty.
     """
 

@@ -12,17 +12,17 @@ from orbit.page.site import Content
 from orbit.protocol.celery_names import name_of
 from orbit.protocol.json.values import parse_id, parse_time
 from receiver.app.definition import App
+from receiver.core.observe.unanswered import Unanswered
+from receiver.core.records.event_sql import CREATE_TIME_INDEX
 from receiver.dashboard.pages import PAGE_SIZE
 from receiver.dashboard.snapshots import PERIOD
 from receiver.dashboard.stored import EventRow
 from receiver.flows.problems import describe_failed_chords
-from receiver.observe.unanswered import Unanswered
-from receiver.records.event_sql import CREATE_TIME_INDEX
 
 if TYPE_CHECKING:
+    from receiver.core.observe.tally import PeriodCounter, Tally
     from receiver.dashboard.request import PageRequest
     from receiver.dashboard.snapshots import DayCounts, PageData
-    from receiver.observe.tally import PeriodCounter, Tally
 
 
 async def newest(data: PageData, _: PageRequest) -> Content:

@@ -15,13 +15,13 @@ from orbit.protocol.errors import InvalidValue
 from orbit.sdk import OrbitError
 from orbit.sdk.task_ids import as_orbit_id
 from orbit.terminal.shell import option
+from receiver.core.records.access import if_migrated
 from receiver.dashboard.arguments import is_large, read_whole_arguments
 from receiver.dashboard.arrivals import Arrivals, find_arrivals
 from receiver.dashboard.documents import read_documents
 from receiver.dashboard.pages import describe_error, open_reader
 from receiver.dashboard.stored import read_stored
 from receiver.receipts.message_search import parse_lookups
-from receiver.records.access import if_migrated
 from receiver.tracking.history import find_earlier_step, find_task, is_ref, read_history
 from receiver.tracking.reader import DELIVERY_PREFIX, QUERY_TIMEOUT_S, TaskReader
 

@@ -23,6 +23,10 @@ from orbit.protocol.errors import InvalidValue
 from orbit.runtime.monitor import Page
 from orbit.runtime.process.loop import cancelled_at_exit
 from orbit.sdk import HTTPError, InvalidRequest, OrbitError
+from receiver.core.observe.causes import explain_cause
+from receiver.core.quarantine.failure import NOT_KEPT
+from receiver.core.records.fence import is_paused
+from receiver.core.records.queries import TooLarge
 from receiver.dashboard import decisions, pages
 from receiver.dashboard.documents import visible_value
 from receiver.dashboard.fields import link, parse_count
@@ -31,10 +35,6 @@ from receiver.dashboard.request import Connections, Unavailable
 from receiver.dashboard.search import search
 from receiver.dashboard.tabs import read_tabs
 from receiver.flows.problems import MEMBER_STATE_PHRASES, describe_completed_members
-from receiver.observe.causes import explain_cause
-from receiver.quarantine.failure import NOT_KEPT
-from receiver.records.fence import is_paused
-from receiver.records.queries import TooLarge
 from receiver.tracking.reader import TaskReader, format_arguments
 from receiver.tracking.state import DisplayState
 

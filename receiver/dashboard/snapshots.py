@@ -14,23 +14,23 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 from orbit.mysql.errors import DatabaseError
 from orbit.runtime.recent import CachedValue
 from orbit.sdk import OrbitError
+from receiver.core.observe.backlog import Backlog, read_backlog
+from receiver.core.observe.task_counts import count_reviews
+from receiver.core.observe.unanswered import Unanswered
+from receiver.core.quarantine.rows import Quarantine
+from receiver.core.records.outbox.rows import Outbox, OutboxSummary
+from receiver.core.records.queries import Queries, TooLarge
 from receiver.dashboard.tabs import read_tabs
 from receiver.flows.reading import FlowOverview, FlowReader
-from receiver.observe.backlog import Backlog, read_backlog
-from receiver.observe.task_counts import count_reviews
-from receiver.observe.unanswered import Unanswered
-from receiver.quarantine.rows import Quarantine
-from receiver.records.outbox.rows import Outbox, OutboxSummary
-from receiver.records.queries import Queries, TooLarge
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
     from datetime import datetime
 
+    from receiver.core.observe.monitor import Monitor
+    from receiver.core.quarantine.rows import QuarantineEntry
+    from receiver.core.records.queries import StoredEvent, TableStats
     from receiver.dashboard.request import Connections
-    from receiver.observe.monitor import Monitor
-    from receiver.quarantine.rows import QuarantineEntry
-    from receiver.records.queries import StoredEvent, TableStats
 
 QUERY_TIMEOUT_S: Final = 2.0
 """The database and Orbit must answer within this time."""

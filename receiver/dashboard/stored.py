@@ -6,21 +6,21 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 from orbit.sdk.task_ids import as_orbit_id
+from receiver.core.observe.find import EventSummary, add_flow_progress, find_events_by_key, summarize_event
+from receiver.core.quarantine.rows import Quarantine
+from receiver.core.records.body import classify_body
+from receiver.core.records.outbox.rows import Outbox
+from receiver.core.records.queries import Queries, TooLarge
 from receiver.flows.problems import describe_progress
 from receiver.flows.reading import FlowReader
-from receiver.observe.find import EventSummary, add_flow_progress, find_events_by_key, summarize_event
-from receiver.quarantine.rows import Quarantine
-from receiver.records.body import classify_body
-from receiver.records.outbox.rows import Outbox
-from receiver.records.queries import Queries, TooLarge
 from receiver.tracking.history import is_ref, key_of
 from receiver.tracking.reader import QUERY_TIMEOUT_S
 
 if TYPE_CHECKING:
+    from receiver.core.quarantine.rows import QuarantineEntry
+    from receiver.core.records.outbox.rows import OutboxEntry
+    from receiver.core.records.queries import StoredEvent, View
     from receiver.dashboard.request import Connections
-    from receiver.quarantine.rows import QuarantineEntry
-    from receiver.records.outbox.rows import OutboxEntry
-    from receiver.records.queries import StoredEvent, View
     from receiver.tracking.reader import Task
 
 

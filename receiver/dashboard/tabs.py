@@ -10,10 +10,10 @@ from orbit.mysql.errors import DatabaseError
 from orbit.protocol.http.permissions import Permission
 from orbit.sdk import OrbitError
 from receiver.celery.beat.status import BeatStore
-from receiver.records.access import RowReader
-from receiver.records.privileges import select_any
-from receiver.records.schema import receiver_outbox
-from receiver.setup.binding import none_if_unsupported
+from receiver.core.records.access import RowReader
+from receiver.core.records.privileges import select_any
+from receiver.core.records.schema import receiver_outbox
+from receiver.core.setup.binding import none_if_unsupported
 from receiver.tracking.reader import QUERY_TIMEOUT_S
 
 if TYPE_CHECKING:

@@ -18,12 +18,12 @@ from orbit.page.share import TimeShare, following_tasks, uninterrupted
 from orbit.page.site import Content, Site
 from orbit.runtime.monitor import EXCHANGE_S, Page
 from orbit.sdk import OrbitClient
+from receiver.core.observe.survey import CHECKS_KEY, UNCONFIRMED_AGE_KEY
 from receiver.dashboard import results, site
 from receiver.dashboard.decisions import see_other
 from receiver.dashboard.request import Connections, PageRequest, Unavailable
 from receiver.dashboard.served import READ_TIMEOUT_S, to_page_request, to_response
 from receiver.dashboard.snapshots import PageData
-from receiver.observe.survey import CHECKS_KEY, UNCONFIRMED_AGE_KEY
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -32,9 +32,9 @@ if TYPE_CHECKING:
     from orbit.page.access import Access
     from orbit.page.site import View
     from orbit.runtime.monitor import Address, Request
+    from receiver.core.observe.monitor import Monitor
+    from receiver.core.settings import ConsumeSettings
     from receiver.embedded.node_client import EmbeddedNodeClient
-    from receiver.observe.monitor import Monitor
-    from receiver.settings import ConsumeSettings
 
 MAX_CONCURRENT_REQUESTS: Final = 2
 """Further requests wait. All share one budget of time, so with many at once, none would finish in time."""

@@ -15,16 +15,16 @@ from django.db import connections
 from django.db.models.signals import post_migrate, pre_migrate
 
 from orbit.mysql.sampling.frameworks import SAMPLE_HOOKS
+from receiver.core.handler.current import BEFORE_CALL_HOOKS, BEFORE_SUBMIT_CHECKS
 from receiver.django.installed import database_alias
 from receiver.django.under_test import create_test_tables, empty_test_outbox
-from receiver.handler.current import BEFORE_CALL_HOOKS, BEFORE_SUBMIT_CHECKS
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
     from orbit.mysql.connection.application import Sample
     from orbit.mysql.dsn import DSN
-    from receiver.handler.scope import CallScope
+    from receiver.core.handler.scope import CallScope
 
 
 class ReceiverConfig(AppConfig):  # type: ignore[misc]  # - Django ships no types

@@ -20,7 +20,9 @@ from orbit.runtime.settings import Environment, SettingsError, unless_blank
 from orbit.sdk.usercode.django import MODULE_VARIABLE
 from orbit.sdk.usercode.exceptions import class_name, line_of
 from orbit.sdk.usercode.named import NotFound
-from receiver.config.logins import BACKEND_DESCRIPTION, register_login_backend
+from receiver.core.config.logins import BACKEND_DESCRIPTION, register_login_backend
+from receiver.core.handler.call import HANDLER_VARIABLE, load_handler
+from receiver.core.settings import DSN_VARIABLE
 from receiver.django.installed import (
     ALIAS_SETTING,
     DEFAULTS_SETTING,
@@ -31,8 +33,6 @@ from receiver.django.installed import (
     is_test_database,
 )
 from receiver.encryption.keys import KEYS_SETTING
-from receiver.handler.call import HANDLER_VARIABLE, load_handler
-from receiver.settings import DSN_VARIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any, Final
 import pymysql
 from pymysql.constants import FIELD_TYPE
 
-from receiver.handler.cursor import Cursor
+from receiver.core.handler.cursor import Cursor
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit.mysql.connection.driver import Result
-    from receiver.handler.dbapi import GuardedConnection
-    from receiver.handler.pipeline import Outgoing
+    from receiver.core.handler.dbapi import GuardedConnection
+    from receiver.core.handler.pipeline import Outgoing
 
 _MIDNIGHT: Final = datetime.min  # noqa: DTZ901 - only the time of day is used
 

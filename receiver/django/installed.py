@@ -11,7 +11,7 @@ import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
-from receiver.config.names import DEFAULT_NAME
+from receiver.core.config.names import DEFAULT_NAME
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

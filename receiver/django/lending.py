@@ -33,25 +33,25 @@ from orbit.mysql.errors import LOCK_WAIT_TIMEOUT
 from orbit.runtime.logs import get_logger
 from orbit.sdk.usercode.exceptions import line_of
 from orbit.sdk.usercode.functions import called
+from receiver.core.handler.current import CURRENT_CALL
+from receiver.core.handler.cursor import class_like
+from receiver.core.handler.dbapi import OPEN_SAVEPOINTS
+from receiver.core.handler.ending import log_callback_error
+from receiver.core.handler.guard import WHY_NO_COMMIT, Advice, NotAllowed
+from receiver.core.handler.mistakes import Mistake, MistakeKind
 from receiver.django.config import get_database_name
 from receiver.django.cursor import DjangoCursor
 from receiver.django.installed import database_alias
 from receiver.django.outbox import NoTransaction
-from receiver.handler.current import CURRENT_CALL
-from receiver.handler.cursor import class_like
-from receiver.handler.dbapi import OPEN_SAVEPOINTS
-from receiver.handler.ending import log_callback_error
-from receiver.handler.guard import WHY_NO_COMMIT, Advice, NotAllowed
-from receiver.handler.mistakes import Mistake, MistakeKind
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
     from orbit.mysql.connection.application import Application
     from orbit.mysql.transaction import Transaction
-    from receiver.handler.guard import Savepoint
-    from receiver.handler.scope import CallScope
-    from receiver.inbox.calls import TransactionOutcome
+    from receiver.core.handler.guard import Savepoint
+    from receiver.core.handler.scope import CallScope
+    from receiver.core.inbox.calls import TransactionOutcome
 
     _CommitHook: TypeAlias = tuple[set[str], Callable[[], object], bool]
     """An entry of Django's `run_on_commit`: the ids of the open savepoints, the function, and `robust`."""

@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit.runtime.logs import get_logger
 from receiver.app.detection import is_app
+from receiver.core.handler.mistakes import ACCEPT_VARIABLE
+from receiver.core.handler.router import Router, has_functions
 from receiver.django.config import get_database_name
 from receiver.django.installed import ALIAS_SETTING, RECEIVER_APP, database_alias
-from receiver.handler.mistakes import ACCEPT_VARIABLE
-from receiver.handler.router import Router, has_functions
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit.mysql.dsn import DSN
-    from receiver.handler.mistakes import Mistakes
+    from receiver.core.handler.mistakes import Mistakes
 
 _log: Final = get_logger(__name__)
 

@@ -12,11 +12,11 @@ from django.core.management import CommandError
 from django.db import DatabaseError, connections
 from django.db.migrations.loader import MigrationLoader
 
+from receiver.core.records.dialect import ddl_for
+from receiver.core.records.migrate import STEPS, table_created_by
+from receiver.core.records.schema import ddl, receiver_messages
 from receiver.django.installed import database_alias
 from receiver.django.routing import may_have_messages
-from receiver.records.dialect import ddl_for
-from receiver.records.migrate import STEPS, table_created_by
-from receiver.records.schema import ddl, receiver_messages
 
 _NEEDS_MYSQL: Final = (
     '"receiver.django" needs MySQL 8.0.28 or newer, but DATABASES[{!r}] is MariaDB, which is another product. In a'

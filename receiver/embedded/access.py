@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Protocol
 
 from orbit.runtime.settings import Environment
+from receiver.core.settings import DSN_VARIABLE, EMBEDDED_VARIABLE, SEPARATE_ORBIT_VARIABLES, URL_VARIABLE
 from receiver.embedded.child import EmbeddedFailed
 from receiver.embedded.install import has_embedded_tables, migrate, read_embedded_queue_id, refuse_separate_url
-from receiver.settings import DSN_VARIABLE, EMBEDDED_VARIABLE, SEPARATE_ORBIT_VARIABLES, URL_VARIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

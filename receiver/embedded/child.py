@@ -20,7 +20,7 @@ import msgspec
 
 from orbit.protocol.embedded import MODULE, Answer, CurrentDSN, Failed, Serve
 from orbit.runtime.process.pairs import private_pair
-from receiver.config.logins import has_login_backend, load_dsn
+from receiver.core.config.logins import has_login_backend, load_dsn
 from receiver.encryption.keys import KEYS_VARIABLES
 
 if TYPE_CHECKING:

@@ -15,17 +15,17 @@ from orbit.mysql.lane import Lane
 from orbit.protocol.embedded import FENCE_TABLE, Migrate
 from orbit.runtime.process import loop
 from orbit.runtime.settings import Environment, SettingsError
-from receiver.embedded.child import EmbeddedFailed, ServerProcess
-from receiver.records.access import RowReader, if_migrated, sql
-from receiver.records.outbox.rows import ANY_FOR_OTHER_QUEUE
-from receiver.records.state import (
+from receiver.core.records.access import RowReader, if_migrated, sql
+from receiver.core.records.outbox.rows import ANY_FOR_OTHER_QUEUE
+from receiver.core.records.state import (
     CALL_TIMEOUT_S,
     FORGET_OTHER_QUEUES,
     RECEIVED_QUEUES,
     read_embedded_queue,
     write_embedded_queue,
 )
-from receiver.settings import DSN_VARIABLE, URL_VARIABLE, load_dsn
+from receiver.core.settings import DSN_VARIABLE, URL_VARIABLE, load_dsn
+from receiver.embedded.child import EmbeddedFailed, ServerProcess
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping

@@ -15,10 +15,10 @@ from orbit.protocol.json.values import Secret
 from orbit.runtime import advice
 from orbit.runtime.logs import get_logger
 from orbit.runtime.progress import TICK_S
-from receiver.config.names import DSN_VARIABLE
+from receiver.core.config.names import DSN_VARIABLE
+from receiver.core.restore.halt import halt_after_restore
 from receiver.embedded.child import EmbeddedFailed, GivenUp, ServerProcess, close_in_forks
 from receiver.embedded.liveness import is_silent
-from receiver.restore.halt import halt_after_restore
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

@@ -18,7 +18,7 @@ from orbit.runtime.monitor import EXCHANGE_S, Page
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from receiver.settings import Settings
+    from receiver.core.settings import Settings
 
 TIMEOUT_S: Final = EXCHANGE_S - 0.5
 """Long enough for the node to give up on an unresponsive database, and short enough to still answer our own client.

@@ -3,7 +3,7 @@
 A worker does not run such a task, but *hands back* its payload as the result. The task's function, its *body*, then
 runs in the transaction that stores this result.
 
-hooks          what `receiver.consume.run` plugs into the event's path
+hooks          what `receiver.core.consume.run` plugs into the event's path
 back_pressure  keeps a backlog of bodies in Orbit's queue
 own_retries    retries a failed body or gives it up, as its Celery task has decided
 giving_up      discards a body's event, together with its notice
@@ -14,6 +14,6 @@ This package builds on App, Celery and the quarantine. So the parts that those n
 
 receiver.celery.exactly_once  makes a body of a Celery task
 receiver.app.exactly_once     makes a body of an App's task
-receiver.handler.hand_backs   reads the stored result, whose marker is in `orbit.protocol.marker`
-receiver.inbox.attempts       the exceptions by which a body asks for a retry, or gives up
+receiver.core.handler.hand_backs   reads the stored result, whose marker is in `orbit.protocol.marker`
+receiver.core.inbox.attempts       the exceptions by which a body asks for a retry, or gives up
 """

@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.celery_names import CARRIERS, TASK_LABEL
 from orbit.protocol.marker import awaits_body
-from receiver.inbox.sizing import BATCH_TARGET_S
+from receiver.core.inbox.sizing import BATCH_TARGET_S
 
 if TYPE_CHECKING:
     from collections.abc import Callable

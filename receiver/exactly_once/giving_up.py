@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from receiver.core.quarantine.rows import CALL_S
 from receiver.exactly_once.notice import failure_notice_row, notice_insert_statement
 from receiver.outbox.poll_timer import note_write
-from receiver.quarantine.rows import CALL_S
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit.mysql.transaction import Transaction
     from orbit.protocol.events.event import Event
-    from receiver.quarantine.rows import Quarantine
+    from receiver.core.quarantine.rows import Quarantine
 
 
 async def give_up(

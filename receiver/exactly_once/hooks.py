@@ -8,8 +8,8 @@ from receiver.app.detection import is_app
 from receiver.exactly_once.own_retries import OwnRetries
 
 if TYPE_CHECKING:
+    from receiver.core.handler.transaction import OnResult
     from receiver.exactly_once.back_pressure import BackPressure
-    from receiver.handler.transaction import OnResult
 
 __all__ = ["OwnRetries", "install_back_pressure"]
 

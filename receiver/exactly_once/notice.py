@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import get_logger
-from receiver.handler import hand_backs
+from receiver.core.handler import hand_backs
+from receiver.core.records.access import pyformat_sql
 from receiver.outbox.records.inserts import insert_for
 from receiver.outbox.request import build_row, with_payload_comparison
-from receiver.records.access import pyformat_sql
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event

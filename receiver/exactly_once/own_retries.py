@@ -1,7 +1,7 @@
 """Carry out the retry decisions of functions that have their own retry rules, such as `exactly_once` Celery tasks.
 
 After `Retrying`, the delivery is released with the function's own delay. After `GivingUp`, the failure is recorded in
-the quarantine, and the delivery is discarded in Orbit. See `receiver.inbox.attempts`.
+the quarantine, and the delivery is discarded in Orbit. See `receiver.core.inbox.attempts`.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ from orbit.runtime.retry import retry
 from orbit.sdk import HTTPError, OrbitError, new_operation_key
 from orbit.sdk.events.handling import NeverAtOnce
 from orbit.sdk.usercode.exceptions import class_name, line_of
+from receiver.core.handler.hand_backs import CELERY_BODIES, handed_back_versions
+from receiver.core.inbox.attempts import RETRYING, GivingUp, Retrying
+from receiver.core.inbox.decision import Pause, Release, retry_delay
+from receiver.core.inbox.outcome import Discarded, HandlerFailed, Outcome
+from receiver.core.quarantine.refusal import DISCARDED, GIVEN_UP_SUFFIX, RefusedEvent
 from receiver.exactly_once.giving_up import give_up
-from receiver.handler.hand_backs import CELERY_BODIES, handed_back_versions
-from receiver.inbox.attempts import RETRYING, GivingUp, Retrying
-from receiver.inbox.decision import Pause, Release, retry_delay
-from receiver.inbox.outcome import Discarded, HandlerFailed, Outcome
-from receiver.quarantine.refusal import DISCARDED, GIVEN_UP_SUFFIX, RefusedEvent
 
 if TYPE_CHECKING:
     from orbit.sdk import Delivery, OrbitClient
-    from receiver.quarantine.rows import Quarantine
+    from receiver.core.quarantine.rows import Quarantine
 
 _EXTRA_ATTEMPTS: Final = 10
 _DELAY_UNTIL_DISCARD_S: Final = 60

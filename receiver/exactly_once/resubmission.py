@@ -20,21 +20,21 @@ from orbit.protocol.events.event import Event
 from orbit.protocol.http.tasks import LABELS_MAX
 from receiver.app import exactly_once
 from receiver.app.encrypted import decrypt_payload, handler_for_key
+from receiver.core.handler import hand_backs
+from receiver.core.handler.guard import NotAllowed
+from receiver.core.records.outbox import successors
+from receiver.core.records.outbox.transitions import POINT_TO_TASK_TEXT
+from receiver.core.records.quarantine import MAX_EVENTS
 from receiver.encryption.cipher import Damaged, KeyMissing
-from receiver.handler import hand_backs
-from receiver.handler.guard import NotAllowed
 from receiver.outbox.request import build_row, with_payload_comparison
 from receiver.outbox.statement import build_companion_statement, build_insert
-from receiver.records.outbox import successors
-from receiver.records.outbox.transitions import POINT_TO_TASK_TEXT
-from receiver.records.quarantine import MAX_EVENTS
 
 if TYPE_CHECKING:
     from receiver.app.definition import App
     from receiver.app.task import Task
-    from receiver.handler.transaction import OnResult, Transaction
-    from receiver.inbox.outcome import HandlerFailed
-    from receiver.quarantine.rows import Quarantine
+    from receiver.core.handler.transaction import OnResult, Transaction
+    from receiver.core.inbox.outcome import HandlerFailed
+    from receiver.core.quarantine.rows import Quarantine
 
 _REFUSAL: Final = "this is no result of an exactly_once task that the app now defines without that option"
 

@@ -18,6 +18,18 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted
+from receiver.core.records.access import RowReader
+from receiver.core.records.join_states import (
+    MISSING,
+    OPEN_JOIN_STATES,
+    PENDING,
+    SUCCEEDED,
+    Join,
+    JoinState,
+    after_join_id,
+)
+from receiver.core.records.outbox import successors, transitions
+from receiver.core.records.outbox.states import NO_QUEUE
 from receiver.flows import joins
 from receiver.flows.records import blocked
 from receiver.flows.records.joins import changes, lookups
@@ -25,10 +37,6 @@ from receiver.outbox import after
 from receiver.outbox.outcome import DAMAGED
 from receiver.outbox.poll_timer import note_write
 from receiver.outbox.records.progress import Progress
-from receiver.records.access import RowReader
-from receiver.records.join_states import MISSING, OPEN_JOIN_STATES, PENDING, SUCCEEDED, Join, JoinState, after_join_id
-from receiver.records.outbox import successors, transitions
-from receiver.records.outbox.states import NO_QUEUE
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
@@ -46,7 +54,7 @@ _TYPICAL_KEY_BYTES: Final = 35
 class JoinChecker:
     """Checks the blocked rows of one queue. Any number of processes can do so at once.
 
-    `compare` looks up in Orbit the released rows that a replay has written; see `receiver.records.outbox.replayed`.
+    `compare` looks up in Orbit the released rows that a replay has written; see `receiver.core.records.outbox.replayed`.
     """
 
     def __init__(

@@ -13,6 +13,9 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary, proxy
 
+from receiver.core.records.join_states import FAILED, SUCCEEDED, Join, JoinState, chord_join_id
+from receiver.core.records.outbox import successors, transitions
+from receiver.core.records.outbox.states import RowState
 from receiver.flows import joins
 from receiver.flows.decision import should_update_member
 from receiver.flows.outcome import has_outcome, parse_result
@@ -21,9 +24,6 @@ from receiver.flows.records.results import rows as results
 from receiver.flows.records.results.statements import WRITE_OUTCOMES
 from receiver.outbox.poll_timer import note_write
 from receiver.outbox.records.progress import Progress
-from receiver.records.join_states import FAILED, SUCCEEDED, Join, JoinState, chord_join_id
-from receiver.records.outbox import successors, transitions
-from receiver.records.outbox.states import RowState
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence, Set
@@ -222,7 +222,7 @@ def _step_statements(outcomes: Sequence[tuple[Event, TaskOutcome]]) -> Iterator[
 
 def _row_of(step: OutboxStep, event: Event) -> dict[str, Any]:
     # A step has a `reason` if a replay has made it. The same work may have been sent before under another key, so its
-    # row is written as refused; see `receiver.records.outbox.replayed`.
+    # row is written as refused; see `receiver.core.records.outbox.replayed`.
     return {
         **{name: getattr(step, name) for name in step.__struct_fields__},
         "queue_id": event.queue_id,

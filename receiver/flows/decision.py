@@ -17,8 +17,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from receiver.core.records.join_states import FAILED, MISSING, OPEN_JOIN_STATES, PENDING, SUCCEEDED, Join, JoinState
 from receiver.outbox.keys import derive_key
-from receiver.records.join_states import FAILED, MISSING, OPEN_JOIN_STATES, PENDING, SUCCEEDED, Join, JoinState
 
 
 def failure_key(key: str) -> str:

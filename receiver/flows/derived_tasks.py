@@ -2,7 +2,7 @@
 
 A replay calls the handler again, which then also submits its follow-up tasks, the *derived* tasks, a second time. Their
 rows in the outbox are written in the state `refused`, so that nothing sends them, and their `reason` marks them as
-*unchecked*; see `receiver.records.outbox.replayed`.
+*unchecked*; see `receiver.core.records.outbox.replayed`.
 
 This module compares these rows with Orbit. If Orbit has a task with the row's idempotency key, the row becomes
 `submitted`, and nothing is sent. If that task has other arguments, an operator is warned, because its result is for the
@@ -28,20 +28,20 @@ from orbit.protocol.errors import ErrorCode, InvalidJSON
 from orbit.runtime.progress import idle, watched
 from orbit.sdk import HTTPError
 from orbit.sdk.http.waiting import patiently
+from receiver.core.records.access import RowReader, if_migrated
+from receiver.core.records.join_states import OPEN_JOIN_STATES, chord_join_id
+from receiver.core.records.outbox import changed_payloads
+from receiver.core.records.outbox.replayed import NO_PERMISSION, UNCHECKED, UNKNOWN_TO_ORBIT, is_unchecked
+from receiver.core.records.outbox.rows import Outbox
+from receiver.core.records.outbox.states import NO_QUEUE, RowState
+from receiver.core.records.outbox.transitions import CHOOSE_QUEUE, DISCARD_SUPERSEDED, LEAVE_TO_OPERATOR, MARK_SUBMITTED
+from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.encryption.cipher import Damaged, KeyMissing
 from receiver.encryption.messages import append_plaintexts
 from receiver.flows.records.joins import changes
 from receiver.outbox.keys import has_same_arguments
 from receiver.outbox.records import claims
 from receiver.outbox.request import decode_request
-from receiver.records.access import RowReader, if_migrated
-from receiver.records.join_states import OPEN_JOIN_STATES, chord_join_id
-from receiver.records.outbox import changed_payloads
-from receiver.records.outbox.replayed import NO_PERMISSION, UNCHECKED, UNKNOWN_TO_ORBIT, is_unchecked
-from receiver.records.outbox.rows import Outbox
-from receiver.records.outbox.states import NO_QUEUE, RowState
-from receiver.records.outbox.transitions import CHOOSE_QUEUE, DISCARD_SUPERSEDED, LEAVE_TO_OPERATOR, MARK_SUBMITTED
-from receiver.records.state import CALL_TIMEOUT_S
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence

@@ -18,15 +18,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 import msgspec
 
 from orbit.protocol.errors import InvalidJSON
+from receiver.core.records.join_states import FAILED, OPEN_JOIN_STATES, PENDING, Join, JoinState
+from receiver.core.records.outbox import transitions
+from receiver.core.records.outbox.order import head_start_s
+from receiver.core.records.outbox.replayed import is_unchecked
+from receiver.core.records.outbox.states import RowState, valid_time
 from receiver.flows.decision import failure_key, next_state, should_update_member, with_updated_counts
 from receiver.flows.records import blocked, revocations
 from receiver.flows.records.joins import changes, lookups
 from receiver.outbox.request import decode_request
-from receiver.records.join_states import FAILED, OPEN_JOIN_STATES, PENDING, Join, JoinState
-from receiver.records.outbox import transitions
-from receiver.records.outbox.order import head_start_s
-from receiver.records.outbox.replayed import is_unchecked
-from receiver.records.outbox.states import RowState, valid_time
 
 if TYPE_CHECKING:
     from orbit.mysql.transaction import Transaction
@@ -51,7 +51,7 @@ async def count_members(
     """Apply the updates to the locked joins, and return those that have released their tasks.
 
     `may_be_replay` says that the members' results may be processed for a second time; see
-    `receiver.records.outbox.replayed`.
+    `receiver.core.records.outbox.replayed`.
     """
     released = []
     for original in locked:

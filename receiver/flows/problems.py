@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit.page.problem import Problem
 from orbit.page.words import span
-from receiver.records.join_states import FAILED, MISSING
-from receiver.records.outbox.rows import MAX_NAMED, MAX_ROWS
+from receiver.core.records.join_states import FAILED, MISSING
+from receiver.core.records.outbox.rows import MAX_NAMED, MAX_ROWS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

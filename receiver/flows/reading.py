@@ -18,15 +18,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from orbit.protocol.celery import ANNOUNCEMENTS, spellings_of
-from receiver.flows.records import blocked
-from receiver.flows.records.joins import lookups
-from receiver.flows.records.results.rows import stored_id
-from receiver.flows.records.results.statements import FAILED_STEPS
-from receiver.outbox import after
-from receiver.outbox.records.revocations import REVOKED
-from receiver.records.access import RowReader, if_migrated
-from receiver.records.event_sql import SELECT_SCOPES
-from receiver.records.join_states import (
+from receiver.core.records.access import RowReader, if_migrated
+from receiver.core.records.event_sql import SELECT_SCOPES
+from receiver.core.records.join_states import (
     CHORD_PREFIX,
     FAILED,
     HOLDING_STATES,
@@ -38,8 +32,14 @@ from receiver.records.join_states import (
     JoinState,
     chord_join_id,
 )
-from receiver.records.outbox.rows import CALL_TIMEOUT_S, MAX_NAMED, MAX_ROWS, STATES_AND_QUEUES
-from receiver.records.outbox.states import NO_QUEUE, RowState
+from receiver.core.records.outbox.rows import CALL_TIMEOUT_S, MAX_NAMED, MAX_ROWS, STATES_AND_QUEUES
+from receiver.core.records.outbox.states import NO_QUEUE, RowState
+from receiver.flows.records import blocked
+from receiver.flows.records.joins import lookups
+from receiver.flows.records.results.rows import stored_id
+from receiver.flows.records.results.statements import FAILED_STEPS
+from receiver.outbox import after
+from receiver.outbox.records.revocations import REVOKED
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

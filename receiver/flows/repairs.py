@@ -11,15 +11,15 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.transaction import Transaction
+from receiver.core.records.access import if_migrated
+from receiver.core.records.join_states import CHORD_PREFIX, Join, JoinState
+from receiver.core.records.outbox import transitions
+from receiver.core.records.outbox.rows import CALL_TIMEOUT_S
+from receiver.core.records.outbox.successors import RESULT_DISCARDED
 from receiver.flows import joins
 from receiver.flows.reading import FlowReader
 from receiver.flows.records import blocked
 from receiver.flows.records.joins import changes, lookups
-from receiver.records.access import if_migrated
-from receiver.records.join_states import CHORD_PREFIX, Join, JoinState
-from receiver.records.outbox import transitions
-from receiver.records.outbox.rows import CALL_TIMEOUT_S
-from receiver.records.outbox.successors import RESULT_DISCARDED
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -27,7 +27,7 @@ The *relay* is a loop in every receiver, which submits the committed rows to Orb
   commits            waits for the server's next COMMIT, so that an idle relay need not poll
   revoked            lets a worker query whether a task is revoked
 
-The SQL is in `receiver.records.outbox`, whose docstring lists the states of a row and who changes them.
+The SQL is in `receiver.core.records.outbox`, whose docstring lists the states of a row and who changes them.
 """
 
 from typing import TYPE_CHECKING

@@ -1,6 +1,6 @@
 """The task option `after=[key, ...]`, which holds a task back until other tasks have finished. No I/O.
 
-`receiver.records.outbox.states` says where the keys are stored. Rows of earlier releases have the format of `After`, so
+`receiver.core.records.outbox.states` says where the keys are stored. Rows of earlier releases have the format of `After`, so
 fields may only be added to it.
 """
 
@@ -15,8 +15,8 @@ from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_key
 from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.usercode.standins import plain
-from receiver.handler.origin import REPLAYED_TASK
-from receiver.records.outbox.states import RowState
+from receiver.core.handler.origin import REPLAYED_TASK
+from receiver.core.records.outbox.states import RowState
 
 MAX_KEYS: Final = 10_000
 OPTIONS: Final = ("after", "after_any_end")

@@ -18,20 +18,20 @@ from orbit.runtime.output import write_lines
 from orbit.terminal.lines import printable, word
 from orbit.terminal.printer import Printer
 from orbit.terminal.shell import option
-from receiver.cli.commands.run import EXIT_FAILURE, fail, print_stderr, with_settings
+from receiver.core.command.run import EXIT_FAILURE, fail, print_stderr, with_settings
+from receiver.core.observe.find import add_flow_progress
+from receiver.core.records.outbox.rows import Outbox
+from receiver.core.records.outbox.states import RowState
+from receiver.core.settings import load_settings
 from receiver.flows import repairs
 from receiver.flows.reading import Flow, FlowReader
-from receiver.observe.find import add_flow_progress
-from receiver.records.outbox.rows import Outbox
-from receiver.records.outbox.states import RowState
-from receiver.settings import load_settings
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
     from orbit.terminal.lines import Members
-    from receiver.records.outbox.rows import OutboxEntry
-    from receiver.settings import Settings
+    from receiver.core.records.outbox.rows import OutboxEntry
+    from receiver.core.settings import Settings
 
 _OPEN_STATES: Final = (RowState.REFUSED, RowState.WAITING)
 _CANNOT_START_CHORD: Final = (

@@ -13,7 +13,7 @@ import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.runtime.logs import get_logger
-from receiver.records.access import sql
+from receiver.core.records.access import sql
 
 if TYPE_CHECKING:
     from orbit.mysql.allowance import Allowance

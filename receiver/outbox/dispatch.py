@@ -12,8 +12,8 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple
 
+from receiver.core.records.outbox.states import NO_QUEUE
 from receiver.outbox.poll_timer import STANDBY_PAUSE_S
-from receiver.records.outbox.states import NO_QUEUE
 
 if TYPE_CHECKING:
     from collections.abc import Sequence, Set

@@ -16,7 +16,7 @@ from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
 from orbit.protocol.encrypted import ENCRYPTED
 from orbit.protocol.json import strict
 from orbit.protocol.json.values import new_id
-from receiver.handler.origin import ORIGIN, NotDerivable
+from receiver.core.handler.origin import ORIGIN, NotDerivable
 from receiver.outbox.records.inserts import DIGEST_LABEL
 
 if TYPE_CHECKING:

@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Final
 from orbit.mysql.connection.session import is_oceanbase
 from orbit.mysql.errors import NotCommitted
 from orbit.runtime.progress import idle, watched
+from receiver.core.records.access import sql
 from receiver.outbox import commits
 from receiver.outbox.commits import CALL_TIMEOUT_S, WAIT_TIMEOUT_S, CommitWatch
-from receiver.records.access import sql
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable

@@ -6,10 +6,10 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from orbit.sdk import ErrorCode, HTTPError, InvalidRequest, OrbitError
+from receiver.core.records.outbox.states import RowState
 from receiver.outbox.keys import share_digest
 from receiver.outbox.records.claims import SendResult
 from receiver.outbox.records.inserts import DIGEST_LABEL
-from receiver.records.outbox.states import RowState
 
 if TYPE_CHECKING:
     from orbit.sdk.http.tasks import SubmitResult

@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Final
 from orbit.page.problem import Problem
 from orbit.page.words import span
 from orbit.runtime import advice as runtime_advice
-from receiver.records.outbox.rows import MAX_ROWS
-from receiver.setup.senders import TAKE_OVER_ADVICE, describe_other_senders
+from receiver.core.records.outbox.rows import MAX_ROWS
+from receiver.core.setup.senders import TAKE_OVER_ADVICE, describe_other_senders
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from receiver.records.outbox.rows import OutboxSummary, TaskList
+    from receiver.core.records.outbox.rows import OutboxSummary, TaskList
 
 _ANNOUNCEMENT_HINT: Final = (
     " A celery.announce tells Celery that a task has ended, and sends the next step of its chain, so it is usually of"

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
+from receiver.core.records.outbox.successors import RESUBMITTED
 from receiver.outbox.records.progress import furthest_progress
-from receiver.records.outbox.successors import RESUBMITTED
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

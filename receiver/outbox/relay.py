@@ -6,7 +6,7 @@ A row's *outcome* is submitted, refused, or waiting for another try. Rows are se
 2. *Unclaimed*: the leader may send a few rows as its poll has read them, which saves a COMMIT; see `unclaimed`.
 3. *In place*: a fallback without a lease, while a lock of the application blocks both claims and outcomes.
 
-A new receiver of another application sends nothing; see `receiver.setup.senders`.
+A new receiver of another application sends nothing; see `receiver.core.setup.senders`.
 
 A row names its queue in Orbit, or has NO_QUEUE. Such a row belongs to the only queue whose receivers use this database.
 If there are several, it is *ambiguous*, and is refused.
@@ -29,6 +29,10 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.progress import idle, watched
 from orbit.runtime.throttle import BATCH_S
 from orbit.sdk import OrbitError
+from receiver.core.records.access import if_migrated, retry_transient
+from receiver.core.records.outbox import changed_payloads
+from receiver.core.records.outbox.rows import Outbox
+from receiver.core.records.outbox.states import LEASE_S, NO_QUEUE, RowState
 from receiver.outbox.dispatch import Action, DispatchPolicy, RelayStatus, Role, determine_role, queues_with_one_sender
 from receiver.outbox.leadership import Leadership
 from receiver.outbox.poll_timer import PollTimer
@@ -36,10 +40,6 @@ from receiver.outbox.records import claims
 from receiver.outbox.records.claims import LOCKED_REASON
 from receiver.outbox.sending import Sender
 from receiver.outbox.unclaimed import UnclaimedRows
-from receiver.records.access import if_migrated, retry_transient
-from receiver.records.outbox import changed_payloads
-from receiver.records.outbox.rows import Outbox
-from receiver.records.outbox.states import LEASE_S, NO_QUEUE, RowState
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence

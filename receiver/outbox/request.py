@@ -33,15 +33,15 @@ from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.runner.current import reraising_interruption
 from orbit.sdk.submission import earlier_form, limit_refused, task_of
 from orbit.sdk.usercode.standins import plain
-from receiver.handler.current import CURRENT_CALL
-from receiver.handler.origin import REPLAYED_TASK
+from receiver.core.handler.current import CURRENT_CALL
+from receiver.core.handler.origin import REPLAYED_TASK
+from receiver.core.records.outbox.order import head_start_s
+from receiver.core.records.outbox.replayed import unchecked_reason
+from receiver.core.records.outbox.states import NO_QUEUE, RowState, without_keys
 from receiver.outbox.after import as_blocked_row, parse_after
 from receiver.outbox.keys import DerivedKey
 from receiver.outbox.records.inserts import AFTER_PAYLOAD, BEFORE_PAYLOAD, DIGEST_LABEL, PAYLOAD_PARAMETERS
 from receiver.outbox.records.revocations import insert_parameters, make_target
-from receiver.records.outbox.order import head_start_s
-from receiver.records.outbox.replayed import unchecked_reason
-from receiver.records.outbox.states import NO_QUEUE, RowState, without_keys
 
 QUEUE_VARIABLE: Final = "ORBIT_QUEUE_ID"
 

@@ -22,8 +22,8 @@ from sqlalchemy.orm import Session
 
 from orbit.runtime.logs import get_logger
 from orbit.sdk import InvalidRequest
-from receiver.handler.current import BEFORE_SUBMIT_CHECKS, CURRENT_CALL
-from receiver.handler.guard import NotAllowed
+from receiver.core.handler.current import BEFORE_SUBMIT_CHECKS, CURRENT_CALL
+from receiver.core.handler.guard import NotAllowed
 from receiver.outbox import after
 from receiver.outbox.autocommit import has_autocommit
 from receiver.outbox.poll_timer import note_write
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
     from sqlalchemy.engine import ExceptionContext
 
-    from receiver.handler.scope import CallScope
+    from receiver.core.handler.scope import CallScope
     from receiver.outbox.records.inserts import CompanionWrite
     from receiver.outbox.request import Options
 

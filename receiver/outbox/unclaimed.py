@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.progress import idle
 from orbit.runtime.throttle import Throttle
-from receiver.records.outbox.states import LEASE_S
+from receiver.core.records.outbox.states import LEASE_S
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping

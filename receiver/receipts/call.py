@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit.sdk.runner.current import CancelledOnRequest, Interruption, Stopped, reraising_interruption
 from orbit.sdk.runner.transactions import AttemptEnded
 from orbit.sdk.usercode.functions import called, close, is_awaitable
-from receiver.handler.encryption_scope import has_decrypted
+from receiver.core.handler.encryption_scope import has_decrypted
 from receiver.outbox import outages
 from receiver.receipts import values
 from receiver.receipts.functions import identity_of

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.mysql.errors import TABLE_DENIED, DatabaseError
 from orbit.mysql.lane import Lane
+from receiver.core.records.access import RowReader
+from receiver.core.settings import SETTINGS_ERRORS
 from receiver.django.config import load_alias_dsn
 from receiver.receipts.records.message_search import StoredMessage, read_messages
 from receiver.receipts.records.messages import KEY_CHARACTERS, SOURCE_CHARACTERS
 from receiver.receipts.retention.databases import describe_database, other_aliases
-from receiver.records.access import RowReader
-from receiver.settings import SETTINGS_ERRORS
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Final, NamedTuple
 
-from receiver.handler.encryption_scope import has_decrypted
+from receiver.core.handler.encryption_scope import has_decrypted
 from receiver.receipts.functions import is_among, is_gone
 from receiver.receipts.records.receipts import note_step_of
 

@@ -31,9 +31,9 @@ from orbit.runtime.settings import Environment
 from orbit.sdk.runner.current import ATTEMPT, RUNNING, CancelledOnRequest, GaveWay, Stopped
 from orbit.sdk.runner.handlers import StopReason, WorkerInterrupted
 from orbit.sdk.runner.review import NeedsReview
-from receiver.config.names import DSN_VARIABLE
+from receiver.core.config.names import DSN_VARIABLE
+from receiver.core.handler.origin import ORIGIN
 from receiver.django.own_pool import get_pool
-from receiver.handler.origin import ORIGIN
 from receiver.receipts.content import Conflict, differs
 from receiver.receipts.receipt_cache import ReceiptCache
 

@@ -7,7 +7,7 @@ results    `make_event` makes up a task's result, `apply` stores it and calls th
 The functions that end in `_sync` are for tests that are not async. `QUEUE_ID` is a made-up id for Orbit's queue.
 """
 
-from receiver.inbox.outcome import Outcome
+from receiver.core.inbox.outcome import Outcome
 from receiver.testing.results import (
     QUEUE_ID,
     HandlerWarning,

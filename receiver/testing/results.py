@@ -20,20 +20,20 @@ from orbit.protocol.json.values import new_id
 from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.usercode.results import Unfit, payload_of
 from receiver.app.encrypted import decrypt_payload
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.outcome import HandlerFailed, Outcome
+from receiver.core.inbox.store import STORE_TIMEOUT_S, Store
+from receiver.core.records.access import RowReader, sql
+from receiver.core.settings import DEFAULT_NAME, check_handler, load_mistakes
+from receiver.core.setup.install import AlreadyInstalled, init
 from receiver.django.config import get_test_dsn, get_test_dsn_async, query_test_database
 from receiver.encryption.messages import decrypt_message
-from receiver.handler.call import Handler
-from receiver.inbox.outcome import HandlerFailed, Outcome
-from receiver.inbox.store import STORE_TIMEOUT_S, Store
 from receiver.outbox.records.testing import WRITTEN
 from receiver.outbox.request import decode_request
-from receiver.records.access import RowReader, sql
-from receiver.settings import DEFAULT_NAME, check_handler, load_mistakes
-from receiver.setup.install import AlreadyInstalled, init
 
 if TYPE_CHECKING:
     from orbit.sdk import SubmitTask
-    from receiver.handler.call import OnResult
+    from receiver.core.handler.call import OnResult
 
 QUEUE_ID: Final = "1" * 32
 

@@ -34,18 +34,18 @@ from orbit.sdk.runner.threads import Threads
 from receiver.app.gate import gate_of
 from receiver.app.retries import DeclaredFailure
 from receiver.app.revoked import RevocationReader
+from receiver.core.handler.adapters import as_handler
+from receiver.core.inbox.attempts import ATTEMPTS, GivingUp, Retrying
+from receiver.core.inbox.store import STORE_TIMEOUT_S
+from receiver.core.records.access import RowReader, sql
+from receiver.core.records.outbox.transitions import MARK_SUBMITTED
 from receiver.django.config import get_test_dsn, get_test_dsn_async
 from receiver.django.installed import receiver_name
 from receiver.exactly_once.notice import failure_notice_row, notice_insert_statement
 from receiver.flows.checks import JoinChecker
-from receiver.handler.adapters import as_handler
-from receiver.inbox.attempts import ATTEMPTS, GivingUp, Retrying
-from receiver.inbox.store import STORE_TIMEOUT_S
 from receiver.outbox.records.revocations import REVOKED
 from receiver.outbox.records.testing import WAITING, WITH_AFTER
 from receiver.outbox.request import decode_request
-from receiver.records.access import RowReader, sql
-from receiver.records.outbox.transitions import MARK_SUBMITTED
 from receiver.testing.results import QUEUE_ID, apply, make_event
 
 if TYPE_CHECKING:

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.http.tasks import DeliveryState
-from receiver.observe.find import summarize_event
-from receiver.records.event_sql import CREATE_TIME_INDEX
-from receiver.records.outbox.states import RowState, valid_time
-from receiver.records.quarantine import MAX_EVENTS, QuarantineState
-from receiver.records.queries import TooLarge
+from receiver.core.observe.find import summarize_event
+from receiver.core.records.event_sql import CREATE_TIME_INDEX
+from receiver.core.records.outbox.states import RowState, valid_time
+from receiver.core.records.quarantine import MAX_EVENTS, QuarantineState
+from receiver.core.records.queries import TooLarge
 from receiver.tracking.state import DisplayState, Location, is_replaced, shown_cause
 
 if TYPE_CHECKING:

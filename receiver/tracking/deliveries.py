@@ -11,8 +11,8 @@ import msgspec
 
 from orbit.protocol.http.replay import ReplaySource
 from orbit.sdk import DeliveryState
-from receiver.observe.find import EventSummary
-from receiver.restore.deliveries import MAX_IDS_PER_REQUEST, fetch_events
+from receiver.core.observe.find import EventSummary
+from receiver.core.restore.deliveries import MAX_IDS_PER_REQUEST, fetch_events
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

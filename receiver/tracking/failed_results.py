@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit.protocol.http.search import FOUND_MAX
 from orbit.protocol.http.tasks import DeliveryState
-from receiver.observe.backlog import read_backlog
-from receiver.quarantine.refusal import DISCARDED
-from receiver.records.access import if_migrated
-from receiver.records.quarantine import MAX_EVENTS
+from receiver.core.observe.backlog import read_backlog
+from receiver.core.quarantine.refusal import DISCARDED
+from receiver.core.records.access import if_migrated
+from receiver.core.records.quarantine import MAX_EVENTS
 from receiver.tracking.deliveries import read_deliveries
 from receiver.tracking.state import has_asked_for_retry, shown_cause
 
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from orbit.sdk import DeliveryRecord
-    from receiver.observe.backlog import Backlog
-    from receiver.quarantine.rows import QuarantineEntry
+    from receiver.core.observe.backlog import Backlog
+    from receiver.core.quarantine.rows import QuarantineEntry
     from receiver.tracking.reader import Task, TaskReader
 
 MAX_EXAMPLES: Final = 3

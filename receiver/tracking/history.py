@@ -26,15 +26,15 @@ from orbit.protocol.http.tasks import OVER
 from orbit.protocol.json.values import parse_key, parse_time
 from orbit.sdk import HTTPError
 from orbit.sdk.task_ids import as_orbit_id, history_of
+from receiver.core.observe.find import last_task_event, summarize_event
+from receiver.core.records.access import RowReader, if_migrated
+from receiver.core.records.event_sql import CREATE_KEY_INDEX
+from receiver.core.records.outbox.states import RowState
+from receiver.core.records.queries import TooLarge
 from receiver.flows.records.results.rows import stored_id
 from receiver.flows.records.results.statements import WRITER_OF_STATE
-from receiver.observe.find import last_task_event, summarize_event
 from receiver.outbox.keys import is_derived
 from receiver.receipts.records import histories
-from receiver.records.access import RowReader, if_migrated
-from receiver.records.event_sql import CREATE_KEY_INDEX
-from receiver.records.outbox.states import RowState
-from receiver.records.queries import TooLarge
 from receiver.tracking.deliveries import UNACKNOWLEDGED_STATES, find_delivery
 from receiver.tracking.reader import DELIVERY_PREFIX, QUERY_TIMEOUT_S, REF_PREFIXES, RUN_PREFIX
 from receiver.tracking.state import DisplayState, Location, describe_result, is_replaced, shown_cause

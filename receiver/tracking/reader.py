@@ -21,17 +21,17 @@ from orbit.protocol.http.workers import WorkerList
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import ErrorCode, HTTPError, OrbitError
 from orbit.sdk.dashboard import search_tasks
+from receiver.core.observe.find import EventSummary
+from receiver.core.quarantine.rows import Quarantine
+from receiver.core.records import view_sql
+from receiver.core.records.access import RowReader
+from receiver.core.records.outbox.states import RowState
+from receiver.core.records.queries import Queries
+from receiver.core.setup.binding import none_if_unsupported
 from receiver.flows.reading import FlowReader
 from receiver.flows.records.revocations import find_revocations
-from receiver.observe.find import EventSummary
 from receiver.outbox.records.revocations import Revocation, Target, make_target
 from receiver.outbox.records.unsent import UnsentTasks
-from receiver.quarantine.rows import Quarantine
-from receiver.records import view_sql
-from receiver.records.access import RowReader
-from receiver.records.outbox.states import RowState
-from receiver.records.queries import Queries
-from receiver.setup.binding import none_if_unsupported
 from receiver.tracking.deliveries import read_deliveries, read_summaries
 from receiver.tracking.permissions import describe_left_out
 from receiver.tracking.queues import QueueDirectory, TaskKind
@@ -45,9 +45,9 @@ if TYPE_CHECKING:
     from orbit.protocol.http.celery import CeleryCall
     from orbit.protocol.http.search import FoundTask, FoundTasks
     from orbit.sdk import DeliveryRecord, OrbitClient
+    from receiver.core.quarantine.rows import QuarantineEntry
+    from receiver.core.settings import ConsumeSettings
     from receiver.outbox.records.unsent import UnsentTask
-    from receiver.quarantine.rows import QuarantineEntry
-    from receiver.settings import ConsumeSettings
 
 QUERY_TIMEOUT_S: Final = 3.0
 SHARED_HANDLERS: Final = (*CARRIERS, DJANGO_TASK_HANDLER)

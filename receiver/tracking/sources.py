@@ -28,9 +28,9 @@ from orbit.protocol.celery_names import CARRIERS, DJANGO_TASK_HANDLER, name_of
 from orbit.protocol.http.search import KINDS_MAX
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import format_time
+from receiver.core.inbox.attempts import RETRYING
+from receiver.core.records.outbox.states import RowState
 from receiver.flows.problems import HELD
-from receiver.inbox.attempts import RETRYING
-from receiver.records.outbox.states import RowState
 from receiver.tracking.batches import (
     Batch,
     read_deliveries,

@@ -29,22 +29,22 @@ from typing import TYPE_CHECKING, Final
 from orbit.protocol.celery import ANNOUNCEMENTS, is_continued, status_of
 from orbit.protocol.http.tasks import OVER, DeliveryState, TaskState
 from orbit.protocol.json.values import parse_time
+from receiver.core.inbox.attempts import RETRYING
+from receiver.core.inbox.outcome import Outcome
+from receiver.core.observe.causes import explain_cause
+from receiver.core.observe.task_counts import NOT_STARTED_CAUSES
+from receiver.core.records.join_states import JoinState
+from receiver.core.records.outbox.states import RowState
+from receiver.core.records.quarantine import QuarantineState
 from receiver.flows.problems import HELD, describe_completed_members
-from receiver.inbox.attempts import RETRYING
-from receiver.inbox.outcome import Outcome
-from receiver.observe.causes import explain_cause
-from receiver.observe.task_counts import NOT_STARTED_CAUSES
-from receiver.records.join_states import JoinState
-from receiver.records.outbox.states import RowState
-from receiver.records.quarantine import QuarantineState
 
 if TYPE_CHECKING:
     from orbit.protocol.http.search import FoundTask, ResultDelivery
     from orbit.protocol.http.tasks import DeliveryRecord, TaskSummary
+    from receiver.core.observe.find import EventSummary
+    from receiver.core.quarantine.rows import QuarantineEntry
     from receiver.flows.reading import Flow
-    from receiver.observe.find import EventSummary
     from receiver.outbox.records.unsent import UnsentTask
-    from receiver.quarantine.rows import QuarantineEntry
 
 
 class DisplayState(StrEnum):

@@ -19,8 +19,8 @@ from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import parse_time
 from orbit.sdk.dashboard import get_task_figures
 from receiver.celery.beat.status import BeatStore
+from receiver.core.observe.task_counts import UNKNOWN_QUEUE
 from receiver.flows.problems import HELD
-from receiver.observe.task_counts import UNKNOWN_QUEUE
 from receiver.tracking.failed_results import read_failed_results
 from receiver.tracking.lists import UNFINISHED_STATES, TaskFilter, read_page, read_unfinished_outside_orbit
 from receiver.tracking.queues import TaskKind
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from orbit.page.problem import Problem
-    from receiver.observe.backlog import Backlog
+    from receiver.core.observe.backlog import Backlog
     from receiver.tracking.failed_results import FailedResults
     from receiver.tracking.lists import TaskPage
     from receiver.tracking.queues import QueueDirectory

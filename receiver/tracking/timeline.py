@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from orbit.protocol.http.history import AttemptRecord, AuditEntry, EvidenceRecord
     from orbit.protocol.http.tasks import TaskSummary
-    from receiver.quarantine.rows import QuarantineEntry
+    from receiver.core.quarantine.rows import QuarantineEntry
 
 _OUTCOME_TEXTS: Final = {
     "SUCCEEDED": "Succeeded",

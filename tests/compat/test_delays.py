@@ -6,7 +6,7 @@ import json
 import pytest
 
 from orbit.sdk import OrbitClient
-from receiver.restore.deliveries import discarded_in_orbit
+from receiver.core.restore.deliveries import discarded_in_orbit
 from tests.compat.databases import new_database, query
 from tests.compat.releases import PROGRAMS, RELEASES, TODAY, for_programs
 

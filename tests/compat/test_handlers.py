@@ -62,7 +62,7 @@ def test_every_handler_is_compared_with_a_release(tree_of, observe):
 
 @pytest.mark.long
 def test_a_value_that_is_stored_differently_is_found(tree_of, observe, tmp_path):
-    changed = changed_copy(tmp_path, ("receiver/handler/values.py", "value.astimezone(UTC)", "value"))
+    changed = changed_copy(tmp_path, ("receiver/core/handler/values.py", "value.astimezone(UTC)", "value"))
     found = differences(observe(tree_of(NEWEST), "handlers.py"), observe(changed, "handlers.py"))
     assert {name for name, _ in found} == {"string: datetime with a zone"}
     assert found["string: datetime with a zone", "rows"] == (

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import httpx
 import pytest
 
-from receiver.records.migrate import STEPS
+from receiver.core.records.migrate import STEPS
 from tests.compat.databases import broken_columns, columns, new_database, query, rows
 from tests.compat.releases import PROGRAMS, RELEASES, TODAY, for_programs
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from receiver.observe.causes import explain_cause
+from receiver.core.observe.causes import explain_cause
 from tests.compat.embedded import EmbeddedShop
 from tests.compat.releases import FIRST_WITH_MESSAGES, FIRST_WITH_ONCE, PROGRAMS, TODAY
 

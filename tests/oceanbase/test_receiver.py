@@ -17,19 +17,19 @@ from orbit.mysql.pool import LanePool
 from orbit.mysql.statement import Statement
 from orbit.mysql.transaction import Transaction
 from orbit.server.run.startup import check_server_of
-from receiver.handler.call import Handler
-from receiver.inbox.outcome import HandlerFailed
-from receiver.inbox.store import Store
-from receiver.records import event_sql, view_sql
-from receiver.records.migrate import migrate
-from receiver.records.schema import ddl
-from receiver.repair.reprocess.index import SubjectIndex
-from receiver.repair.reprocess.run import ReprocessRun
-from receiver.restore.fence import Fence
-from receiver.retention.prune import Pruner
-from receiver.settings import load_consume_settings
-from receiver.setup.admission import Refusal
-from receiver.setup.startup import DatabaseRefused, check_at_start
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.outcome import HandlerFailed
+from receiver.core.inbox.store import Store
+from receiver.core.records import event_sql, view_sql
+from receiver.core.records.migrate import migrate
+from receiver.core.records.schema import ddl
+from receiver.core.repair.reprocess.index import SubjectIndex
+from receiver.core.repair.reprocess.run import ReprocessRun
+from receiver.core.restore.fence import Fence
+from receiver.core.retention.prune import Pruner
+from receiver.core.settings import load_consume_settings
+from receiver.core.setup.admission import Refusal
+from receiver.core.setup.startup import DatabaseRefused, check_at_start
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.receiver.fixtures.process import variables_without_orbit

@@ -1,4 +1,4 @@
-"""A check of `make lint`: SQL on the receiver's tables belongs in `receiver/records/`.
+"""A check of `make lint`: SQL on the receiver's tables belongs in `receiver/core/records/`.
 
 It reads the source, and tells SQL from sentences by its keywords, which we write in capitals.
 """
@@ -75,7 +75,7 @@ def main(package: Path = PACKAGE) -> int:
         for line in lines_with_sql(path.read_text(encoding="utf-8"))
     ]
     for place in places:
-        sys.stdout.write(f"{place}: SQL on the receiver's tables belongs in receiver/records/\n")
+        sys.stdout.write(f"{place}: SQL on the receiver's tables belongs in receiver/core/records/\n")
     return 1 if places else 0
 
 

@@ -62,7 +62,7 @@ def test_the_dashboard_adds_only_its_entry_to_the_start_of_a_site():
     assert loaded(app) - loaded() == {app, f"{app}.admin", f"{app}.apps", f"{app}.models"}
 
 
-@pytest.mark.parametrize("name", ["orbit.sdk", "receiver", "receiver.handler", "receiver.outbox"])
+@pytest.mark.parametrize("name", ["orbit.sdk", "receiver", "receiver.core.handler", "receiver.outbox"])
 def test_a_lazy_name_is_what_type_checkers_are_told(name):
     package = import_module(name)
     (block,) = (one for one in ast.parse(inspect.getsource(package)).body if isinstance(one, ast.If))

@@ -1,4 +1,4 @@
-"""The check of `make lint` that keeps SQL on the receiver's tables in `receiver/records/`."""
+"""The check of `make lint` that keeps SQL on the receiver's tables in `receiver/core/records/`."""
 
 from pathlib import Path
 
@@ -28,7 +28,7 @@ from tests.support.misplaced_sql import lines_with_sql, main
         "sqlalchemy.delete(schema.receiver_outbox)",
         "receiver_outbox.update()",
         "select(receiver_inbox.c.event_id)",
-        "from receiver.records.schema import receiver_outbox as outbox; select(outbox)",
+        "from receiver.core.records.schema import receiver_outbox as outbox; select(outbox)",
     ],
 )
 def test_sql_is_found(source: str) -> None:

@@ -20,7 +20,7 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.process.lifetime import SIGNALS, NewSignals, received
 from orbit.runtime.records import DETAILS_VARIABLE
 from orbit.runtime.shutdown import HARD_S
-from receiver.cli.commands.run import EXIT_FAILURE, EXIT_USAGE, fail
+from receiver.core.command.run import EXIT_FAILURE, EXIT_USAGE, fail
 
 if TYPE_CHECKING:
     from orbit.runtime.shutdown import Shutdown

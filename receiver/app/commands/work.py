@@ -37,7 +37,7 @@ from receiver.app.gate import gate_of
 from receiver.app.revoked import RevocationReader
 from receiver.app.start import declare_schedules, ensure_subscription
 from receiver.app.worker import running_worker
-from receiver.cli.commands.run import (
+from receiver.core.command.run import (
     EXIT_FAILURE,
     EXIT_USAGE,
     current_options,
@@ -46,19 +46,19 @@ from receiver.cli.commands.run import (
     read_settings,
     run_or_exit,
 )
-from receiver.cli.commands.waiting import wait_for_services
-from receiver.consume.run import DRAIN_S, consume
-from receiver.consume.subscription import retry_while_unavailable
+from receiver.core.command.waiting import wait_for_services
+from receiver.core.consume.run import DRAIN_S, consume
+from receiver.core.consume.subscription import retry_while_unavailable
+from receiver.core.fatal_errors import log_fatal_error
+from receiver.core.handler.call import HANDLER_VARIABLE
+from receiver.core.ignored_settings import describe_ambiguous_retention, warn_of_ignored_settings
+from receiver.core.settings import load_consume_settings, warn_of_weak_tls
+from receiver.core.setup.patches import check_patches
 from receiver.dashboard.commands.page_servers import make_dashboard_server
 from receiver.django.config import PROJECT_APP_NAME, is_debug, set_up_django_and_read_variables
 from receiver.django.installed import is_django_app_ready
 from receiver.django.missing_app import warn_of_missing_app
 from receiver.encryption.keys import encrypts_all
-from receiver.fatal_errors import log_fatal_error
-from receiver.handler.call import HANDLER_VARIABLE
-from receiver.ignored_settings import describe_ambiguous_retention, warn_of_ignored_settings
-from receiver.settings import load_consume_settings, warn_of_weak_tls
-from receiver.setup.patches import check_patches
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
@@ -67,9 +67,9 @@ if TYPE_CHECKING:
     from orbit.runtime.monitor import Address
     from orbit.sdk import OrbitClient
     from receiver.app.extension import Companion
-    from receiver.consume.run import ServePage
-    from receiver.observe.monitor import Monitor
-    from receiver.settings import ConsumeSettings
+    from receiver.core.consume.run import ServePage
+    from receiver.core.observe.monitor import Monitor
+    from receiver.core.settings import ConsumeSettings
 
 _log: Final = get_logger("receiver.commands.work")  # users' filters know this name
 

@@ -23,8 +23,8 @@ from orbit.runtime.settings import unless_blank
 from receiver.celery.records.beat import entries
 from receiver.celery.records.beat.lease import LEASE_NAME, READ_LEASES_OF_ALL_QUEUES, parse_lease
 from receiver.celery.sending import own_connection
+from receiver.core.records.state import RECEIVED_QUEUES
 from receiver.django.installed import receiver_name
-from receiver.records.state import RECEIVED_QUEUES
 
 CHECK_INTERVAL_S: Final = 60
 """The least time between two reads of the workers' entries, and so between two errors about one entry."""

@@ -9,7 +9,7 @@ from orbit.page.words import span
 from orbit.protocol.json.values import format_time
 from receiver.celery.records.beat.entries import read_entries
 from receiver.celery.records.beat.lease import LEASE_NAME, read_lease
-from receiver.records import state
+from receiver.core.records import state
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

@@ -18,7 +18,7 @@ from receiver.celery.beat import schedulers
 from receiver.celery.beat.process import SchedulerProcess, start_fork_server
 from receiver.celery.records.beat import lease
 from receiver.celery.records.beat.lease import LEASE_S, read_lease
-from receiver.records.schema import receiver_beat, receiver_outbox, receiver_state
+from receiver.core.records.schema import receiver_beat, receiver_outbox, receiver_state
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.runtime.shutdown import Shutdown
     from orbit.sdk.runner.processes.server import ForkServer
-    from receiver.settings import ConsumeSettings
+    from receiver.core.settings import ConsumeSettings
 
 POLL_INTERVAL_S: Final = 2.0
 RENEW_INTERVAL_S: Final = LEASE_S / 3

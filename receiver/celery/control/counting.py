@@ -26,16 +26,16 @@ from receiver.celery.messages.conversion import PAYLOAD_VERSION
 from receiver.celery.sending.own_connection import get_pool
 from receiver.celery.sending.refused import NotOffered
 from receiver.celery.sending.writing import configured_queue
+from receiver.core.records.outbox.states import NO_QUEUE
+from receiver.core.records.state import RECEIVED_QUEUES
+from receiver.core.records.view_sql import SCOPES
 from receiver.outbox.records.counts import NOT_RELAYED, WITHOUT_RESULT
 from receiver.outbox.request import QUEUE_VARIABLE
-from receiver.records.outbox.states import NO_QUEUE
-from receiver.records.state import RECEIVED_QUEUES
-from receiver.records.view_sql import SCOPES
 
 if TYPE_CHECKING:
     from orbit.protocol.http.due import DueTasks
     from receiver.app.definition import App
-    from receiver.settings import ConsumeSettings
+    from receiver.core.settings import ConsumeSettings
 
 COUNT_COMMAND: Final = "outbox_count_waiting"
 """The sender also gives this name as the command's destination, which our workers treat as "all workers". A worker of

@@ -26,13 +26,13 @@ from receiver.celery.database import database_variables
 from receiver.celery.records import control as table
 from receiver.celery.sending.refused import NotOffered
 from receiver.celery.sending.writing import configured_queue
-from receiver.config.logins import load_dsn
-from receiver.config.names import DSN_VARIABLE
+from receiver.core.config.logins import load_dsn
+from receiver.core.config.names import DSN_VARIABLE
+from receiver.core.records.outbox.states import NO_QUEUE
+from receiver.core.records.state import RECEIVED_QUEUES
 from receiver.django.installed import database_alias, django_settings, is_django_app_configured
 from receiver.outbox.dsn_connections import single_connection
 from receiver.outbox.request import QUEUE_VARIABLE
-from receiver.records.outbox.states import NO_QUEUE
-from receiver.records.state import RECEIVED_QUEUES
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator

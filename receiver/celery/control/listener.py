@@ -18,7 +18,7 @@ from orbit.runtime.exceptions import class_name, line_of
 from orbit.runtime.logs import get_logger
 from orbit.runtime.progress import idle, watched
 from receiver.celery.records import control as table
-from receiver.records.access import if_migrated, retry_transient
+from receiver.core.records.access import if_migrated, retry_transient
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from orbit.mysql.statement import Parameter
     from orbit.mysql.transaction import Transaction
     from receiver.celery.control.node import ControlNode, Reply
-    from receiver.settings import ConsumeSettings
+    from receiver.core.settings import ConsumeSettings
 
 POLL_INTERVAL_S: Final = 0.35
 """This makes fewer than three statements a second, and leaves most of Celery's default timeout of 1 s for the reply."""

@@ -45,10 +45,10 @@ from receiver.celery.sending.collecting import OutcomeCollector
 from receiver.celery.sending.writing import defer_successors
 from receiver.celery.tracer import awaiting, errbacks
 from receiver.celery.tracer.run import COMMITTED, TracedRun
-from receiver.handler import hand_backs
-from receiver.handler.guard import NotAllowed
-from receiver.handler.router import NoRoute
-from receiver.inbox.attempts import Retrying, attempt_of
+from receiver.core.handler import hand_backs
+from receiver.core.handler.guard import NotAllowed
+from receiver.core.handler.router import NoRoute
+from receiver.core.inbox.attempts import Retrying, attempt_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from msgspec import Raw
 
     from orbit.protocol.events.event import Event
-    from receiver.handler.transaction import SyncTransaction
+    from receiver.core.handler.transaction import SyncTransaction
 
 _ASYNC_BODY_MESSAGE: Final = (
     "a task of Celery with exactly_once cannot be async, because its transaction blocks: replace the option with"
@@ -111,8 +111,8 @@ def run_body(
 
 
 def _write_outcome_in_transaction(tx: SyncTransaction, event: Event, collector: OutcomeCollector) -> None:
+    from receiver.core.handler.transaction import call_of
     from receiver.flows.commit_hook import add_outcome  # a process that only defines tasks need not load these
-    from receiver.handler.transaction import call_of
 
     outcome, prior_writes = packing.pack_without_limit(collector)
     for writes in prior_writes:

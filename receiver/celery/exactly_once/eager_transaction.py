@@ -16,16 +16,16 @@ from sqlalchemy.orm import Session
 
 from orbit.runtime.settings import SettingsError
 from receiver.celery.sending.own_connection import get_pool
+from receiver.core.handler.current import CURRENT_CALL
+from receiver.core.handler.statements import Parameters, execute_statement, fetch_rows, queue_statement
+from receiver.core.handler.values import expand_lists, has_list
+from receiver.core.records import locks
 from receiver.django.installed import database_alias, is_django_app_configured
-from receiver.handler.current import CURRENT_CALL
-from receiver.handler.statements import Parameters, execute_statement, fetch_rows, queue_statement
-from receiver.handler.values import expand_lists, has_list
-from receiver.records import locks
 
 if TYPE_CHECKING:
     from sqlalchemy import Engine, Executable
 
-    from receiver.handler.transaction import SyncTransaction
+    from receiver.core.handler.transaction import SyncTransaction
 
 _NO_PARAMETERS: Final[Mapping[str, Any]] = {}
 _OPEN_TRANSACTION: Final[ContextVar[EagerTransaction | None]] = ContextVar("receiver_celery_eager_tx", default=None)

@@ -17,8 +17,8 @@ from celery.utils.time import maybe_make_aware
 
 from receiver.celery.failures import REQUEUE_PAUSE_S, failure_outcome
 from receiver.celery.messages import encrypted
-from receiver.handler.guard import NotAllowed
-from receiver.inbox.attempts import GivingUp, Retrying
+from receiver.core.handler.guard import NotAllowed
+from receiver.core.inbox.attempts import GivingUp, Retrying
 
 _CHANGED_ARGUMENTS_MESSAGE: Final = (
     "with exactly_once, a retry is the same result delivered again, so it cannot have other arguments; send a new task"

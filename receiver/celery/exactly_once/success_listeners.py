@@ -17,11 +17,11 @@ from celery.app import trace
 from celery.fixups.django import DjangoWorkerFixup
 from celery.utils.saferepr import saferepr
 
-from receiver.handler.current import CURRENT_CALL
-from receiver.handler.origin import REPLAYED_TASK
+from receiver.core.handler.current import CURRENT_CALL
+from receiver.core.handler.origin import REPLAYED_TASK
 
 if TYPE_CHECKING:
-    from receiver.inbox.calls import TransactionOutcome
+    from receiver.core.inbox.calls import TransactionOutcome
 
 
 def has_hooks(task: Any) -> bool:

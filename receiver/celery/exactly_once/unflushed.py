@@ -20,9 +20,9 @@ from weakref import WeakSet
 from sqlalchemy import event
 from sqlalchemy.orm import Session
 
-from receiver.handler.current import CURRENT_CALL
-from receiver.handler.function import UserFunction
-from receiver.handler.mistakes import Mistake, MistakeKind
+from receiver.core.handler.current import CURRENT_CALL
+from receiver.core.handler.function import UserFunction
+from receiver.core.handler.mistakes import Mistake, MistakeKind
 
 _ADVICE: Final = (
     "has left changes in a session of its own, which no hook can commit, because with exactly_once hooks run in a"

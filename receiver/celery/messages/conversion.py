@@ -41,9 +41,9 @@ from receiver.app.once import is_wholly_once
 from receiver.app.queues import version_for_queue
 from receiver.celery.messages import concurrency, encrypted, envelope, steps, values
 from receiver.celery.messages.envelope import Message as Message  # noqa: PLC0414 - for all other folders
+from receiver.core.handler import hand_backs
 from receiver.encryption.cipher import argument_digests
 from receiver.encryption.messages import decrypt_message, find_ciphertext
-from receiver.handler import hand_backs
 from receiver.outbox.keys import DerivedKey, derive_key, generate_key
 from receiver.outbox.records.inserts import DIGEST_LABEL
 from receiver.outbox.request import Options

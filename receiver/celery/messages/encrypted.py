@@ -29,11 +29,16 @@ from kombu.utils import json
 
 from orbit.protocol.encrypted import ENCRYPTED
 from receiver.celery.messages import envelope, first_sent, steps
+from receiver.core.handler.current import CURRENT_CALL
+from receiver.core.handler.encryption_scope import (
+    ENCRYPTION_SCOPE,
+    EncryptionScope,
+    note_decrypted,
+    use_encryption_scope,
+)
 from receiver.encryption.cipher import encrypt, key_id_of
 from receiver.encryption.keys import configured_keys, encrypts_all, should_encrypt
 from receiver.encryption.messages import find_ciphertext
-from receiver.handler.current import CURRENT_CALL
-from receiver.handler.encryption_scope import ENCRYPTION_SCOPE, EncryptionScope, note_decrypted, use_encryption_scope
 
 if TYPE_CHECKING:
     from receiver.celery.messages.envelope import Message

@@ -19,7 +19,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 from uuid import uuid4
 
-from receiver.records.access import sql
+from receiver.core.records.access import sql
 
 if TYPE_CHECKING:
     from collections.abc import Collection

@@ -39,12 +39,12 @@ from receiver.celery.results import unlock
 from receiver.celery.results.members import fail_unreached_steps, requests_for_all_tasks, requests_for_last_tasks
 from receiver.celery.sending import own_connection, writing
 from receiver.celery.sending.transactional import is_transactional
+from receiver.core.records.join_states import FAILED, SUCCEEDED, chord_join_id
 from receiver.flows.records.joins import chords
 from receiver.flows.records.results import rows as results
 from receiver.flows.records.results.rows import stored_id
 from receiver.outbox.keys import generate_key
 from receiver.outbox.records.progress import IS_DISCARDED
-from receiver.records.join_states import FAILED, SUCCEEDED, chord_join_id
 
 if TYPE_CHECKING:
     from receiver.celery.messages.conversion import Message

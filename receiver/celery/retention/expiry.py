@@ -23,6 +23,10 @@ from collections import defaultdict
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from receiver.core.records.access import LONG_AGO, RowReader, keyset_pages
+from receiver.core.records.outbox.rows import CALL_TIMEOUT_S
+from receiver.core.retention.common import run_paced
+from receiver.core.retention.removal import split_into_batches
 from receiver.flows.records.joins import lookups
 from receiver.flows.records.results import statements
 from receiver.flows.records.results.rows import (
@@ -32,16 +36,12 @@ from receiver.flows.records.results.rows import (
     UNUSED_PIECES_S,
     referenced_parts,
 )
-from receiver.records.access import LONG_AGO, RowReader, keyset_pages
-from receiver.records.outbox.rows import CALL_TIMEOUT_S
-from receiver.retention.common import run_paced
-from receiver.retention.removal import split_into_batches
 
 if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import BoundStatement, Transaction
-    from receiver.retention.common import Commit
+    from receiver.core.retention.common import Commit
 
 PAGE_SIZE: Final = 200
 CHORD_RECHECK_S: Final = 3600

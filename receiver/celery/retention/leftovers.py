@@ -16,18 +16,18 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from receiver.celery.records import control
+from receiver.core.records.access import LONG_AGO, execute_each, if_migrated, keyset_pages
+from receiver.core.records.outbox.states import NO_QUEUE, RowState
+from receiver.core.retention.common import Cleanup, can_still_run, run_paced
+from receiver.core.retention.removal import BATCH_SIZE, split_into_batches
 from receiver.flows.records import revocations
 from receiver.outbox.records.bodies import pruning as bodies
-from receiver.records.access import LONG_AGO, execute_each, if_migrated, keyset_pages
-from receiver.records.outbox.states import NO_QUEUE, RowState
-from receiver.retention.common import Cleanup, can_still_run, run_paced
-from receiver.retention.removal import BATCH_SIZE, split_into_batches
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from orbit.mysql.transaction import Transaction
-    from receiver.records.outbox.rows import OutboxEntry
+    from receiver.core.records.outbox.rows import OutboxEntry
 
 PAGE_SIZE: Final = 500
 REVOCATION_REACH: Final = timedelta(days=30)

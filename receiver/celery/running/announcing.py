@@ -21,18 +21,18 @@ from receiver.celery.results.reporting import run_and_attach_outcome
 from receiver.celery.running.announcement import AnnouncementRun
 from receiver.celery.sending import own_connection, writing
 from receiver.celery.sending.collecting import OutcomeCollector
+from receiver.core.records.join_states import JoinState, chord_join_id
 from receiver.flows.outcome import build_result
 from receiver.flows.records.joins.chords import SELECT_STATE_AND_KEY
 from receiver.outbox.records.progress import REQUEST_OF_KEY
 from receiver.outbox.records.revocations import REVOKED
 from receiver.outbox.request import decode_request
-from receiver.records.join_states import JoinState, chord_join_id
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from orbit.sdk.runner.handlers import TaskContext
     from receiver.celery.messages.conversion import Message
-    from receiver.handler.transaction import Transaction
+    from receiver.core.handler.transaction import Transaction
 
 CHORD_INCOMPLETE: Final = "CHORD_INCOMPLETE"
 

@@ -16,7 +16,7 @@ from functools import cache, wraps
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
-from receiver.handler.after_import import call_after_import
+from receiver.core.handler.after_import import call_after_import
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -33,16 +33,16 @@ from receiver.celery.running.execution import TaskExecution
 from receiver.celery.sending import outages, revoking
 from receiver.celery.sending.collecting import OutcomeCollector
 from receiver.celery.tracer import errbacks
+from receiver.core.handler import hand_backs
+from receiver.core.handler.origin import ORIGIN, Origin
 from receiver.encryption.cipher import RESTORE_KEY_ADVICE, Damaged, KeyMissing, max_ciphertext_length
-from receiver.handler import hand_backs
-from receiver.handler.origin import ORIGIN, Origin
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from orbit.protocol.events.event import Event
     from receiver.celery.messages.conversion import Message
-    from receiver.handler.transaction import SyncTransaction
+    from receiver.core.handler.transaction import SyncTransaction
 
 KEY_MISSING: Final = "KEY_MISSING"
 

@@ -31,7 +31,7 @@ from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
 
 from receiver.celery.sending import blocks, sessions, uncommitted
-from receiver.handler.current import CURRENT_CALL
+from receiver.core.handler.current import CURRENT_CALL
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

@@ -14,7 +14,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import scoped_session
 
 from receiver.celery.sending import blocks, deferred, pools
-from receiver.handler.current import CURRENT_CALL
+from receiver.core.handler.current import CURRENT_CALL
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection

@@ -13,8 +13,8 @@ from typing import Any, Final
 from orbit.protocol.encrypted import ENCRYPTED
 from receiver.app.extension import IgnoredSetting
 from receiver.celery.messages import concurrency
+from receiver.core.setup.spelling import similar_option, similar_setting
 from receiver.encryption.keys import ENCRYPT_ALL_SETTING
-from receiver.setup.spelling import similar_option, similar_setting
 
 _CALL_OPTIONS: Final = (ENCRYPTED, "transactional", concurrency.OPTION)
 _TASK_OPTIONS: Final = (*_CALL_OPTIONS, "exactly_once")

@@ -16,8 +16,8 @@ from sqlalchemy.orm import Session
 from orbit.mysql.dsn import DSN
 from orbit.runtime.settings import Environment, SettingsError
 from receiver.celery.database import database_variables
-from receiver.config.names import DSN_VARIABLE
-from receiver.handler.current import CURRENT_CALL
+from receiver.core.config.names import DSN_VARIABLE
+from receiver.core.handler.current import CURRENT_CALL
 from receiver.outbox import tenants
 from receiver.outbox.statement import build_companion_statement, build_insert, excuse_newest_statement
 from receiver.receipts.default_bind import bind_for_write

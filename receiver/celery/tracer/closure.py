@@ -17,7 +17,7 @@ def wrap_task_function(tracer: Callable[..., object], around: Callable[[Callable
     """
     original = inspect.unwrap(tracer)
     if not inspect.isfunction(original) or "fun" not in original.__code__.co_freevars:
-        from receiver.setup import patches  # an eager call must not load our logging
+        from receiver.core.setup import patches  # an eager call must not load our logging
 
         patches.report_missed(patches.TRACER_FUNCTION)
         return

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from receiver.app.definition import App
     from receiver.app.extension import WorkOptions
     from receiver.celery.beat.turns import BeatRunner
-    from receiver.settings import ConsumeSettings
+    from receiver.core.settings import ConsumeSettings
 
 _log: Final = get_logger(__name__)
 

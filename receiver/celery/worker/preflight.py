@@ -13,7 +13,7 @@ from orbit.runtime.logs import get_logger
 from receiver.app.extension import StartRefused
 from receiver.celery.control import peers
 from receiver.celery.sending.refused import NotOffered
-from receiver.records.schema import receiver_joins, receiver_members, receiver_outbox, receiver_results
+from receiver.core.records.schema import receiver_joins, receiver_members, receiver_outbox, receiver_results
 
 TABLES: Final = (receiver_outbox, receiver_results, receiver_joins, receiver_members)
 _MAX_WORKERS_NAMED: Final = 10

@@ -53,14 +53,14 @@ from receiver.celery.tracer import aio_pool, awaiting
 from receiver.celery.tracer.run import CODES_KNOWN_TO_CELERY, NON_FINAL_CODES, TracedRun
 from receiver.celery.transport import Transport
 from receiver.celery.worker.gate import CeleryGate
-from receiver.handler import hand_backs
-from receiver.handler.function import UserFunction
-from receiver.handler.router import STATES, Router
+from receiver.core.handler import hand_backs
+from receiver.core.handler.function import UserFunction
+from receiver.core.handler.router import STATES, Router
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from receiver.app.definition import App
-    from receiver.handler.transaction import Transaction
+    from receiver.core.handler.transaction import Transaction
 
 _FAILURE_STATES: Final = frozenset(STATES) - {"SUCCEEDED"}
 
@@ -189,7 +189,7 @@ class TaskRegistrar:
 
     async def _on_resolved_as_success(self, task: Any, tx: Transaction, event: Event) -> None:
         """Handle an operator's decision that a task has succeeded. Its chain goes on with the value that they gave."""
-        from receiver.handler import running, transaction  # a process that only defines tasks needs no SQLAlchemy
+        from receiver.core.handler import running, transaction  # a process that only defines tasks needs no SQLAlchemy
 
         if self._handlers.has_our_backend(task):
             await announcing.send_announcement(tx, event, task, has_backend=True)

@@ -8,16 +8,16 @@ from msgspec import UNSET
 
 from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
-from receiver.cli.commands.run import connect_orbit_and_database, print_stderr, with_settings
-from receiver.consume.subscription import find_subscription
-from receiver.settings import load_consume_settings
-from receiver.setup.binding import NODE_CANNOT_BIND, rebind
-from receiver.setup.senders import read_other_senders
-from receiver.setup.startup import check_at_start
+from receiver.core.command.run import connect_orbit_and_database, print_stderr, with_settings
+from receiver.core.consume.subscription import find_subscription
+from receiver.core.settings import load_consume_settings
+from receiver.core.setup.binding import NODE_CANNOT_BIND, rebind
+from receiver.core.setup.senders import read_other_senders
+from receiver.core.setup.startup import check_at_start
 
 if TYPE_CHECKING:
     from orbit.sdk import Binding
-    from receiver.settings import ConsumeSettings
+    from receiver.core.settings import ConsumeSettings
 
 
 @with_settings(load_consume_settings)

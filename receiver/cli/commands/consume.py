@@ -14,21 +14,21 @@ from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import get_logger
 from orbit.runtime.process import systemd
 from orbit.runtime.shutdown import shutdown_signals
-from receiver.cli.commands.run import EXIT_FAILURE, fail, read_settings, run_or_exit
-from receiver.cli.commands.waiting import wait_for_services
-from receiver.consume.run import DRAIN_S, consume
-from receiver.consume.subscription import resolve_subscription
+from receiver.core.command.run import EXIT_FAILURE, fail, read_settings, run_or_exit
+from receiver.core.command.waiting import wait_for_services
+from receiver.core.consume.run import DRAIN_S, consume
+from receiver.core.consume.subscription import resolve_subscription
+from receiver.core.fatal_errors import log_fatal_error
+from receiver.core.ignored_settings import warn_of_ignored_settings
+from receiver.core.settings import load_consume_settings, warn_of_weak_tls
+from receiver.core.setup.patches import check_patches
 from receiver.dashboard.commands.page_servers import make_dashboard_server
 from receiver.django.missing_app import warn_of_missing_app
-from receiver.fatal_errors import log_fatal_error
-from receiver.ignored_settings import warn_of_ignored_settings
-from receiver.settings import load_consume_settings, warn_of_weak_tls
-from receiver.setup.patches import check_patches
 
 if TYPE_CHECKING:
     from orbit.runtime.monitor import Address
-    from receiver.consume.run import ServePage
-    from receiver.settings import ConsumeSettings
+    from receiver.core.consume.run import ServePage
+    from receiver.core.settings import ConsumeSettings
 
 _log: Final = get_logger("receiver.commands.consume")  # users' filters know this name
 

@@ -11,18 +11,18 @@ from orbit.runtime.logs import configure_logging
 from orbit.runtime.output import write_lines
 from orbit.terminal.lines import printable
 from receiver.celery.beat.status import BeatStore
-from receiver.cli.commands.run import connect_orbit_and_database, print_stderr, with_settings
+from receiver.core.command.run import connect_orbit_and_database, print_stderr, with_settings
+from receiver.core.observe import mistakes
+from receiver.core.records.join_states import JoinState
+from receiver.core.records.outbox.rows import Outbox
+from receiver.core.records.state import CALL_TIMEOUT_S
+from receiver.core.restore.permanent_loss import PermanentLosses
+from receiver.core.settings import load_consume_settings
 from receiver.flows.repairs import dismiss_chords, dismiss_lost
 from receiver.flows.stalls.internal import find_cancelled_chords
-from receiver.observe import mistakes
-from receiver.records.join_states import JoinState
-from receiver.records.outbox.rows import Outbox
-from receiver.records.state import CALL_TIMEOUT_S
-from receiver.restore.permanent_loss import PermanentLosses
-from receiver.settings import load_consume_settings
 
 if TYPE_CHECKING:
-    from receiver.settings import ConsumeSettings
+    from receiver.core.settings import ConsumeSettings
 
 
 @with_settings(load_consume_settings)

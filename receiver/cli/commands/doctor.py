@@ -17,31 +17,31 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.durations import in_words
 from orbit.terminal.lines import line, members
-from receiver.cli.commands.diagnosis.check import Check, CheckState, check_ignored_settings
-from receiver.cli.commands.diagnosis.database import diagnose_database
-from receiver.cli.commands.orbit_access import get_orbit_variables
-from receiver.cli.commands.run import EXIT_FAILURE, connect_orbit_and_database, export_django_handler, run_or_exit
+from receiver.cli.commands.doctor_database import diagnose_database
 from receiver.cli.commands.status import survey_receiver
-from receiver.consume.subscription import find_subscription
+from receiver.core.command.check import Check, CheckState, check_ignored_settings
+from receiver.core.command.orbit_access import get_orbit_variables
+from receiver.core.command.run import EXIT_FAILURE, connect_orbit_and_database, export_django_handler, run_or_exit
+from receiver.core.consume.subscription import find_subscription
+from receiver.core.fatal_errors import expected_errors, explain_error
+from receiver.core.ignored_settings import describe_ambiguous_retention
+from receiver.core.retention.requirements import find_unmet_requirements
+from receiver.core.settings import SETTINGS_ERRORS, find_wrong_settings, load_consume_settings, load_dsn
+from receiver.core.setup import advice
+from receiver.core.setup.subscribe import with_subscription
 from receiver.django.installed import has_embedded_app
 from receiver.django.missing_app import describe_missing_app
 from receiver.embedded.child import EmbeddedFailed
-from receiver.fatal_errors import expected_errors, explain_error
-from receiver.ignored_settings import describe_ambiguous_retention
 from receiver.receipts.commands.doctor import diagnose_first_time
 from receiver.receipts.commands.routing import check_routing
 from receiver.receipts.commands.without_orbit import database_has_orbit, settings_have_orbit
 from receiver.receipts.retention.messages import describe_ambiguous_period
-from receiver.retention.requirements import find_unmet_requirements
-from receiver.settings import SETTINGS_ERRORS, find_wrong_settings, load_consume_settings, load_dsn
-from receiver.setup import advice
-from receiver.setup.subscribe import with_subscription
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator, Mapping
 
-    from receiver.observe.survey import Survey
-    from receiver.settings import ConsumeSettings
+    from receiver.core.observe.survey import Survey
+    from receiver.core.settings import ConsumeSettings
 
 _DELIVERY_SECTIONS: Final = frozenset({"OrbitDeliveriesExpired", "OrbitDeliveriesWait", "ReceiverRefusesEvents"})
 """Scripts know the problems of deliveries as the check "subscription", whichever part is at fault."""

@@ -9,17 +9,17 @@ import click
 
 from orbit.runtime.logs import configured_level
 from orbit.runtime.output import write_lines
-from receiver.cli.commands.run import exit_on_error, print_stderr, read_settings, run_or_exit
+from receiver.core.command.run import exit_on_error, print_stderr, read_settings, run_or_exit
+from receiver.core.handler.call import HANDLER_VARIABLE
+from receiver.core.records.migrate import migrate
+from receiver.core.settings import DEFAULT_NAME, load_dsn, load_settings, warn_of_weak_tls
+from receiver.core.setup.install import AlreadyInstalled, init
+from receiver.core.setup.subscribe import list_other_receivers, subscribe, window_advice
 from receiver.embedded import install
-from receiver.handler.call import HANDLER_VARIABLE
-from receiver.records.migrate import migrate
-from receiver.settings import DEFAULT_NAME, load_dsn, load_settings, warn_of_weak_tls
-from receiver.setup.install import AlreadyInstalled, init
-from receiver.setup.subscribe import list_other_receivers, subscribe, window_advice
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
-    from receiver.settings import Settings
+    from receiver.core.settings import Settings
 
 
 def init_command(*, subscribing: bool, embedded: bool = False, switch: bool = False, separate: bool = False) -> None:

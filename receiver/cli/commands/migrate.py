@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 
 from orbit.runtime.output import write_lines
-from receiver.cli.commands.run import EXIT_FAILURE, exit_on_error, print_stderr, read_settings, run_or_exit
+from receiver.core.command.run import EXIT_FAILURE, exit_on_error, print_stderr, read_settings, run_or_exit
+from receiver.core.records.migrate import STEPS
+from receiver.core.records.migrate import migrate as run_steps
+from receiver.core.settings import load_dsn, warn_of_weak_tls
 from receiver.embedded import install as embedded
-from receiver.records.migrate import STEPS
-from receiver.records.migrate import migrate as run_steps
-from receiver.settings import load_dsn, warn_of_weak_tls
 
 
 def migrate(*, check: bool) -> None:

@@ -27,7 +27,7 @@ from orbit.sdk import ErrorCode, HTTPError, OrbitClient
 from orbit.terminal.progress import progress
 from receiver.celery.retention.expiry import remove_expired
 from receiver.celery.retention.leftovers import LeftoverCleanup
-from receiver.cli.commands.run import (
+from receiver.core.command.run import (
     EXIT_USAGE,
     fail,
     get_orbit_variables_or_exit,
@@ -35,23 +35,18 @@ from receiver.cli.commands.run import (
     read_settings,
     run_or_exit,
 )
-from receiver.flows.retention.joins import JoinCleanup
-from receiver.receipts.commands.messages import prune_message
-from receiver.receipts.retention.databases import other_aliases, remove_messages_in
-from receiver.receipts.retention.messages import OldMessages
-from receiver.receipts.retention.receipts import ReceiptCleanup
-from receiver.records.access import RowReader
-from receiver.records.outbox.pruning import remove_entries
-from receiver.records.outbox.rows import CALL_TIMEOUT_S, Outbox
-from receiver.repair import RepairRefused
-from receiver.repair.verify.reading import TableReader
-from receiver.restore.permanent_loss import PermanentLosses
-from receiver.retention.common import split_outbox_entries
-from receiver.retention.dependencies import Dependencies
-from receiver.retention.horizon import read_horizon
-from receiver.retention.prune import PruneCounts, Pruner
-from receiver.retention.removal import Cutoffs
-from receiver.settings import (
+from receiver.core.records.access import RowReader
+from receiver.core.records.outbox.pruning import remove_entries
+from receiver.core.records.outbox.rows import CALL_TIMEOUT_S, Outbox
+from receiver.core.repair import RepairRefused
+from receiver.core.repair.verify.reading import TableReader
+from receiver.core.restore.permanent_loss import PermanentLosses
+from receiver.core.retention.common import split_outbox_entries
+from receiver.core.retention.dependencies import Dependencies
+from receiver.core.retention.horizon import read_horizon
+from receiver.core.retention.prune import PruneCounts, Pruner
+from receiver.core.retention.removal import Cutoffs
+from receiver.core.settings import (
     DSN_VARIABLE,
     PRUNE_DSN_VARIABLE,
     SETTINGS_ERRORS,
@@ -61,15 +56,20 @@ from receiver.settings import (
     load_settings,
     warn_of_weak_tls,
 )
-from receiver.setup.startup import check_essentials
+from receiver.core.setup.startup import check_essentials
+from receiver.flows.retention.joins import JoinCleanup
+from receiver.receipts.commands.messages import prune_message
+from receiver.receipts.retention.databases import other_aliases, remove_messages_in
+from receiver.receipts.retention.messages import OldMessages
+from receiver.receipts.retention.receipts import ReceiptCleanup
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from datetime import datetime
 
     from orbit.mysql.dsn import DSN
-    from receiver.retention.common import Commit
-    from receiver.settings import Settings
+    from receiver.core.retention.common import Commit
+    from receiver.core.settings import Settings
 
 _ACCOUNT_ADVICE: Final = f"set {PRUNE_DSN_VARIABLE} to an account with"
 

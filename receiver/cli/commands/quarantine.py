@@ -36,7 +36,7 @@ from orbit.sdk import (
 from orbit.terminal.lines import members, printable, shown, word
 from orbit.terminal.printer import Printer
 from receiver.app.definition import App
-from receiver.cli.commands.inspection import (
+from receiver.core.command.inspection import (
     apply_orbit_discards,
     damage_field,
     find_orbit_discards,
@@ -44,35 +44,35 @@ from receiver.cli.commands.inspection import (
     open_tables,
     try_orbit_request,
 )
-from receiver.cli.commands.run import EXIT_FAILURE, EXIT_USAGE, fail, print_stderr, with_settings
-from receiver.consume.subscription import UNAVAILABLE_STATUSES
+from receiver.core.command.run import EXIT_FAILURE, EXIT_USAGE, fail, print_stderr, with_settings
+from receiver.core.consume.subscription import UNAVAILABLE_STATUSES
+from receiver.core.fatal_errors import explain_error
+from receiver.core.inbox.outcome import EventRefused, HandlerFailed, Outcome, Undecided
+from receiver.core.inbox.store import Store
+from receiver.core.observe.backlog import delivery_cause
+from receiver.core.quarantine.failure import NOT_KEPT, Failure
+from receiver.core.quarantine.refusal import differing_members, explain_refusal
+from receiver.core.quarantine.retry import record_failure, retry_event
+from receiver.core.quarantine.rows import Quarantine
+from receiver.core.records.access import if_migrated
+from receiver.core.records.body import BodyState, classify_body
+from receiver.core.records.quarantine import QuarantineState
+from receiver.core.repair import results
+from receiver.core.repair.discards import discard_events
+from receiver.core.restore.deliveries import fetch_events, list_deliveries_in_state, list_tried_deliveries
+from receiver.core.settings import load_consume_settings, load_settings
+from receiver.core.setup.binding import check_binding
+from receiver.core.setup.names import read_names
+from receiver.core.setup.startup import check_at_start, check_essentials
 from receiver.exactly_once import resubmission
-from receiver.fatal_errors import explain_error
-from receiver.inbox.outcome import EventRefused, HandlerFailed, Outcome, Undecided
-from receiver.inbox.store import Store
-from receiver.observe.backlog import delivery_cause
-from receiver.quarantine.failure import NOT_KEPT, Failure
-from receiver.quarantine.refusal import differing_members, explain_refusal
-from receiver.quarantine.retry import record_failure, retry_event
-from receiver.quarantine.rows import Quarantine
-from receiver.records.access import if_migrated
-from receiver.records.body import BodyState, classify_body
-from receiver.records.quarantine import QuarantineState
-from receiver.repair import results
-from receiver.repair.discards import discard_events
-from receiver.restore.deliveries import fetch_events, list_deliveries_in_state, list_tried_deliveries
-from receiver.settings import load_consume_settings, load_settings
-from receiver.setup.binding import check_binding
-from receiver.setup.names import read_names
-from receiver.setup.startup import check_at_start, check_essentials
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
 
     from orbit.sdk import DeliveryRecord
     from orbit.terminal.lines import Members
-    from receiver.quarantine.rows import QuarantineEntry
-    from receiver.settings import ConsumeSettings, Settings
+    from receiver.core.quarantine.rows import QuarantineEntry
+    from receiver.core.settings import ConsumeSettings, Settings
 
 _ROW_CHANGED: Final = "the stored row was changed after it arrived; run: receiver verify"
 _HOW_TO_FINISH_DISCARD: Final = (

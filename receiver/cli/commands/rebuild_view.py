@@ -1,6 +1,6 @@
 """`receiver rebuild-view`: repair views from the events in the inbox.
 
-`receiver.repair.verify.rebuild` does the work, and explains why that is safe while receivers are running.
+`receiver.core.repair.verify.rebuild` does the work, and explains why that is safe while receivers are running.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 from orbit.mysql.lane import Lane
 from orbit.runtime.output import write_lines
 from orbit.terminal.progress import progress
-from receiver.cli.commands.inspection import resolve_task_id
-from receiver.cli.commands.run import EXIT_FAILURE, print_stderr, with_settings
-from receiver.repair.verify.reading import TableReader
-from receiver.repair.verify.rebuild import rebuild_views
-from receiver.settings import load_dsn, warn_of_weak_tls
-from receiver.setup.startup import check_essentials
+from receiver.core.command.inspection import resolve_task_id
+from receiver.core.command.run import EXIT_FAILURE, print_stderr, with_settings
+from receiver.core.repair.verify.reading import TableReader
+from receiver.core.repair.verify.rebuild import rebuild_views
+from receiver.core.settings import load_dsn, warn_of_weak_tls
+from receiver.core.setup.startup import check_essentials
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN

@@ -25,25 +25,25 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import DeliveryState, HTTPError, OrbitClient, Subscription
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
-from receiver.cli.commands.inspection import resolve_task_id
-from receiver.cli.commands.run import EXIT_FAILURE, fail, print_stderr, read_subscribed_settings, run_or_exit
-from receiver.consume.subscription import find_subscription
+from receiver.core.command.inspection import resolve_task_id
+from receiver.core.command.run import EXIT_FAILURE, fail, print_stderr, read_subscribed_settings, run_or_exit
+from receiver.core.consume.subscription import find_subscription
+from receiver.core.handler.function import is_handler_named
+from receiver.core.handler.mistakes import MistakeKind
+from receiver.core.observe import mistakes
+from receiver.core.restore.fence import Fence
+from receiver.core.restore.permanent_loss import PermanentLosses
+from receiver.core.restore.replay import ReplayCounts, ReplaySelection, open_replay
+from receiver.core.settings import UNNAMED_HANDLER, warn_of_weak_tls
+from receiver.core.setup.admission import Admission
+from receiver.core.setup.binding import BindingRefused, bind, check_binding
+from receiver.core.setup.names import read_names
+from receiver.core.setup.probe import Probe
+from receiver.core.setup.startup import check_handler_tables
 from receiver.django.missing_app import warn_of_missing_app
-from receiver.handler.function import is_handler_named
-from receiver.handler.mistakes import MistakeKind
-from receiver.observe import mistakes
-from receiver.restore.fence import Fence
-from receiver.restore.permanent_loss import PermanentLosses
-from receiver.restore.replay import ReplayCounts, ReplaySelection, open_replay
-from receiver.settings import UNNAMED_HANDLER, warn_of_weak_tls
-from receiver.setup.admission import Admission
-from receiver.setup.binding import BindingRefused, bind, check_binding
-from receiver.setup.names import read_names
-from receiver.setup.probe import Probe
-from receiver.setup.startup import check_handler_tables
 
 if TYPE_CHECKING:
-    from receiver.settings import ConsumeSettings
+    from receiver.core.settings import ConsumeSettings
 
 
 def replay(since: datetime | None, task_id: str | None, *, missing: bool, everything: bool, dry_run: bool) -> None:

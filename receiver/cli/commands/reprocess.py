@@ -19,24 +19,24 @@ from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import traceback_text, wants_details
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
-from receiver.cli.commands.run import EXIT_USAGE, fail, print_stderr, read_settings, run_or_exit
+from receiver.core.command.run import EXIT_USAGE, fail, print_stderr, read_settings, run_or_exit
+from receiver.core.handler.call import HANDLER_VARIABLE, Handler, load_handler
+from receiver.core.handler.function import is_handler_named
+from receiver.core.inbox.outcome import HandlerFailed
+from receiver.core.observe.mistakes import read_configured_handler
+from receiver.core.records import state
+from receiver.core.repair import RepairRefused
+from receiver.core.repair.reprocess.index import SubjectIndex
+from receiver.core.repair.reprocess.run import BUDGET_S, Position, ReprocessRun
+from receiver.core.repair.verify.reading import TableReader
+from receiver.core.settings import load_batch_size, load_mistakes, load_settings, warn_of_weak_tls
+from receiver.core.setup.startup import check_essentials
 from receiver.django.missing_app import warn_of_missing_app
-from receiver.handler.call import HANDLER_VARIABLE, Handler, load_handler
-from receiver.handler.function import is_handler_named
-from receiver.inbox.outcome import HandlerFailed
-from receiver.observe.mistakes import read_configured_handler
-from receiver.records import state
-from receiver.repair import RepairRefused
-from receiver.repair.reprocess.index import SubjectIndex
-from receiver.repair.reprocess.run import BUDGET_S, Position, ReprocessRun
-from receiver.repair.verify.reading import TableReader
-from receiver.settings import load_batch_size, load_mistakes, load_settings, warn_of_weak_tls
-from receiver.setup.startup import check_essentials
 
 if TYPE_CHECKING:
-    from receiver.handler.mistakes import Mistakes
-    from receiver.handler.transaction import OnResult
-    from receiver.settings import Settings
+    from receiver.core.handler.mistakes import Mistakes
+    from receiver.core.handler.transaction import OnResult
+    from receiver.core.settings import Settings
 
 _MAX_NAME_LENGTH: Final = 48
 

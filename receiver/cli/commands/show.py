@@ -23,7 +23,7 @@ from orbit.sdk.task_ids import NamedTask, as_orbit_id
 from orbit.terminal.celery import print_with_history, run_of
 from orbit.terminal.lines import line, members, printable, shown, word
 from orbit.terminal.printer import Printer
-from receiver.cli.commands.inspection import (
+from receiver.core.command.inspection import (
     ID_IN_TEXT_FIELD,
     LEADING_EVENT_FIELDS,
     apply_orbit_discards,
@@ -35,10 +35,8 @@ from receiver.cli.commands.inspection import (
     resolve_task,
     try_orbit_request,
 )
-from receiver.cli.commands.run import EXIT_FAILURE, fail, print_stderr, with_settings
-from receiver.flows.problems import describe_progress
-from receiver.flows.reading import FlowReader
-from receiver.observe.find import (
+from receiver.core.command.run import EXIT_FAILURE, fail, print_stderr, with_settings
+from receiver.core.observe.find import (
     FailedResult,
     NoKeyIndex,
     add_flow_progress,
@@ -47,20 +45,22 @@ from receiver.observe.find import (
     last_task_event,
     summarize_event,
 )
+from receiver.core.records.body import BodyState, classify_body
+from receiver.core.records.outbox.rows import Outbox
+from receiver.core.records.outbox.states import RowState
+from receiver.core.records.quarantine import QuarantineState
+from receiver.core.settings import load_settings
+from receiver.flows.problems import describe_progress
+from receiver.flows.reading import FlowReader
 from receiver.outbox.commands import outbox_fields
-from receiver.records.body import BodyState, classify_body
-from receiver.records.outbox.rows import Outbox
-from receiver.records.outbox.states import RowState
-from receiver.records.quarantine import QuarantineState
-from receiver.settings import load_settings
 from receiver.tracking.commands.tasks import print_task_state
 
 if TYPE_CHECKING:
     from orbit.terminal.lines import Members
-    from receiver.quarantine.rows import Quarantine
-    from receiver.records.outbox.rows import OutboxEntry
-    from receiver.records.queries import Queries
-    from receiver.settings import Settings
+    from receiver.core.quarantine.rows import Quarantine
+    from receiver.core.records.outbox.rows import OutboxEntry
+    from receiver.core.records.queries import Queries
+    from receiver.core.settings import Settings
 
 
 @with_settings(load_settings)

@@ -28,17 +28,17 @@ from orbit.runtime.logs import configure_logging
 from orbit.sdk import InvalidConfiguration, OrbitClient, OrbitError
 from orbit.terminal.lines import printable
 from orbit.terminal.printer import Printer
-from receiver.cli.commands.run import EXIT_FAILURE, print_stderr, read_settings, run_or_exit
-from receiver.explanations import explain_error
-from receiver.inbox.outcome import Outcome
-from receiver.observe.problems import NO_QUARANTINE
-from receiver.observe.survey import CHECKS_KEY, Survey, result_or_unanswered, run_survey
-from receiver.observe.task_counts import is_queue_paused, read_causes, sum_reviews, sum_unstarted
-from receiver.observe.unanswered import Unanswered
-from receiver.records.outbox.rows import MAX_ROWS
-from receiver.records.queries import MAX_COUNTED
-from receiver.settings import load_consume_settings
-from receiver.setup.subscribe import with_subscription
+from receiver.core.command.run import EXIT_FAILURE, print_stderr, read_settings, run_or_exit
+from receiver.core.explanations import explain_error
+from receiver.core.inbox.outcome import Outcome
+from receiver.core.observe.problems import NO_QUARANTINE
+from receiver.core.observe.survey import CHECKS_KEY, Survey, result_or_unanswered, run_survey
+from receiver.core.observe.task_counts import is_queue_paused, read_causes, sum_reviews, sum_unstarted
+from receiver.core.observe.unanswered import Unanswered
+from receiver.core.records.outbox.rows import MAX_ROWS
+from receiver.core.records.queries import MAX_COUNTED
+from receiver.core.settings import load_consume_settings
+from receiver.core.setup.subscribe import with_subscription
 from receiver.tracking.reader import TaskReader
 from receiver.tracking.state import DisplayState
 from receiver.tracking.summary import decide_verdict, read_summary
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
     from orbit.runtime.monitor import Address
     from orbit.sdk import TaskCauses
-    from receiver.settings import ConsumeSettings
+    from receiver.core.settings import ConsumeSettings
     from receiver.tracking.summary import TasksOverview
 
 QUERY_TIMEOUT_S: Final = 5.0

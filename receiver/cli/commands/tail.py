@@ -14,13 +14,13 @@ from orbit.runtime.output import reader_left
 from orbit.runtime.shutdown import shutdown_signals
 from orbit.terminal.lines import shown
 from orbit.terminal.printer import Printer
-from receiver.cli.commands.inspection import LEADING_EVENT_FIELDS, event_fields, open_tables
-from receiver.cli.commands.run import print_stderr, with_settings
-from receiver.settings import load_settings
+from receiver.core.command.inspection import LEADING_EVENT_FIELDS, event_fields, open_tables
+from receiver.core.command.run import print_stderr, with_settings
+from receiver.core.settings import load_settings
 
 if TYPE_CHECKING:
-    from receiver.records.queries import Queries, StoredEvent
-    from receiver.settings import Settings
+    from receiver.core.records.queries import Queries, StoredEvent
+    from receiver.core.settings import Settings
 
 PAGE_SIZE: Final = 200
 

@@ -1,6 +1,6 @@
 """`receiver verify`: check the stored events and views for inconsistencies, and print a line for each fault.
 
-`receiver.repair.verify.examine` has the checks, and explains why they are safe while receivers are running.
+`receiver.core.repair.verify.examine` has the checks, and explains why they are safe while receivers are running.
 
 Without --platform, the database's DSN is enough, so `settings` is None.
 """
@@ -16,8 +16,8 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.lines import line, word
 from orbit.terminal.progress import progress
-from receiver.cli.commands.inspection import find_orbit_discards
-from receiver.cli.commands.run import (
+from receiver.core.command.inspection import find_orbit_discards
+from receiver.core.command.run import (
     EXIT_FAILURE,
     clear_progress_bar,
     print_stderr,
@@ -25,22 +25,22 @@ from receiver.cli.commands.run import (
     read_subscribed_settings,
     run_or_exit,
 )
-from receiver.consume.subscription import find_subscription
-from receiver.records.outbox.rows import Outbox
-from receiver.repair.verify.examine import find_faults
-from receiver.repair.verify.orbit_comparison import compare_inbox, compare_outbox
-from receiver.repair.verify.reading import TableReader
-from receiver.repair.verify.rules import Fault, Problem, Scope
-from receiver.restore.loss import LossCheck
-from receiver.settings import load_dsn, warn_of_weak_tls
-from receiver.setup.senders import describe_other_senders, read_other_senders
+from receiver.core.consume.subscription import find_subscription
+from receiver.core.records.outbox.rows import Outbox
+from receiver.core.repair.verify.examine import find_faults
+from receiver.core.repair.verify.orbit_comparison import compare_inbox, compare_outbox
+from receiver.core.repair.verify.reading import TableReader
+from receiver.core.repair.verify.rules import Fault, Problem, Scope
+from receiver.core.restore.loss import LossCheck
+from receiver.core.settings import load_dsn, warn_of_weak_tls
+from receiver.core.setup.senders import describe_other_senders, read_other_senders
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection
 
     from orbit.mysql.dsn import DSN
-    from receiver.records.quarantine import QuarantinedIds
-    from receiver.settings import ConsumeSettings
+    from receiver.core.records.quarantine import QuarantinedIds
+    from receiver.core.settings import ConsumeSettings
 
 
 def verify(ignored: Collection[str], *, platform: bool, as_json: bool) -> None:

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Final
 from orbit.runtime.extras import MissingExtra, needing
 from orbit.runtime.logs import get_logger
 from orbit.runtime.shutdown import shutdown_signals
-from receiver.cli.commands.run import EXIT_USAGE, fail, read_settings, run_or_exit
+from receiver.core.command.run import EXIT_USAGE, fail, read_settings, run_or_exit
+from receiver.core.handler.call import HANDLER_VARIABLE
+from receiver.core.settings import load_consume_settings, load_dsn
 from receiver.dashboard.commands.page_servers import read_page_access
 from receiver.django.installed import has_embedded_app
 from receiver.embedded.access import may_be_embedded
-from receiver.handler.call import HANDLER_VARIABLE
-from receiver.settings import load_consume_settings, load_dsn
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.page.access import read_access
 from orbit.runtime.extras import MissingExtra, needing
-from receiver.cli.commands.run import EXIT_USAGE, fail, read_settings
+from receiver.core.command.run import EXIT_USAGE, fail, read_settings
 
 if TYPE_CHECKING:
     from orbit.page.access import Access
     from orbit.runtime.monitor import Address
-    from receiver.consume.run import ServePage
+    from receiver.core.consume.run import ServePage
 
 _TOKEN_VARIABLE: Final = "RECEIVER_PAGE_TOKEN"  # noqa: S105 - the name of a variable
 

@@ -8,12 +8,12 @@ from orbit.mysql.errors import DatabaseError
 from orbit.mysql.pool import LanePool
 from orbit.protocol.http.search import FOUND_MAX
 from orbit.sdk import OrbitError
-from receiver.cli.commands.orbit_access import get_orbit_variables_async
+from receiver.core.command.orbit_access import get_orbit_variables_async
+from receiver.core.fatal_errors import explain_error
+from receiver.core.handler.call import HANDLER_VARIABLE
+from receiver.core.settings import SETTINGS_ERRORS, load_consume_settings
+from receiver.core.setup.subscribe import with_subscription
 from receiver.dashboard.resends import ResendCheck
-from receiver.fatal_errors import explain_error
-from receiver.handler.call import HANDLER_VARIABLE
-from receiver.settings import SETTINGS_ERRORS, load_consume_settings
-from receiver.setup.subscribe import with_subscription
 from receiver.tracking.reader import RUN_PREFIX, TaskReader
 from receiver.tracking.state import Action
 

@@ -25,10 +25,10 @@ def migrate(_apps: Any, editor: Any) -> None:
     if connection.alias != database_alias() or connection.vendor != "mysql" or is_under_test(connection.alias):
         return
     # Django imports every migration for each `runserver` and each test run, which need none of this.
+    from receiver.core.settings import SETTINGS_ERRORS
     from receiver.django.config import project_variables
     from receiver.embedded.child import EmbeddedFailed
     from receiver.embedded.install import install
-    from receiver.settings import SETTINGS_ERRORS
 
     try:
         install(project_variables())

@@ -15,7 +15,7 @@ from django.core.management import BaseCommand, CommandError
 from orbit.runtime import advice
 
 _DSN_VARIABLES: Final = ("ORBIT_RECEIVER_DSN", "ORBIT_RECEIVER_DSN_FILE")
-"""They are not imported from `receiver.settings`, which would make --help wait for the SDK and SQLAlchemy."""
+"""They are not imported from `receiver.core.settings`, which would make --help wait for the SDK and SQLAlchemy."""
 
 
 class DelegatingCommand(BaseCommand):  # type: ignore[misc]  # - Django ships no types

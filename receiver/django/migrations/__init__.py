@@ -1,1 +1,1 @@
-"""One migration for each release that has added a step to `receiver.records.migrate`."""
+"""One migration for each release that has added a step to `receiver.core.records.migrate`."""

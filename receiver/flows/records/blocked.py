@@ -10,9 +10,9 @@ In the parameters, `$queue_id` is a value of that column, and `$own` is the rece
 from typing import Final, NamedTuple
 
 from orbit.protocol.celery import ANNOUNCEMENTS
-from receiver.records.access import RowReader, sql
-from receiver.records.join_states import AFTER_PREFIX, JoinState, after_join_id, chord_join_id
-from receiver.records.outbox.states import (
+from receiver.core.records.access import RowReader, sql
+from receiver.core.records.join_states import AFTER_PREFIX, JoinState, after_join_id, chord_join_id
+from receiver.core.records.outbox.states import (
     AFTER_KEYS,
     CHECK_LONGEST_S,
     CHORDS_AHEAD_S,
@@ -21,7 +21,7 @@ from receiver.records.outbox.states import (
     REQUEST_BYTES,
     RowState,
 )
-from receiver.records.outbox.transitions import BLOCKED_ROW, RELEASABLE_ROW
+from receiver.core.records.outbox.transitions import BLOCKED_ROW, RELEASABLE_ROW
 
 MAX_ROWS_PER_ROUND: Final = 50
 MAX_CHORDS_SEARCHED: Final = 10_000

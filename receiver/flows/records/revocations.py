@@ -10,11 +10,11 @@ from datetime import datetime
 from typing import Any, Final
 
 from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, NO_SUCH_TABLE, TABLE_DENIED, NotCommitted
+from receiver.core.records.access import RowReader, sql
+from receiver.core.records.join_states import after_join_id
+from receiver.core.records.outbox.states import NO_QUEUE, valid_time
 from receiver.flows.records.results.awaited import AWAITED, AWAITED_AMONG
 from receiver.outbox.records.revocations import Revocation, Target
-from receiver.records.access import RowReader, sql
-from receiver.records.join_states import after_join_id
-from receiver.records.outbox.states import NO_QUEUE, valid_time
 
 # The second SELECT adds a row of NULLs unless the table is empty. So no rows at all mean that nobody revokes tasks.
 _FIND: Final = (

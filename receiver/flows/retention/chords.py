@@ -16,20 +16,20 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from orbit.protocol.celery import PAYLOAD_VERSION
+from receiver.core.records.access import pyformat_sql
+from receiver.core.records.outbox import pruning as outbox
+from receiver.core.records.outbox.states import RowState
+from receiver.core.retention.common import run_paced
+from receiver.core.retention.removal import split_into_batches
 from receiver.encryption.cipher import KeyMissing
 from receiver.encryption.messages import decrypt_message
 from receiver.flows.records.blocked import REQUESTS
 from receiver.outbox.records.bodies.parts import READ_PARTS
-from receiver.records.access import pyformat_sql
-from receiver.records.outbox import pruning as outbox
-from receiver.records.outbox.states import RowState
-from receiver.retention.common import run_paced
-from receiver.retention.removal import split_into_batches
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 
-    from receiver.records.access import RowReader
+    from receiver.core.records.access import RowReader
 
 T = TypeVar("T")
 

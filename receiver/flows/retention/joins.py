@@ -14,19 +14,19 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.logs import get_logger
+from receiver.core.records.access import LONG_AGO, if_migrated, keyset_pages
+from receiver.core.records.join_states import CHORD_PREFIX, OPEN_JOIN_STATES, SUCCEEDED, JoinState
+from receiver.core.records.outbox.pruning import remove_entries
+from receiver.core.records.outbox.states import CHORDS_AHEAD_S, NO_QUEUE, RowState
+from receiver.core.retention.common import Cleanup, can_still_run, run_paced, split_outbox_entries
+from receiver.core.retention.removal import BATCH_SIZE
 from receiver.flows.records.joins import pruning
 from receiver.flows.retention.chords import IncompleteChord, find_abandoned_chords
-from receiver.records.access import LONG_AGO, if_migrated, keyset_pages
-from receiver.records.join_states import CHORD_PREFIX, OPEN_JOIN_STATES, SUCCEEDED, JoinState
-from receiver.records.outbox.pruning import remove_entries
-from receiver.records.outbox.states import CHORDS_AHEAD_S, NO_QUEUE, RowState
-from receiver.retention.common import Cleanup, can_still_run, run_paced, split_outbox_entries
-from receiver.retention.removal import BATCH_SIZE
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Sequence
 
-    from receiver.retention.removal import Cutoffs
+    from receiver.core.retention.removal import Cutoffs
 
 PAGE_SIZE: Final = 500
 MEMBERS_AT_ONCE: Final = 500

@@ -22,17 +22,17 @@ from orbit.protocol.http.tasks import OVER, DeliveryState, TaskState
 from orbit.sdk import OrbitError
 from orbit.sdk.dashboard import search_tasks
 from orbit.sdk.task_ids import has_orbit_form
-from receiver.explanations import explain_error
+from receiver.core.explanations import explain_error
+from receiver.core.records.access import RowReader
+from receiver.core.records.join_states import CHORD_PREFIX, Join, JoinState
+from receiver.core.records.outbox.rows import CALL_TIMEOUT_S, MAX_NAMED, MAX_ROWS, Outbox
+from receiver.core.records.outbox.states import NO_QUEUE, valid_time
 from receiver.flows.reading import Flow, FlowReader
 from receiver.flows.records.joins import lookups
 from receiver.flows.records.results.rows import stored_id
 from receiver.flows.retention.chords import is_searchable
 from receiver.flows.stalls.internal import search_pages
 from receiver.flows.stalls.live import LiveTaskScan, TooManyTasks, read_messages
-from receiver.records.access import RowReader
-from receiver.records.join_states import CHORD_PREFIX, Join, JoinState
-from receiver.records.outbox.rows import CALL_TIMEOUT_S, MAX_NAMED, MAX_ROWS, Outbox
-from receiver.records.outbox.states import NO_QUEUE, valid_time
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence

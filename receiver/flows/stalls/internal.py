@@ -21,11 +21,11 @@ from orbit.protocol.http.search import FOUND_MAX, SearchTasks
 from orbit.protocol.http.tasks import OVER, TaskState
 from orbit.sdk import HTTPError
 from orbit.sdk.dashboard import search_tasks
+from receiver.core.records.access import RowReader
+from receiver.core.records.join_states import Join, JoinState, chord_join_id
+from receiver.core.records.outbox.rows import CALL_TIMEOUT_S, MAX_NAMED, MAX_ROWS
 from receiver.flows.records import blocked
 from receiver.flows.records.joins import lookups
-from receiver.records.access import RowReader
-from receiver.records.join_states import Join, JoinState, chord_join_id
-from receiver.records.outbox.rows import CALL_TIMEOUT_S, MAX_NAMED, MAX_ROWS
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence

@@ -23,20 +23,20 @@ import msgspec
 from orbit.protocol.celery import ID_LABEL, PAYLOAD_VERSION
 from orbit.protocol.http.tasks import DeliveryState, TaskState
 from orbit.sdk import InvalidConfiguration
+from receiver.core.observe.find import EventSummary
+from receiver.core.records.access import LONG_AGO
+from receiver.core.records.outbox.pruning import read_request_sizes
+from receiver.core.retention.removal import split_into_batches
 from receiver.encryption.messages import decrypt_message
 from receiver.flows.records.blocked import LIVE_KEYS, REQUESTS
 from receiver.flows.records.results.rows import stored_id
 from receiver.flows.retention.chords import MessageText, decode_for_search, read_message
-from receiver.observe.find import EventSummary
-from receiver.records.access import LONG_AGO
-from receiver.records.outbox.pruning import read_request_sizes
-from receiver.retention.removal import split_into_batches
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 
     from orbit.sdk import OrbitClient
-    from receiver.records.access import RowReader
+    from receiver.core.records.access import RowReader
 
 _PAGE_SIZE: Final = 100
 

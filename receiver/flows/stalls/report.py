@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Final
 
 from orbit.page.problem import Problem
 from orbit.protocol.celery import ID_LABEL
+from receiver.core.observe.causes import explain_cause
+from receiver.core.records.join_states import CHORD_PREFIX
+from receiver.core.records.outbox.rows import MAX_NAMED
 from receiver.flows.problems import describe_completed_members, shell_arguments
-from receiver.observe.causes import explain_cause
-from receiver.records.join_states import CHORD_PREFIX
-from receiver.records.outbox.rows import MAX_NAMED
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -27,11 +27,11 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.protocol.limits import Limits
-from receiver.records.access import sql
-from receiver.records.outbox import changed_payloads
-from receiver.records.outbox.states import HAS_VALID_KEY, NO_QUEUE, RowState, valid_time
-from receiver.records.outbox.transitions import CLAIM, CLAIM_IN_PLACE, MARK_FAILED, MARK_SUBMITTED, WHERE_KEYS
-from receiver.records.state import QUEUE_OF_EACH_RECEIVER
+from receiver.core.records.access import sql
+from receiver.core.records.outbox import changed_payloads
+from receiver.core.records.outbox.states import HAS_VALID_KEY, NO_QUEUE, RowState, valid_time
+from receiver.core.records.outbox.transitions import CLAIM, CLAIM_IN_PLACE, MARK_FAILED, MARK_SUBMITTED, WHERE_KEYS
+from receiver.core.records.state import QUEUE_OF_EACH_RECEIVER
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -8,7 +8,7 @@ Celery queue in hexadecimal digits, and `queue_id` is the id of Orbit's queue.
 from typing import Final
 
 from orbit.protocol.celery import PAYLOAD_VERSION
-from receiver.records.outbox.states import RowState
+from receiver.core.records.outbox.states import RowState
 
 _MAX_ROWS: Final = 10_000
 """A count reads at most this many rows of each state, as Orbit's own count does for each kind of task."""

@@ -19,7 +19,7 @@ it. What counts as the same task depends on the sender:
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
-from receiver.records.outbox.states import RowState
+from receiver.core.records.outbox.states import RowState
 
 CompanionWrite: TypeAlias = tuple[str, Mapping[str, Any]]
 """A statement that accompanies a task's INSERT into the outbox: SQL with `%(name)s`, and its parameters.

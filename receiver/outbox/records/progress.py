@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit.protocol.events.event import Event
-from receiver.records.outbox.replayed import is_unchecked
-from receiver.records.outbox.states import RowState
+from receiver.core.records.outbox.replayed import is_unchecked
+from receiver.core.records.outbox.states import RowState
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

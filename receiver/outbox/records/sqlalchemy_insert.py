@@ -23,9 +23,9 @@ from sqlalchemy import (
     type_coerce,
 )
 
+from receiver.core.records.outbox.states import RowState
+from receiver.core.records.schema import receiver_outbox
 from receiver.outbox.records.inserts import UPSERT_PARAMETERS, upsert_for
-from receiver.records.outbox.states import RowState
-from receiver.records.schema import receiver_outbox
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

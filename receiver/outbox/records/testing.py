@@ -6,7 +6,7 @@ The statements are plain strings, so that Django's tests need not load SQLAlchem
 
 from typing import Final
 
-from receiver.records.outbox.states import CHORDS_AHEAD_S, RowState
+from receiver.core.records.outbox.states import CHORDS_AHEAD_S, RowState
 
 WRITTEN: Final = (
     f"SELECT operation_key, request, queue_id FROM receiver_outbox WHERE state <> '{RowState.DISCARDED}'"

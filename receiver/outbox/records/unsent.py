@@ -17,9 +17,9 @@ import msgspec
 from orbit.protocol.celery import ANNOUNCEMENTS, ID_LABEL, PAYLOAD_VERSION, call_in
 from orbit.protocol.errors import InvalidValue
 from orbit.protocol.json.values import parse_time
-from receiver.records.access import RowReader, sql
-from receiver.records.outbox.rows import ENTRY_COLUMNS, OutboxEntry, parse_entry
-from receiver.records.outbox.states import NO_QUEUE, REQUEST_TEXT, RowState
+from receiver.core.records.access import RowReader, sql
+from receiver.core.records.outbox.rows import ENTRY_COLUMNS, OutboxEntry, parse_entry
+from receiver.core.records.outbox.states import NO_QUEUE, REQUEST_TEXT, RowState
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -12,22 +12,22 @@ from orbit.mysql.checks.server import Requirements, check_settings
 from orbit.mysql.errors import COLUMN_DENIED, NO_SUCH_TABLE, TABLE_DENIED, DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.runtime.settings import unless_blank
-from receiver.cli.commands.diagnosis.check import Check, CheckState, check_ignored_settings
-from receiver.cli.commands.diagnosis.collations import check_collations
-from receiver.config.retention import MESSAGES_VARIABLE
-from receiver.django.installed import is_django_app_ready
-from receiver.fatal_errors import explain_error
-from receiver.receipts.commands.routing import check_routing
-from receiver.records.privileges import breaking_differences, insert_nothing
-from receiver.records.schema import receiver_messages
-from receiver.records.state import CALL_TIMEOUT_S
-from receiver.retention.requirements import advice_to_grant
-from receiver.settings import load_dsn
-from receiver.setup import advice
-from receiver.setup.startup import (
+from receiver.core.command.check import Check, CheckState, check_ignored_settings
+from receiver.core.command.collations import check_collations
+from receiver.core.config.retention import MESSAGES_VARIABLE
+from receiver.core.fatal_errors import explain_error
+from receiver.core.records.privileges import breaking_differences, insert_nothing
+from receiver.core.records.schema import receiver_messages
+from receiver.core.records.state import CALL_TIMEOUT_S
+from receiver.core.retention.requirements import advice_to_grant
+from receiver.core.settings import load_dsn
+from receiver.core.setup import advice
+from receiver.core.setup.startup import (
     USE_INNODB,
     tables_without_rollback,
 )
+from receiver.django.installed import is_django_app_ready
+from receiver.receipts.commands.routing import check_routing
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping

@@ -9,10 +9,10 @@ from orbit.protocol.json.values import format_time
 from orbit.runtime.output import write_lines
 from orbit.terminal.lines import word
 from orbit.terminal.printer import Printer
-from receiver.cli.commands.run import EXIT_FAILURE, fail, print_stderr, read_settings, run_or_exit
+from receiver.core.command.run import EXIT_FAILURE, fail, print_stderr, read_settings, run_or_exit
+from receiver.core.settings import DSN_VARIABLE, load_dsn, warn_of_weak_tls
 from receiver.receipts.message_search import Lookup, MessageSearch, parse_lookups, search_messages
 from receiver.receipts.retention.one_message import remove_message
-from receiver.settings import DSN_VARIABLE, load_dsn, warn_of_weak_tls
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN

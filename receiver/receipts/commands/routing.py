@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
-from receiver.cli.commands.diagnosis.check import Check, CheckState
+from receiver.core.command.check import Check, CheckState
+from receiver.core.records.access import RowReader
+from receiver.core.records.privileges import select_any
+from receiver.core.records.schema import receiver_messages
+from receiver.core.records.state import CALL_TIMEOUT_S
+from receiver.core.settings import SETTINGS_ERRORS
 from receiver.django.config import load_alias_dsn
 from receiver.django.installed import is_django_app_ready
 from receiver.receipts.retention.databases import has_own_receiver
-from receiver.records.access import RowReader
-from receiver.records.privileges import select_any
-from receiver.records.schema import receiver_messages
-from receiver.records.state import CALL_TIMEOUT_S
-from receiver.settings import SETTINGS_ERRORS
 
 
 async def check_routing() -> list[Check]:

@@ -14,15 +14,15 @@ from orbit.runtime.logs import importing_application
 from orbit.runtime.process import loop
 from orbit.runtime.settings import unless_blank
 from orbit.sdk import InvalidConfiguration
-from receiver.config.retention import MESSAGES_VARIABLE
+from receiver.core.config.retention import MESSAGES_VARIABLE
+from receiver.core.records.access import RowReader
+from receiver.core.records.privileges import select_any
+from receiver.core.records.schema import receiver_inbox, receiver_outbox, receiver_state
+from receiver.core.records.state import CALL_TIMEOUT_S
+from receiver.core.settings import DSN_VARIABLE, PRUNE_DSN_VARIABLE, load_dsn
+from receiver.core.setup.spelling import similar_setting
 from receiver.django.installed import ALIAS_SETTING, RECEIVER_APP, django_settings, is_django_app_ready
 from receiver.embedded.install import has_embedded_tables
-from receiver.records.access import RowReader
-from receiver.records.privileges import select_any
-from receiver.records.schema import receiver_inbox, receiver_outbox, receiver_state
-from receiver.records.state import CALL_TIMEOUT_S
-from receiver.settings import DSN_VARIABLE, PRUNE_DSN_VARIABLE, load_dsn
-from receiver.setup.spelling import similar_setting
 
 _NEUTRAL_SETTINGS: Final = (
     *(DSN_VARIABLE, PRUNE_DSN_VARIABLE, ALIAS_SETTING, MESSAGES_VARIABLE),

@@ -10,7 +10,7 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit.runtime.settings import SettingsError
-from receiver.handler.origin import ORIGIN
+from receiver.core.handler.origin import ORIGIN
 from receiver.receipts import values
 from receiver.receipts.first_time.direct_calls import is_direct_call
 from receiver.receipts.functions import identity_of_frame, line_of_frame

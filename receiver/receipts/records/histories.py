@@ -15,15 +15,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from receiver.core.records.access import keyset_pages, sql
+from receiver.core.records.outbox.states import REQUEST_TEXT
 from receiver.receipts.records.receipts import IS_RECEIPT
-from receiver.records.access import keyset_pages, sql
-from receiver.records.outbox.states import REQUEST_TEXT
 
 if TYPE_CHECKING:
     from collections.abc import Collection
     from datetime import datetime
 
-    from receiver.records.access import RowReader
+    from receiver.core.records.access import RowReader
 
 PAGE_SIZE: Final = 500
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from receiver.records.access import if_migrated, sql
+from receiver.core.records.access import if_migrated, sql
 
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from receiver.records.access import RowReader
+    from receiver.core.records.access import RowReader
 
 _COLUMNS: Final = "source, message_key, received_at"
 

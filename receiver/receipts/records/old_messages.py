@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from receiver.records.access import sql
+from receiver.core.records.access import sql
 
 _BY_TIME: Final = "FROM receiver_messages FORCE INDEX (by_time) WHERE"
 

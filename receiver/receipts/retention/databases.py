@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING
 from orbit.mysql.checks.server import read_facts
 from orbit.mysql.errors import TABLE_DENIED, DatabaseError
 from orbit.mysql.lane import Lane
+from receiver.core.records.access import RowReader, if_migrated
+from receiver.core.records.privileges import select_any
+from receiver.core.records.schema import receiver_inbox
+from receiver.core.records.state import CALL_TIMEOUT_S
+from receiver.core.repair import RepairRefused
+from receiver.core.settings import SETTINGS_ERRORS
 from receiver.django.config import load_alias_dsn
 from receiver.django.installed import is_django_app_ready
 from receiver.receipts.retention.messages import OldMessages
-from receiver.records.access import RowReader, if_migrated
-from receiver.records.privileges import select_any
-from receiver.records.schema import receiver_inbox
-from receiver.records.state import CALL_TIMEOUT_S
-from receiver.repair import RepairRefused
-from receiver.settings import SETTINGS_ERRORS
 
 if TYPE_CHECKING:
     from datetime import timedelta

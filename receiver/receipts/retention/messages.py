@@ -11,12 +11,12 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from receiver.config.retention import MESSAGES_VARIABLE
+from receiver.core.config.retention import MESSAGES_VARIABLE
+from receiver.core.records.access import LONG_AGO, RowReader, execute_each
+from receiver.core.records.state import CALL_TIMEOUT_S
+from receiver.core.retention.common import run_paced
 from receiver.django.installed import django_settings, is_django_app_ready
 from receiver.receipts.records import old_messages
-from receiver.records.access import LONG_AGO, RowReader, execute_each
-from receiver.records.state import CALL_TIMEOUT_S
-from receiver.retention.common import run_paced
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
-    from receiver.retention.common import Commit
-    from receiver.settings import ConsumeSettings
+    from receiver.core.retention.common import Commit
+    from receiver.core.settings import ConsumeSettings
 
 BATCH_SIZE: Final = 200
 """Even with the longest keys, a transaction then writes about half a megabyte into the binary log."""

@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from orbit.mysql.errors import TABLE_DENIED, DatabaseError
 from orbit.mysql.lane import Lane
+from receiver.core.records.access import RowReader, execute_each
+from receiver.core.records.state import CALL_TIMEOUT_S
+from receiver.core.settings import PRUNE_DSN_VARIABLE, SETTINGS_ERRORS
 from receiver.django.config import load_alias_dsn
 from receiver.receipts.records import old_messages
 from receiver.receipts.records.message_search import StoredMessage, read_messages
 from receiver.receipts.retention.databases import describe_database, may_prune, other_aliases
-from receiver.records.access import RowReader, execute_each
-from receiver.records.state import CALL_TIMEOUT_S
-from receiver.settings import PRUNE_DSN_VARIABLE, SETTINGS_ERRORS
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN

@@ -29,16 +29,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from orbit.mysql.errors import TABLE_DENIED, NotCommitted
 from orbit.protocol.json.values import parse_time
 from orbit.sdk import TaskState
+from receiver.core.records import quarantine, view_sql
+from receiver.core.records.access import LONG_AGO, execute_each, if_migrated, keyset_pages
+from receiver.core.records.outbox.states import NO_QUEUE, RowState
+from receiver.core.restore.deliveries import events_in_orbit
+from receiver.core.restore.permanent_loss import PermanentLosses
+from receiver.core.retention.common import Cleanup, can_still_run, run_paced
+from receiver.core.retention.removal import split_into_batches
 from receiver.outbox.keys import DERIVED_PREFIX, is_derived
 from receiver.receipts.records import histories
 from receiver.receipts.records.histories import PAGE_SIZE, ReceiptWriter
-from receiver.records import quarantine, view_sql
-from receiver.records.access import LONG_AGO, execute_each, if_migrated, keyset_pages
-from receiver.records.outbox.states import NO_QUEUE, RowState
-from receiver.restore.deliveries import events_in_orbit
-from receiver.restore.permanent_loss import PermanentLosses
-from receiver.retention.common import Cleanup, can_still_run, run_paced
-from receiver.retention.removal import split_into_batches
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection, Iterable, Sequence
@@ -46,9 +46,9 @@ if TYPE_CHECKING:
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.sdk import OrbitClient
-    from receiver.records.access import RowReader
-    from receiver.retention.common import Commit
-    from receiver.retention.removal import Cutoffs
+    from receiver.core.records.access import RowReader
+    from receiver.core.retention.common import Commit
+    from receiver.core.retention.removal import Cutoffs
 
 RELAYED_WITHIN: Final = timedelta(minutes=1)
 """A successor is usually submitted to Orbit this soon after the run before it has finished.

@@ -22,12 +22,12 @@ from orbit.runtime.logs import configure_logging
 from orbit.sdk import OrbitClient, OrbitError
 from orbit.terminal.lines import printable, word
 from orbit.terminal.printer import Printer
-from receiver.cli.commands.orbit_access import get_orbit_variables_async
-from receiver.cli.commands.run import print_stderr, with_settings
+from receiver.core.command.orbit_access import get_orbit_variables_async
+from receiver.core.command.run import print_stderr, with_settings
+from receiver.core.handler.call import HANDLER_VARIABLE
+from receiver.core.settings import SETTINGS_ERRORS, load_consume_settings
+from receiver.core.setup.subscribe import with_subscription
 from receiver.flows.problems import HELD
-from receiver.handler.call import HANDLER_VARIABLE
-from receiver.settings import SETTINGS_ERRORS, load_consume_settings
-from receiver.setup.subscribe import with_subscription
 from receiver.tracking.history import find_task
 from receiver.tracking.lists import TaskFilter, read_page
 from receiver.tracking.reader import QUERY_TIMEOUT_S, SHARED_HANDLERS, TaskReader
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
 
     from orbit.terminal.lines import Members
-    from receiver.settings import ConsumeSettings, Settings
+    from receiver.core.settings import ConsumeSettings, Settings
     from receiver.tracking.reader import Task
 
 _Field: TypeAlias = Literal["name", "queue"]

@@ -12,7 +12,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, unconfirmed_behind
-from receiver.inbox.outcome import Applied
+from receiver.core.inbox.outcome import Applied
 from tests.support.database.lanes import BUDGET_S, PATIENT
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.database import NAME, ReceiverDatabase

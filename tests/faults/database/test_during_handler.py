@@ -8,16 +8,16 @@ import pytest
 
 from orbit.mysql.errors import NotCommitted
 from orbit.sandbox.mysql.server import admin_cursor
-from receiver.handler.call import Handler
-from receiver.inbox.outcome import InvalidEvent
-from receiver.inbox.store import Store
-from receiver.records import state
-from receiver.restore import fence
-from receiver.retention.prune import Pruner
-from receiver.settings import load_consume_settings
-from receiver.setup.admission import Admission, Refusal
-from receiver.setup.binding import HANDLER_NOTE
-from receiver.setup.names import ReceiverNames, record_names
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.outcome import InvalidEvent
+from receiver.core.inbox.store import Store
+from receiver.core.records import state
+from receiver.core.restore import fence
+from receiver.core.retention.prune import Pruner
+from receiver.core.settings import load_consume_settings
+from receiver.core.setup.admission import Admission, Refusal
+from receiver.core.setup.binding import HANDLER_NOTE
+from receiver.core.setup.names import ReceiverNames, record_names
 from tests.support.database import admin
 from tests.support.database.dump import client, dump, load_table
 from tests.support.processes.waiting import DEADLINE_S, eventually

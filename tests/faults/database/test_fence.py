@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from orbit.sandbox import RECEIVER_RUN_PRIVILEGES, Database
-from receiver.setup.install import init
+from receiver.core.setup.install import init
 from tests.support.database import admin
 from tests.support.database.dump import client, dump, load_table, restore
 from tests.support.database.servers import new_receiver

@@ -13,8 +13,8 @@ from orbit.protocol.limits import Limits
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.server.records.migrate import migrate
 from orbit.server.run.startup import UnfitServer, check_server_of
-from receiver.inbox.outcome import Applied
-from receiver.setup.startup import DatabaseRefused, check_at_start
+from receiver.core.inbox.outcome import Applied
+from receiver.core.setup.startup import DatabaseRefused, check_at_start
 from tests.support.database.held_flush import BINARY_LOG, REDO_LOG, HeldFlush, held_flush
 from tests.support.database.lanes import BUDGET_S, PATIENT
 from tests.support.database.servers import in_thread, new_receiver

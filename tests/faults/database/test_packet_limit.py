@@ -9,7 +9,7 @@ import pytest
 
 from orbit.mysql.errors import Kind, NotCommitted
 from orbit.sandbox import mysql_server
-from receiver.inbox.outcome import Applied
+from receiver.core.inbox.outcome import Applied
 from tests.support.database import admin
 from tests.support.database.servers import new_receiver
 from tests.support.platform.deliveries import end_leases

@@ -7,9 +7,9 @@ from itertools import count
 import pytest
 
 from receiver import Receiver
-from receiver.records.state import advance_pruned_until
-from receiver.restore import fence, watch
-from receiver.restore.recovery import Recovery
+from receiver.core.records.state import advance_pruned_until
+from receiver.core.restore import fence, watch
+from receiver.core.restore.recovery import Recovery
 from tests.faults.database.test_fence import FENCE
 from tests.support.database import admin
 from tests.support.database.dump import client

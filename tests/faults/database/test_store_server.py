@@ -11,7 +11,7 @@ import pytest
 
 from orbit.mysql.errors import CommitUnconfirmed, DatabaseError, Kind, NotCommitted
 from orbit.protocol.events.event import Event
-from receiver.inbox.outcome import Applied
+from receiver.core.inbox.outcome import Applied
 from tests.support.database.held_flush import BINARY_LOG, REDO_LOG, HeldFlush, held_flush
 from tests.support.database.lanes import BUDGET_S, PATIENT, stuck
 from tests.support.database.servers import new_receiver
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
 
     from orbit.sandbox.mysql.server import Control
-    from receiver.inbox.store import Store
+    from receiver.core.inbox.store import Store
 
 pytestmark = pytest.mark.long
 

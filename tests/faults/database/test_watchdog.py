@@ -4,7 +4,7 @@ import asyncio
 
 from receiver import Receiver
 from receiver.cli.commands.status import collect_status
-from receiver.settings import load_consume_settings
+from receiver.core.settings import load_consume_settings
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.process import cancelled_task
 

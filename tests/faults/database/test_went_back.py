@@ -14,9 +14,9 @@ from orbit.sandbox import mysql_server
 from orbit.sdk import OrbitClient
 from orbit.server.services.events import acknowledged
 from orbit.server.services.retention import Retention
-from receiver.records.state import advance_pruned_until
-from receiver.restore.loss import LossCheck
-from receiver.setup.install import init
+from receiver.core.records.state import advance_pruned_until
+from receiver.core.restore.loss import LossCheck
+from receiver.core.setup.install import init
 from tests.support.database.admin import named_rows as sql
 from tests.support.database.dump import dump, events_in, restore
 from tests.support.database.lanes import PATIENT

@@ -15,7 +15,7 @@ from orbit.mysql.times import LaneTimes
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sdk import OrbitClient, WorkerRunner
 from orbit.server.records.migrate import migrate
-from receiver.inbox.outcome import Applied
+from receiver.core.inbox.outcome import Applied
 from tests.support.database.lanes import PATIENCE_S, LaneDatabase, closing, inserting, lane_database
 from tests.support.database.router import MODES, router
 from tests.support.database.stalls import standing_commits, waiting_for_a_replica

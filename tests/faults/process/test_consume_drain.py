@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from receiver.settings import MAX_TRANSACTIONS
+from receiver.core.settings import MAX_TRANSACTIONS
 from tests.support.database.admin import named_rows
 from tests.support.receiver.fixtures.database import ReceiverDatabase
 from tests.support.receiver.fixtures.process import (

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from orbit.mysql.dsn import DSN
-    from receiver.handler.call import Transaction
+    from receiver.core.handler.call import Transaction
     from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 WAIT_S = 90.0

@@ -2,8 +2,8 @@
 
 import asyncio
 
-from receiver.handler.call import Handler
-from receiver.inbox.store import Store
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.store import Store
 from tests.support.chaos import look, shop
 from tests.support.chaos.checker import violations
 from tests.support.chaos.history import History

@@ -8,10 +8,10 @@ import pytest
 
 from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, CommitUnconfirmed, DatabaseError, NotCommitted
 from receiver import Router
-from receiver.handler.call import Handler
-from receiver.inbox.calls import HandlerCalls
-from receiver.inbox.outcome import HandlerFailed
-from receiver.inbox.store import Store
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.outcome import HandlerFailed
+from receiver.core.inbox.store import Store
 from tests.support.database.admin import session
 from tests.support.database.lanes import PATIENT
 from tests.support.receiver.fixtures.database import NAME

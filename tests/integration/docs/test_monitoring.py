@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from orbit.server.run.monitor import Monitor
-from receiver.settings import load_consume_settings
+from receiver.core.settings import load_consume_settings
 from tests.support.checkout import ROOT
 from tests.support.processes.scraped import Scraped
 from tests.support.receiver.fixtures.beat_rows import write_lease

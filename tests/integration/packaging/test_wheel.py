@@ -154,7 +154,7 @@ def test_it_holds_every_file_of_both_packages_and_nothing_else(wheel: Wheel) -> 
 
 @pytest.mark.medium
 def test_an_installed_receiver_finds_the_schema_of_the_checkout(wheel: Wheel) -> None:
-    done = wheel.run("import receiver.records.schema as s; print(s.__file__); print(s.schema_sql(), end='')")
+    done = wheel.run("import receiver.core.records.schema as s; print(s.__file__); print(s.schema_sql(), end='')")
     where, text = done.stdout.split("\n", 1)
     assert where.startswith(str(wheel.path))
     assert text == (ROOT / "schema.sql").read_text(encoding="utf-8")

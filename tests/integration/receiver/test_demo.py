@@ -12,9 +12,9 @@ import pytest
 from orbit.protocol.json.values import new_id
 from orbit.sdk import EventConsumer, OrbitError
 from receiver import Receiver
-from receiver.consume.demo import Demo, DemoFailed, demo
-from receiver.inbox.outcome import Applied
-from receiver.settings import load_settings
+from receiver.core.consume.demo import Demo, DemoFailed, demo
+from receiver.core.inbox.outcome import Applied
+from receiver.core.settings import load_settings
 from tests.support.database.admin import named_rows
 from tests.support.receiver.fixtures.commands import Commands
 from tests.support.receiver.fixtures.database import NAME, ReceiverDatabase
@@ -184,7 +184,7 @@ async def test_an_invalid_event_fails_the_demo(
             await named_rows(platform_dsn, damage, task_id)
             return task_id
 
-    monkeypatch.setattr("receiver.consume.demo.Demo", Damaged)
+    monkeypatch.setattr("receiver.core.consume.demo.Demo", Damaged)
     with pytest.raises(DemoFailed, match="has an invalid event"):
         await demo(load_settings(variables), asyncio.Event())
 
@@ -194,7 +194,7 @@ async def test_a_refused_consumer_fails_the_demo(variables: dict[str, str], monk
         async def subscribe(self) -> str:
             return new_id()
 
-    monkeypatch.setattr("receiver.consume.demo.Demo", Unsubscribed)
+    monkeypatch.setattr("receiver.core.consume.demo.Demo", Unsubscribed)
     with pytest.raises(OrbitError):
         await demo(load_settings(variables), asyncio.Event())
 
@@ -217,7 +217,7 @@ async def test_a_demo_whose_event_never_comes_ends_after_20_s_and_leaves_everyth
 
     monkeypatch.setattr(EventConsumer, "stop", noted_stop)
     async with timing_out(20, after=waiting):
-        monkeypatch.setattr("receiver.consume.demo.Demo", Forgetful)
+        monkeypatch.setattr("receiver.core.consume.demo.Demo", Forgetful)
         with pytest.raises(DemoFailed, match="it did not finish within 20 s"):
             await demo(load_settings(variables), asyncio.Event())
 
@@ -233,7 +233,7 @@ async def test_a_second_call_that_is_no_duplicate_fails_the_demo_unacknowledged(
         async def _store_once(self, delivery: Delivery) -> Applied:
             return Applied(applied=True, duplicate=False)
 
-    monkeypatch.setattr("receiver.consume.demo.Demo", Forgetful)
+    monkeypatch.setattr("receiver.core.consume.demo.Demo", Forgetful)
     with pytest.raises(DemoFailed, match="the event was applied, then applied"):
         await demo(load_settings(variables), asyncio.Event())
     (subscription,) = await subscriptions(platform_dsn, credentials["queue_id"])
@@ -251,7 +251,7 @@ async def test_a_view_that_is_not_the_events_fails_the_demo(
             await receiver.sql(f"UPDATE receiver_task_views SET {change}")
             return await super()._read_view(event_id)
 
-    monkeypatch.setattr("receiver.consume.demo.Demo", Meddled)
+    monkeypatch.setattr("receiver.core.consume.demo.Demo", Meddled)
     with pytest.raises(DemoFailed, match=r"the view is|the task has no view"):
         await demo(load_settings(variables), asyncio.Event())
 

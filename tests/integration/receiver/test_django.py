@@ -12,7 +12,7 @@ import pytest
 
 from orbit.sandbox import RECEIVER_INIT_PRIVILEGES, RECEIVER_RUN_PRIVILEGES
 from orbit.sdk import OrbitClient
-from receiver.records.migrate import migrate
+from receiver.core.records.migrate import migrate
 from tests.support.checkout import ROOT
 from tests.support.database.admin import disconnect, named_rows
 from tests.support.database.copies import install_or_copy

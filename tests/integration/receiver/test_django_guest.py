@@ -8,7 +8,7 @@ import signal
 import httpx
 import pytest
 
-from receiver.setup.install import init
+from receiver.core.setup.install import init
 from tests.integration.receiver.test_django import SITE, dsn, site, variables  # noqa: F401
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually

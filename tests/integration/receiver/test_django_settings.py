@@ -7,7 +7,7 @@ import httpx
 import pytest
 
 from orbit.sdk import OrbitClient
-from receiver.setup.install import init
+from receiver.core.setup.install import init
 from tests.integration.receiver.test_django import SITE, SiteProcess
 from tests.support.checkout import ROOT
 from tests.support.processes.waiting import eventually

@@ -14,9 +14,9 @@ from orbit.mysql.errors import Kind
 from orbit.runtime import lease_clock
 from orbit.runtime.settings import SettingsError
 from receiver import Receiver
-from receiver.handler.call import OnResult, load_handler
-from receiver.inbox.entry import Entry
-from receiver.inbox.outcome import Applied, HandlerFailed
+from receiver.core.handler.call import OnResult, load_handler
+from receiver.core.inbox.entry import Entry
+from receiver.core.inbox.outcome import Applied, HandlerFailed
 from tests.support.receiver.fixtures.database import Queue, ReceiverDatabase
 from tests.support.receiver.fixtures.process import (
     ReceiverProcess,
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from orbit.sdk import Event
-    from receiver.handler.call import Transaction
+    from receiver.core.handler.call import Transaction
     from tests.support.platform.nodes import Api, Node
 
 pytestmark = pytest.mark.lowest

@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 from sqlalchemy.exc import IntegrityError
 
-from receiver.inbox.outcome import HandlerFailed
+from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.receiver.fixtures.notes_table import Note, add, apply, notes
 
 pytestmark = pytest.mark.usefixtures("lane")

@@ -7,7 +7,7 @@ from sqlalchemy import Integer, event
 from sqlalchemy.orm import DeclarativeBase, Session, mapped_column
 
 from receiver import Router
-from receiver.inbox.outcome import HandlerFailed
+from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.receiver.fixtures.notes_table import Note, apply, notes
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from receiver.handler.encryption_scope import note_decrypted
-from receiver.inbox.outcome import HandlerFailed
-from receiver.quarantine.refusal import RefusedEvent
+from receiver.core.handler.encryption_scope import note_decrypted
+from receiver.core.inbox.outcome import HandlerFailed
+from receiver.core.quarantine.refusal import RefusedEvent
 from tests.support.receiver.fixtures.notes_table import apply, event_of
 
 

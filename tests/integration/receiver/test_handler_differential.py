@@ -13,8 +13,8 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import registry
 
 from orbit.sandbox import mysql_server
-from receiver.handler.call import Handler
-from receiver.inbox.store import Store
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.store import Store
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.receiver.fixtures.generated_statements import MOMENTS, TEXTS, Application
 from tests.support.wire.events import QUEUE, an_event

@@ -11,10 +11,10 @@ import pytest
 from orbit.mysql.errors import Kind, NotCommitted
 from orbit.mysql.pool import LanePool
 from orbit.protocol.limits import Limits
-from receiver.consume.path import MAX_IN_FLIGHT_UNBATCHED
-from receiver.handler.call import Handler
-from receiver.inbox.outcome import HandlerFailed
-from receiver.inbox.store import Store
+from receiver.core.consume.path import MAX_IN_FLIGHT_UNBATCHED
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.outcome import HandlerFailed
+from receiver.core.inbox.store import Store
 from tests.support.database.admin import session, sql
 from tests.support.platform.nodes import running_node
 from tests.support.processes.waiting import eventually
@@ -280,7 +280,7 @@ async def test_groups_that_deadlock_on_hot_rows_count_each_event_once(tables):
 
 async def test_a_database_that_goes_dark_in_the_handler_is_not_its_failure(receiver, monkeypatch):
     monkeypatch.setattr(
-        "receiver.inbox.calls.COMMIT_RESERVE_S", 200
+        "receiver.core.inbox.calls.COMMIT_RESERVE_S", 200
     )  # leaves 400 s to the handler, unlike any other limit
     dark = asyncio.Event()
     async with MySQLProxy(*receiver.dsns.run.hosts[0]) as proxy:

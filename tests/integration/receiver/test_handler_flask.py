@@ -10,8 +10,8 @@ from flask import Flask
 from flask_sqlalchemy import SQLAlchemy
 
 from receiver import Router
-from receiver.handler.mistakes import MistakeKind, Mistakes
-from receiver.inbox.outcome import HandlerFailed
+from receiver.core.handler.mistakes import MistakeKind, Mistakes
+from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.contract.pages import Page
 from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.fixtures.manual_examples import engine_of

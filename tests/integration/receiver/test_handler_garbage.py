@@ -43,7 +43,7 @@ async def test_the_engines_for_earlier_settings_are_freed(receiver, monkeypatch)
         dialects.append(weakref.ref(tx.connection.dialect))
 
     dialects = []
-    monkeypatch.setattr("receiver.handler.scope._MAX_ENGINES", 1)
+    monkeypatch.setattr("receiver.core.handler.scope._MAX_ENGINES", 1)
     for zone in ("%2B01:11", "%2B02:22"):
         dsn = receiver.dsns.run.render()
         await apply(handler, make_event(), dsn=f"{dsn}{'&' if '?' in dsn else '?'}time_zone={zone}")

@@ -23,9 +23,9 @@ from sqlalchemy.orm import sessionmaker
 
 from orbit.mysql.dsn import DSN
 from receiver import Receiver, Router, testing
-from receiver.handler.guard import NotAllowed
-from receiver.handler.mistakes import MistakeKind, Mistakes
-from receiver.inbox.outcome import HandlerFailed
+from receiver.core.handler.guard import NotAllowed
+from receiver.core.handler.mistakes import MistakeKind, Mistakes
+from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.processes.waiting import eventually, until
 from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.receiver.fixtures.notes_table import Note, add, apply, apply_together, event_of, notes

@@ -14,13 +14,13 @@ from orbit.mysql.errors import DEADLOCK, LOCK_WAIT_TIMEOUT, NotCommitted
 from orbit.mysql.times import LaneTimes
 from orbit.mysql.transaction import JOINED_BYTES
 from receiver import outbox, testing
-from receiver.handler.call import Handler
-from receiver.handler.encryption_scope import note_decrypted
-from receiver.handler.guard import NotAllowed
-from receiver.inbox.calls import HandlerCalls
-from receiver.inbox.outcome import HandlerFailed
-from receiver.inbox.store import Store
-from receiver.quarantine.refusal import RefusedEvent
+from receiver.core.handler.call import Handler
+from receiver.core.handler.encryption_scope import note_decrypted
+from receiver.core.handler.guard import NotAllowed
+from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.outcome import HandlerFailed
+from receiver.core.inbox.store import Store
+from receiver.core.quarantine.refusal import RefusedEvent
 from tests.support.database.admin import session
 from tests.support.database.router import router
 from tests.support.differential.values import BAD_UPDATES, FAILING_UPDATE, GOOD_UPDATES, at_each_position
@@ -337,8 +337,8 @@ async def test_an_ended_call_cannot_queue(receiver, lane, kind):
 
 
 async def test_each_call_has_the_whole_bound(lane, kind, monkeypatch):
-    monkeypatch.setattr("receiver.handler.pipeline.JOINED_BYTES", 10_000)
-    monkeypatch.setattr("receiver.handler.pipeline.MAX_QUEUED_BYTES", 50_000)
+    monkeypatch.setattr("receiver.core.handler.pipeline.JOINED_BYTES", 10_000)
+    monkeypatch.setattr("receiver.core.handler.pipeline.MAX_QUEUED_BYTES", 50_000)
 
     async def handler(tx, event):
         with suppress(NotAllowed):
@@ -397,7 +397,7 @@ async def test_a_deadlock_is_not_the_handlers_failure(receiver, locker, kind, ha
 
 @sent_at_the_end_or_by_a_read
 async def test_the_time_limit_names_the_waiting_statement(receiver, locker, kind, handler, monkeypatch):
-    monkeypatch.setattr("receiver.inbox.calls.COMMIT_RESERVE_S", BUDGET_S - 700)
+    monkeypatch.setattr("receiver.core.inbox.calls.COMMIT_RESERVE_S", BUDGET_S - 700)
     lane = receiver.lane(receiver.dsns.admin, times=PATIENT)
     failing = asyncio.create_task(Batch(lane, kind(handler)).failure())
     await receiver.until_waiting(1)

@@ -7,7 +7,7 @@ import pytest
 from sqlalchemy import Engine, event
 
 from orbit.mysql.errors import CommitUnconfirmed
-from receiver.inbox.outcome import HandlerFailed
+from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.processes.waiting import until
 from tests.support.receiver.fixtures.notes_table import Note, apply, notes
 from toxiproxy import DropCommitOk, MySQLProxy

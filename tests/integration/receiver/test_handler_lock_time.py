@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from receiver import Router
-from receiver.handler.call import Handler
-from receiver.inbox.calls import HandlerCalls
-from receiver.inbox.store import Store
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.store import Store
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.receiver.fixtures.notes_table import BUDGET_S, apply, event_of, lane  # noqa: F401 - a fixture
 from tests.support.wire.events import QUEUE

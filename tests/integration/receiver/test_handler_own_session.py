@@ -4,7 +4,7 @@ import pytest
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from receiver.inbox.outcome import HandlerFailed
+from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.contract.pages import Page
 from tests.support.receiver.fixtures.notes_table import Note, apply, notes
 

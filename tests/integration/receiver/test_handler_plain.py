@@ -12,10 +12,10 @@ from sqlalchemy.orm import Session
 
 from orbit.mysql.dsn import SSLMode, SSLOptions
 from receiver import Router, testing
-from receiver.handler import threads
-from receiver.handler.guard import NotAllowed
-from receiver.handler.mistakes import Mistakes
-from receiver.inbox.outcome import HandlerFailed
+from receiver.core.handler import threads
+from receiver.core.handler.guard import NotAllowed
+from receiver.core.handler.mistakes import Mistakes
+from receiver.core.inbox.outcome import HandlerFailed
 from tests.compat.programs import shapes
 from tests.support.processes.waiting import DEADLINE_S, eventually, until
 from tests.support.receiver.fixtures.notes_table import BUDGET_S, Note, add, apply, apply_together, event_of, notes

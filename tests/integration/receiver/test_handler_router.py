@@ -7,9 +7,9 @@ import pytest
 
 from orbit.runtime import lease_clock
 from receiver import Router
-from receiver.inbox.decision import Acknowledge
-from receiver.inbox.entry import Entry
-from receiver.inbox.outcome import HandlerFailed
+from receiver.core.inbox.decision import Acknowledge
+from receiver.core.inbox.entry import Entry
+from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.fixtures.notes_table import add, apply, apply_together, event_of, notes
 

@@ -17,10 +17,10 @@ from orbit.mysql.errors import Kind, NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from receiver.celery.database_url import dsn_of_url
-from receiver.handler.guard import NotAllowed, StatementGuard
-from receiver.handler.pipeline import Outgoing, pipeline_of
-from receiver.inbox.outcome import HandlerFailed
-from receiver.setup.startup import find_settings_left_out
+from receiver.core.handler.guard import NotAllowed, StatementGuard
+from receiver.core.handler.pipeline import Outgoing, pipeline_of
+from receiver.core.inbox.outcome import HandlerFailed
+from receiver.core.setup.startup import find_settings_left_out
 from tests.support.receiver.fixtures.notes_table import add, apply, notes
 
 pytestmark = [pytest.mark.lowest, pytest.mark.older_mysql]

@@ -14,9 +14,9 @@ from sqlalchemy.schema import CreateTable
 
 from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import Kind, NotCommitted, StatementFailed
-from receiver.handler.call import Handler
-from receiver.inbox.outcome import HandlerFailed
-from receiver.setup.startup import DatabaseRefused, find_time_zone_mismatch
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.outcome import HandlerFailed
+from receiver.core.setup.startup import DatabaseRefused, find_time_zone_mismatch
 from tests.support.receiver.fixtures.notes_table import Base, Note, add, apply, notes
 from tests.support.wire.events import an_event
 

@@ -9,7 +9,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 from receiver import Router
-from receiver.handler.mistakes import MistakeKind, Mistakes
+from receiver.core.handler.mistakes import MistakeKind, Mistakes
 from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.receiver.fixtures.notes_table import Note, apply, notes
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from sqlalchemy import select
 
-from receiver.inbox.outcome import HandlerFailed
+from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.receiver.fixtures.notes_table import Note, apply, notes
 
 pytestmark = pytest.mark.usefixtures("lane")

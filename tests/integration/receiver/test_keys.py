@@ -12,8 +12,8 @@ from orbit.sdk import Credentials, Event, HTTPError, OrbitClient, Secret, TaskSt
 from orbit.server.records import browse
 from orbit.server.records.keys import ORIGIN
 from orbit.server.records.task_reads import BY_KEY
-from receiver.records.event_sql import CREATE_KEY_INDEX, IDS_BY_KEY
-from receiver.settings import load_consume_settings
+from receiver.core.records.event_sql import CREATE_KEY_INDEX, IDS_BY_KEY
+from receiver.core.settings import load_consume_settings
 from receiver.testing import QUEUE_ID, apply, make_event
 from tests.integration.receiver.dashboard.test_results import Scene
 from tests.integration.server.web.pages.test_views import served
@@ -98,7 +98,7 @@ async def test_an_order_gets_an_early_result_and_that_of_a_retry(
         await search(inbox)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(
-                "receiver.records.queries.MAX_UNINDEXED_ROWS", -1
+                "receiver.core.records.queries.MAX_UNINDEXED_ROWS", -1
             )  # too large to read: first Orbit answers, then the index
             await search(inbox)
             await named_rows(platform_dsn, "UPDATE tasks SET operation_key = 'gone' WHERE task_id = %s", second)

@@ -16,7 +16,7 @@ from starlette.applications import Starlette
 from orbit.protocol.limits import Limits
 from orbit.sdk import Credentials, HTTPError, InvalidConfiguration, OrbitError
 from receiver import Receiver
-from receiver.setup.startup import DatabaseRefused
+from receiver.core.setup.startup import DatabaseRefused
 from receiver.testing import apply, make_event
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, fresh_credentials, running_node
@@ -150,7 +150,7 @@ def test_importing_is_lazy_and_logs_go_to_the_programs_logging_without_data():
         import logging, sys, receiver
         loaded = {name for name in sys.modules if name.startswith(("orbit.", "receiver.", "sqlalchemy"))}
         extensions = {"receiver.app.extension", "receiver.celery.extension", "receiver.django.task_extension"}
-        hooks = {"receiver.handler.adapters", "receiver.handler.after_import", "receiver.celery.running.eager_hook"}
+        hooks = {"receiver.core.handler.adapters", "receiver.core.handler.after_import", "receiver.celery.running.eager_hook"}
         needed = {"orbit.runtime.exports", *hooks, *extensions}
         assert loaded == needed | {name.rpartition(".")[0] for name in needed}, loaded
         import structlog

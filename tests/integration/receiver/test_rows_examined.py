@@ -14,15 +14,15 @@ from orbit.sandbox.mysql.server import admin_cursor
 from orbit.sdk import OrbitClient, ReplaySource
 from receiver.cli.commands.status import collect_status
 from receiver.cli.commands.tail import Tail
-from receiver.handler.call import Handler
-from receiver.inbox.queue import InboxQueue
-from receiver.inbox.store import Store
-from receiver.records.queries import Queries
-from receiver.repair.reprocess.index import SubjectIndex
-from receiver.repair.reprocess.run import ReprocessRun
-from receiver.repair.verify.reading import TableReader
-from receiver.repair.verify.rebuild import rebuild_views
-from receiver.settings import load_consume_settings
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.queue import InboxQueue
+from receiver.core.inbox.store import Store
+from receiver.core.records.queries import Queries
+from receiver.core.repair.reprocess.index import SubjectIndex
+from receiver.core.repair.reprocess.run import ReprocessRun
+from receiver.core.repair.verify.reading import TableReader
+from receiver.core.repair.verify.rebuild import rebuild_views
+from receiver.core.settings import load_consume_settings
 from receiver.testing import QUEUE_ID, make_event
 from tests.support.database import admin
 from tests.support.receiver.fixtures.process import cancelled_task
@@ -111,7 +111,7 @@ async def test_the_cost_follows_the_work(receiver, variables):
 @pytest.mark.long
 async def test_reprocess_reads_a_few_rows_for_each_event_also_if_they_are_recent(receiver, monkeypatch):
     # A batch that is cut short reads its other rows again, so the count would follow the machine's load.
-    monkeypatch.setattr("receiver.repair.reprocess.run.HOLD_TARGET_S", float("inf"))
+    monkeypatch.setattr("receiver.core.repair.reprocess.run.HOLD_TARGET_S", float("inf"))
     lane, counts, scope = receiver.lane(), {}, {"consumer_name": "view", "queue_id": QUEUE_ID}
     for size, more in ((300, 300), (3000, 2700)):
         async with InboxQueue(Store(lane, **scope)) as queue:

@@ -13,7 +13,7 @@ import pytest
 from orbit import tracing
 from orbit.protocol.json.values import new_id
 from orbit.sdk import Credentials, OrbitClient, Secret, WorkerFailure
-from receiver.handler.call import Handler
+from receiver.core.handler.call import Handler
 from tests.support.database.admin import named_rows
 from tests.support.platform.clients import task
 from tests.support.platform.spans import Spans, recording, span_id
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from orbit.mysql.dsn import DSN
     from orbit.protocol.events.event import Event
-    from receiver.handler.call import Transaction
+    from receiver.core.handler.call import Transaction
     from tests.support.platform.nodes import Api, Node
     from tests.support.receiver.fixtures.database import ReceiverDatabase
 

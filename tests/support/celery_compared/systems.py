@@ -15,7 +15,7 @@ import pytest
 from orbit.sandbox import RECEIVER_RUN_PRIVILEGES
 from orbit.sandbox.mysql.ports import free_port
 from orbit.sandbox.processes.child import end, spawn, tail
-from receiver.setup.install import init
+from receiver.core.setup.install import init
 from tests.support.checkout import ROOT
 from tests.support.database.copies import install_or_copy
 from tests.support.database.revealing import OLD_KEY

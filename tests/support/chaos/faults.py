@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypeVar
 import pymysql
 
 from orbit.mysql.lane import Lane
-from receiver.restore.fence import Fence
+from receiver.core.restore.fence import Fence
 from tests.support.chaos import look
 from tests.support.chaos.world import NODES, RECEIVERS, RESTART_S
 from tests.support.database.dump import dump, events_in, restore

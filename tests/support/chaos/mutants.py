@@ -20,14 +20,14 @@ from orbit.mysql.connection.blocking import connect
 from orbit.mysql.errors import CommitUnconfirmed, NotCommitted, Stage, classify
 from orbit.runtime.logs import configure_logging, get_logger
 from receiver.cli import run_consume
-from receiver.consume import path as event_path
-from receiver.consume.deliveries import DeliveryHandler
-from receiver.inbox.outcome import Applied
-from receiver.inbox.record import Record, record_of
-from receiver.inbox.statements import INSERT_INBOX, SELECT_MANY
-from receiver.inbox.store import Store
-from receiver.settings import load_consume_settings, load_dsn
-from receiver.setup import probe
+from receiver.core.consume import path as event_path
+from receiver.core.consume.deliveries import DeliveryHandler
+from receiver.core.inbox.outcome import Applied
+from receiver.core.inbox.record import Record, record_of
+from receiver.core.inbox.statements import INSERT_INBOX, SELECT_MANY
+from receiver.core.inbox.store import Store
+from receiver.core.settings import load_consume_settings, load_dsn
+from receiver.core.setup import probe
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

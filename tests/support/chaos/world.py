@@ -21,7 +21,7 @@ from orbit.protocol.limits import Limits
 from orbit.sandbox import PLATFORM_PRIVILEGES, MySQLServer, mysql_server
 from orbit.sdk import RESULT_EVENT_TYPES, Credentials, OrbitClient
 from orbit.server.records.migrate import migrate
-from receiver.setup.install import init
+from receiver.core.setup.install import init
 from tests.support.chaos import shop
 from tests.support.chaos.history import Hit, Told
 from tests.support.chaos.release import Release

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 import pymysql
 
 from orbit.sandbox.mysql.server import admin_cursor
-from receiver.records.schema import metadata
-from receiver.setup.install import init
+from receiver.core.records.schema import metadata
+from receiver.core.setup.install import init
 from tests.support.database.servers import ReceiverDSNs, receiver_accounts
 
 if TYPE_CHECKING:

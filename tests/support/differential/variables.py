@@ -96,7 +96,7 @@ def observe(side, names, admin):
 async def warning_at_start(application):
     from orbit.mysql.dsn import DSN
     from orbit.mysql.lane import Lane
-    from receiver.setup.startup import find_settings_left_out
+    from receiver.core.setup.startup import find_settings_left_out
     from receiver.testing.results import get_test_dsn_async
 
     async with Lane(DSN.parse(application.receiver_dsn or await get_test_dsn_async())) as lane:

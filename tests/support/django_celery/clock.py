@@ -57,7 +57,7 @@ def times_of(name, start, *, in_turns):
         sent.append(("".join(body[0]) or "cleanup", f"{datetime.now(UTC):%H:%M}"))
 
     signals.before_task_publish.connect(note)
-    with freeze_time(start, real_asyncio=True, ignore=["receiver.records"]) as clock:
+    with freeze_time(start, real_asyncio=True, ignore=["receiver.celery.records"]) as clock:
         while (now := datetime.now(UTC)) < start + NIGHT:
             running = Service(app, 300, filename, scheduler).scheduler
             end = min(now + (TURN if in_turns else NIGHT), start + NIGHT)

@@ -16,7 +16,7 @@ from orbit.protocol.json.values import Secret, new_id
 from orbit.sandbox import PLATFORM_PRIVILEGES
 from orbit.sdk import RESULT_EVENT_TYPES, Credentials, OrbitClient, TaskContext
 from orbit.server.records.migrate import migrate
-from receiver.setup.install import init
+from receiver.core.setup.install import init
 from tests.support.chaos import look
 from tests.support.chaos.checker import violations
 from tests.support.chaos.history import History, Told

@@ -11,7 +11,7 @@ import sys
 
 import atheris
 
-PARSERS = ["orbit.protocol", "orbit.mysql.literals", "receiver.records.body", "toxiproxy"]
+PARSERS = ["orbit.protocol", "orbit.mysql.literals", "receiver.core.records.body", "toxiproxy"]
 
 
 def main() -> None:

@@ -19,7 +19,7 @@ from orbit.protocol.events.event import Event
 from orbit.protocol.json import strict
 from orbit.protocol.limits import Limits
 from orbit.protocol.session.machine import Requested
-from receiver.records.body import BodyState, classify_body, without_result
+from receiver.core.records.body import BodyState, classify_body, without_result
 from tests.support.contract.pages import DOCS
 from tests.support.wire import conversations, worker_conversations
 from tests.support.wire.conversations import Pair, ident

@@ -14,7 +14,7 @@ from textwrap import indent
 
 import pytest
 
-from receiver.setup.install import init
+from receiver.core.setup.install import init
 from tests.support.checkout import ROOT
 from tests.support.contract.pages import Page
 from tests.support.database.admin import sql

@@ -11,11 +11,11 @@ from dataclasses import replace
 
 from orbit.mysql.errors import CommitUnconfirmed
 from orbit.mysql.lane import Lane
-from receiver.handler.call import Handler
-from receiver.inbox.calls import HandlerCalls
-from receiver.inbox.outcome import HandlerFailed
-from receiver.inbox.store import Store
-from receiver.setup.install import AlreadyInstalled, init
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.outcome import HandlerFailed
+from receiver.core.inbox.store import Store
+from receiver.core.setup.install import AlreadyInstalled, init
 from receiver.testing import QUEUE_ID, apply, make_event
 from tests.support.database.lanes import PATIENT
 from toxiproxy import HoldCommit, MySQLProxy

@@ -17,7 +17,7 @@ from orbit.mysql.dsn import DSN
 from orbit.runtime.shutdown import Shutdown
 from orbit.sandbox.mysql.cache import CACHE_VARIABLE, cache_root
 from receiver.app.worker import running_worker
-from receiver.settings import load_consume_settings
+from receiver.core.settings import load_consume_settings
 from tests.support.database.in_memory import cache_in_memory
 from tests.support.processes.waiting import wait_until
 from tests.support.receiver.apps import chord_and_join_jobs as orders

@@ -23,9 +23,9 @@ from orbit.sdk.sync import OrbitClient
 from orbit.server.services.retention import Retention
 from receiver import App, BindingRefused, Receiver
 from receiver.cli import main
-from receiver.inbox import health
-from receiver.restore import watch
-from receiver.setup.probe import Probe
+from receiver.core.inbox import health
+from receiver.core.restore import watch
+from receiver.core.setup.probe import Probe
 from tests.support.logs import forget_logging
 from tests.support.processes.waiting import wait_until
 

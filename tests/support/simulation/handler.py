@@ -1,11 +1,11 @@
-"""The user's functions, as the `Dispatcher` and the `Statements` of `receiver.inbox.calls`."""
+"""The user's functions, as the `Dispatcher` and the `Statements` of `receiver.core.inbox.calls`."""
 
 import asyncio
 from functools import partial
 
 from orbit.mysql.errors import StatementFailed
-from receiver.handler.call import Handler
-from receiver.inbox.outcome import HandlerFailed, NoRoute
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.outcome import HandlerFailed, NoRoute
 from tests.support.simulation.clock import now
 from tests.support.simulation.database import ServerError
 from tests.support.simulation.scenario import Flaw, Style

@@ -3,11 +3,11 @@
 import asyncio
 
 from orbit.mysql.errors import CommitUnconfirmed
-from receiver.inbox import decision, queue
-from receiver.inbox.health import Health
-from receiver.inbox.outcome import Applied
-from receiver.inbox.store import Store
-from receiver.inbox.waiting import WaitingEntries
+from receiver.core.inbox import decision, queue
+from receiver.core.inbox.health import Health
+from receiver.core.inbox.outcome import Applied
+from receiver.core.inbox.store import Store
+from receiver.core.inbox.waiting import WaitingEntries
 
 
 def acknowledge_unconfirmed(monkeypatch):

@@ -5,13 +5,13 @@ from collections import defaultdict
 
 from orbit.mysql.errors import DatabaseError
 from orbit.sdk import Unavailable
-from receiver.consume.deliveries import DeliveryHandler
-from receiver.consume.path import MAX_IN_FLIGHT, MAX_IN_FLIGHT_UNBATCHED
-from receiver.consume.services import _pause_in_outages
-from receiver.inbox.outcome import EventRefused
-from receiver.inbox.queue import InboxQueue
-from receiver.inbox.store import STORE_TIMEOUT_S, Store
-from receiver.observe.tally import Tally
+from receiver.core.consume.deliveries import DeliveryHandler
+from receiver.core.consume.path import MAX_IN_FLIGHT, MAX_IN_FLIGHT_UNBATCHED
+from receiver.core.consume.services import _pause_in_outages
+from receiver.core.inbox.outcome import EventRefused
+from receiver.core.inbox.queue import InboxQueue
+from receiver.core.inbox.store import STORE_TIMEOUT_S, Store
+from receiver.core.observe.tally import Tally
 from tests.support.simulation.handler import Functions
 from tests.support.simulation.lanes import Lanes
 from tests.support.wire.events import QUEUE

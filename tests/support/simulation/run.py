@@ -13,8 +13,8 @@ import logging
 from collections import defaultdict
 from contextlib import suppress
 
-from receiver.inbox.health import LONGEST_PROBE_S
-from receiver.inbox.store import STORE_TIMEOUT_S
+from receiver.core.inbox.health import LONGEST_PROBE_S
+from receiver.core.inbox.store import STORE_TIMEOUT_S
 from tests.support.simulation.clock import SimulatedLeaseClock, SimulatedLoop, later, now
 from tests.support.simulation.database import Database, ServerError, Session
 from tests.support.simulation.history import History

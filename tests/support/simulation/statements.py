@@ -4,8 +4,8 @@ from functools import partial
 
 from orbit.mysql.errors import DUPLICATE_KEY
 from orbit.mysql.statement import Written
-from receiver.inbox import calls
-from receiver.inbox import statements as sql
+from receiver.core.inbox import calls
+from receiver.core.inbox import statements as sql
 from tests.support.simulation.clock import now
 from tests.support.simulation.database import ServerError
 from tests.support.simulation.scenario import Flaw

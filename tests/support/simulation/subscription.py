@@ -4,8 +4,8 @@ from collections import Counter, deque
 from dataclasses import dataclass, replace
 
 from orbit.sdk import Delivery, RetryLater, Unavailable
-from receiver.inbox.cause import read_cause
-from receiver.inbox.outcome import Outcome
+from receiver.core.inbox.cause import read_cause
+from receiver.core.inbox.outcome import Outcome
 from tests.support.simulation.clock import later, now
 from tests.support.simulation.scenario import Trouble
 from tests.support.wire.events import an_event

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from docs.site import log_events, metrics
-from receiver.inbox.outcome import Outcome
+from receiver.core.inbox.outcome import Outcome
 from tests.support.checkout import ROOT
 
 PACKAGES: Final = {

@@ -2,7 +2,7 @@
 
 import re
 
-from receiver.repair.verify.rules import Problem
+from receiver.core.repair.verify.rules import Problem
 from tests.support.checkout import ROOT
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from receiver.settings import count_node_connections
-from receiver.setup.connections import advice_for_limit
+from receiver.core.settings import count_node_connections
+from receiver.core.setup.connections import advice_for_limit
 
 
 def test_a_higher_limit_takes_nothing_from_the_node_or_the_receiver():

@@ -7,12 +7,12 @@ import pytest
 
 from orbit.runtime import advice
 from orbit.sdk import DeliveryState, HTTPError, InvalidResponse, TransportError
-from receiver.fatal_errors import explain_error
-from receiver.observe.backlog import Backlog
-from receiver.observe.problems import find_problems
-from receiver.observe.unanswered import Unanswered
-from receiver.quarantine.refusal import DISCARDED
-from receiver.setup.advice import for_subscription
+from receiver.core.fatal_errors import explain_error
+from receiver.core.observe.backlog import Backlog
+from receiver.core.observe.problems import find_problems
+from receiver.core.observe.unanswered import Unanswered
+from receiver.core.quarantine.refusal import DISCARDED
+from receiver.core.setup.advice import for_subscription
 
 OF_SEPARATE = re.compile(r"orbit-admin|ORBIT_URL|ORBIT_TOKEN|prox(y|ies)|operator|credential")
 ERRORS = [

@@ -5,7 +5,7 @@ import sys
 
 LOAD = """
 from django.conf import settings
-from receiver.handler.call import load_handler
+from receiver.core.handler.call import load_handler
 
 settings.configure()
 load_handler("django.contrib.contenttypes.models:ContentType")

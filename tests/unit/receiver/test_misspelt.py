@@ -8,7 +8,7 @@ from celery import Celery, Task
 
 from receiver.app.misspelt import find_ignored
 from receiver.celery.sending.misspelt import find_ignored_options, warn_of_call_options
-from receiver.setup.spelling import SETTINGS
+from receiver.core.setup.spelling import SETTINGS
 from tests.support.checkout import ROOT
 
 

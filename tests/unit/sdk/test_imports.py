@@ -70,7 +70,7 @@ def test_nothing_of_opentelemetry_is_imported_unless_the_program_does_it() -> No
         """
 import asyncio, sys
 from orbit.sdk.testing import FakePlatform, run_handler
-import receiver.consume
+import receiver.core.consume
 async def handler(payload): return payload
 print(asyncio.run(run_handler(handler, 1)).result)
 print([name for name in sys.modules if name.startswith("opentelemetry")])

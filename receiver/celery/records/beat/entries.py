@@ -18,7 +18,7 @@ import pymysql
 
 from orbit.mysql.errors import TABLE_DENIED
 from orbit.runtime.exceptions import class_name
-from receiver.records.access import sql
+from receiver.core.records.access import sql
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from receiver.records import state
-from receiver.records.access import if_migrated, sql
+from receiver.core.records import state
+from receiver.core.records.access import if_migrated, sql
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

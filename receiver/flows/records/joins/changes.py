@@ -10,9 +10,9 @@ from typing import Final
 from orbit.mysql.rows import RepeatedRow
 from orbit.mysql.statement import Written
 from orbit.mysql.transaction import BoundStatement, Transaction
+from receiver.core.records.access import pyformat_sql, sql
+from receiver.core.records.join_states import COLUMNS, Join, JoinState
 from receiver.flows.records.joins import chords
-from receiver.records.access import pyformat_sql, sql
-from receiver.records.join_states import COLUMNS, Join, JoinState
 
 _LOCK: Final = sql(
     f"SELECT {COLUMNS} FROM receiver_joins FORCE INDEX (PRIMARY) WHERE join_id IN ($ids) ORDER BY join_id FOR UPDATE"

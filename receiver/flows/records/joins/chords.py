@@ -12,8 +12,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from receiver.records.join_states import chord_join_id
-from receiver.records.outbox.states import NEVER_S, RowState
+from receiver.core.records.join_states import chord_join_id
+from receiver.core.records.outbox.states import NEVER_S, RowState
 
 if TYPE_CHECKING:
     from receiver.outbox.records.inserts import CompanionWrite

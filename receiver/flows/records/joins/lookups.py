@@ -6,9 +6,8 @@ A member's id is its task's idempotency key for `after`, and Celery's task id fo
 
 from typing import Final, NamedTuple
 
-from receiver.flows.records.blocked import IS_CANCELLED, MAX_CHORDS_SEARCHED
-from receiver.records.access import RowReader, sql
-from receiver.records.join_states import (
+from receiver.core.records.access import RowReader, sql
+from receiver.core.records.join_states import (
     AFTER_PREFIX,
     CHORD_PREFIX,
     COLUMNS,
@@ -18,7 +17,8 @@ from receiver.records.join_states import (
     Join,
     JoinState,
 )
-from receiver.records.outbox.states import RowState
+from receiver.core.records.outbox.states import RowState
+from receiver.flows.records.blocked import IS_CANCELLED, MAX_CHORDS_SEARCHED
 
 MEMBERS_NAMED: Final = 5
 

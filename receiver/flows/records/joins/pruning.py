@@ -12,8 +12,8 @@ from datetime import datetime
 from typing import Final, NamedTuple
 
 from orbit.mysql.transaction import Transaction
-from receiver.records.access import execute_each, sql
-from receiver.records.join_states import CHORD_PREFIX, OPEN_JOIN_STATES
+from receiver.core.records.access import execute_each, sql
+from receiver.core.records.join_states import CHORD_PREFIX, OPEN_JOIN_STATES
 
 _JOINS: Final = "receiver_joins AS j FORCE INDEX (PRIMARY)"
 _VERSION_COLUMNS: Final = "j.changed_at, j.join_id, j.state, j.run"

@@ -7,6 +7,7 @@
 from typing import Final
 
 from orbit.mysql.rows import RepeatedRow
+from receiver.core.records.access import pyformat_sql, sql
 from receiver.flows.records.results.rows import (
     CHORD_COPY_PREFIX,
     GROUP_PART,
@@ -14,7 +15,6 @@ from receiver.flows.records.results.rows import (
     WRITE_OUTCOME,
     WRITE_SECONDHAND_OUTCOME,
 )
-from receiver.records.access import pyformat_sql, sql
 
 WRITE_OUTCOMES: Final = {
     False: RepeatedRow(pyformat_sql(WRITE_OUTCOME)),

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Final, NamedTuple
 
 from orbit.mysql.transaction import Transaction
-from receiver.records.access import sql
+from receiver.core.records.access import sql
 
 SELECT_OLD: Final = sql(
     "SELECT written_at, sha256, operation_key, EXISTS (SELECT 1 FROM receiver_outbox AS sent"

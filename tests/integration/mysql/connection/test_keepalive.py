@@ -10,7 +10,7 @@ from orbit.mysql.lane import Lane, Tally
 from orbit.mysql.statement import Statement
 from orbit.mysql.times import DEFAULT_TIMES, idle_clock
 from orbit.protocol.limits import Limits
-from receiver.inbox.store import STORE_TIMEOUT_S
+from receiver.core.inbox.store import STORE_TIMEOUT_S
 from tests.support.database.lanes import BUDGET_S, PATIENCE_S, PATIENT, inserting, proxied_lane, settled, until
 from tests.support.timeouts import time_limit_runs, time_out
 from toxiproxy import DarkLink, Point

@@ -8,7 +8,7 @@ from orbit.sandbox.mysql.ports import free_port
 from orbit.sdk import OrbitClient
 from receiver import App
 from receiver.app.start import declare_schedules
-from receiver.settings import load_consume_settings
+from receiver.core.settings import load_consume_settings
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.process import ReceiverProcess, message, outcome, until_deliveries

@@ -7,10 +7,10 @@ import pytest
 
 from orbit.sdk import InvalidConfiguration, InvalidRequest, TaskContext
 from receiver import App, outbox
+from receiver.core.handler.guard import NotAllowed
+from receiver.core.handler.router import NoRoute
+from receiver.core.inbox.outcome import HandlerFailed
 from receiver.exactly_once import resubmission
-from receiver.handler.guard import NotAllowed
-from receiver.handler.router import NoRoute
-from receiver.inbox.outcome import HandlerFailed
 from receiver.testing import apply, run_tasks, submitted
 from tests.support.receiver.fixtures.manual_examples import engine_of
 

@@ -16,7 +16,7 @@ from orbit.sandbox.mysql.ports import free_port
 from orbit.sdk import HTTPError, OrbitClient
 from receiver import App
 from receiver.app.worker import running_worker
-from receiver.settings import load_settings
+from receiver.core.settings import load_settings
 from receiver.testing import run_tasks
 from tests.support.database.admin import sql
 from tests.support.platform.nodes import fresh_credentials

@@ -16,8 +16,8 @@ from sqlalchemy import text
 from orbit.protocol.json.values import new_id
 from receiver.celery import on_failure, on_success
 from receiver.celery.messages.conversion import MAX_MESSAGE_BYTES
+from receiver.core.handler.router import NoRoute
 from receiver.flows.outcome import TaskOutcome, build_result
-from receiver.handler.router import NoRoute
 from receiver.testing import apply, make_event
 from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 from toxiproxy import MySQLProxy, RefuseConnect

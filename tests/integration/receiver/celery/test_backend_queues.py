@@ -12,7 +12,7 @@ from receiver.celery.messages.conversion import (
     PAYLOAD_VERSION,
     backend_version_of,
 )
-from receiver.observe.task_counts import count_waiting
+from receiver.core.observe.task_counts import count_waiting
 
 LONGEST = "q" * 58
 QUEUES = ("celery", "default", "mail", LONGEST, "队列")

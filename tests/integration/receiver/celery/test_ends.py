@@ -9,13 +9,13 @@ from celery import chord
 
 from orbit.mysql.lane import Lane
 from orbit.sdk import OrbitClient
+from receiver.core.quarantine.rows import Quarantine
+from receiver.core.records.quarantine import QuarantineState
+from receiver.core.repair.results import discard_results, retry_results
+from receiver.core.settings import load_consume_settings
+from receiver.core.setup.subscribe import with_subscription
 from receiver.embedded.access import variables_for_node
 from receiver.embedded.node import EmbeddedNode
-from receiver.quarantine.rows import Quarantine
-from receiver.records.quarantine import QuarantineState
-from receiver.repair.results import discard_results, retry_results
-from receiver.settings import load_consume_settings
-from receiver.setup.subscribe import with_subscription
 from tests.support.database.admin import sql
 from tests.support.django_celery.site import Site
 from tests.support.processes.forked import python

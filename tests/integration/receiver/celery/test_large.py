@@ -11,11 +11,11 @@ from orbit.mysql.pool import LanePool
 from orbit.protocol.limits import Limits
 from orbit.sdk import InvalidRequest, OrbitClient
 from receiver.celery import joining
-from receiver.config.retention import Retention
-from receiver.restore.fence import Fence
-from receiver.retention.retention import RetentionJob
-from receiver.settings import load_consume_settings
-from receiver.setup.subscribe import with_subscription
+from receiver.core.config.retention import Retention
+from receiver.core.restore.fence import Fence
+from receiver.core.retention.retention import RetentionJob
+from receiver.core.settings import load_consume_settings
+from receiver.core.setup.subscribe import with_subscription
 from receiver.testing import run_tasks, submitted
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.celery_apps import large_value_jobs as jobs

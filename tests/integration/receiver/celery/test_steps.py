@@ -10,8 +10,8 @@ from celery.exceptions import Ignore, Reject
 from orbit.mysql.dsn import DSN
 from orbit.mysql.lane import Lane
 from receiver.celery.messages.steps import task_ids_in
+from receiver.core.records.join_states import COLUMNS, Join
 from receiver.flows import repairs
-from receiver.records.join_states import COLUMNS, Join
 from receiver.testing import apply, make_event
 from tests.support.receiver.fixtures.celery_site import make_site, site  # noqa: F401 - fixtures
 

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from orbit.sdk import EventConsumer, OrbitError
-from receiver.consume.demo import Demo, DemoFailed, demo
-from receiver.inbox.outcome import Applied
-from receiver.settings import load_settings
+from receiver.core.consume.demo import Demo, DemoFailed, demo
+from receiver.core.inbox.outcome import Applied
+from receiver.core.settings import load_settings
 
 
 async def test_a_failed_check_is_not_hidden_by_a_later_error_of_the_consumer(variables, monkeypatch):
@@ -21,6 +21,6 @@ async def test_a_failed_check_is_not_hidden_by_a_later_error_of_the_consumer(var
 
     run = EventConsumer.run
     monkeypatch.setattr(EventConsumer, "run", failing_at_the_end)
-    monkeypatch.setattr("receiver.consume.demo.Demo", Forgetful)
+    monkeypatch.setattr("receiver.core.consume.demo.Demo", Forgetful)
     with pytest.raises(DemoFailed, match="applied, then applied"):
         await demo(load_settings(variables), asyncio.Event())

@@ -7,9 +7,9 @@ from structlog.testing import capture_logs
 
 from orbit.sdk import OrbitClient, OrbitError
 from receiver import Receiver, Router
-from receiver.quarantine.rows import Quarantine
-from receiver.records.quarantine import QuarantineState
-from receiver.repair.results import discard_results, retry_results
+from receiver.core.quarantine.rows import Quarantine
+from receiver.core.records.quarantine import QuarantineState
+from receiver.core.repair.results import discard_results, retry_results
 from tests.support.database.admin import sql
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.database import NAME
@@ -98,9 +98,9 @@ class Shop:
 
 @pytest.fixture
 async def shop(receiver, api, platform_dsn, variables, monkeypatch):
-    monkeypatch.setattr("receiver.consume.early_retry.PROBE_INTERVAL_S", PROBE_S)
-    monkeypatch.setattr("receiver.consume.early_retry.TAKE_OVER_INTERVAL_S", TAKE_OVER_S)
-    monkeypatch.setattr("receiver.consume.early_retry.REQUEST_POLL_INTERVAL_S", REQUESTS_S)
+    monkeypatch.setattr("receiver.core.consume.early_retry.PROBE_INTERVAL_S", PROBE_S)
+    monkeypatch.setattr("receiver.core.consume.early_retry.TAKE_OVER_INTERVAL_S", TAKE_OVER_S)
+    monkeypatch.setattr("receiver.core.consume.early_retry.REQUEST_POLL_INTERVAL_S", REQUESTS_S)
     await receiver.sql(shop_handler.TABLE)
     variables["ORBIT_RECEIVER_DSN"] = receiver.dsns.admin.render()
     async with OrbitClient.from_environment(variables) as client:
@@ -258,7 +258,7 @@ async def test_a_defect_in_a_requested_retry_does_not_end_the_receiver(shop, mon
     async def broken(*_):
         raise ZeroDivisionError("secret")
 
-    monkeypatch.setattr("receiver.consume.early_retry.retry_in_queue", broken)
+    monkeypatch.setattr("receiver.core.consume.early_retry.retry_in_queue", broken)
     async with shop.failing() as (delivery_id,):
         await shop.press(retry_results, delivery_id)
         reason = (await one_round(REQUESTS_S))["requested retry failed"]["reason"]
@@ -275,7 +275,7 @@ async def test_only_a_lasting_refusal_of_a_redelivery_is_logged(shop, monkeypatc
 
     async with shop.failing() as (delivery_id,):
         await shop.press(retry_results, delivery_id)
-        monkeypatch.setattr("receiver.repair.results.redeliver", refused)
+        monkeypatch.setattr("receiver.core.repair.results.redeliver", refused)
         log = await one_round(REQUESTS_S)
     assert (await shop.orders(), "Orbit not told of a stored event" in log) == ([1], not is_temporary)
 

@@ -1,7 +1,7 @@
 """A requested retry can wait for another release for days, while every receiver polls the requests."""
 # ruff: noqa: F811 - the fixture is imported
 
-from receiver.quarantine.rows import Quarantine
+from receiver.core.quarantine.rows import Quarantine
 from tests.integration.receiver.consume.test_early_retry import REQUESTS_S, one_round, shop  # noqa: F401
 
 

@@ -13,8 +13,8 @@ from orbit.runtime.settings import SettingsError
 from orbit.runtime.shutdown import Shutdown
 from orbit.sdk import OrbitError
 from receiver import Receiver, Router
-from receiver.consume.run import consume
-from receiver.settings import load_consume_settings
+from receiver.core.consume.run import consume
+from receiver.core.settings import load_consume_settings
 from tests.support.database.admin import sql
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.processes.waiting import DEADLINE_S, eventually, until
@@ -160,9 +160,9 @@ async def test_the_start_only_waits_for_an_orbit_that_is_unavailable(variables, 
 async def test_an_outage_pauses_the_receiver_until_the_database_works(
     variables, receiver, api, platform_dsn, monkeypatch
 ):
-    monkeypatch.setattr("receiver.inbox.health.FIRST_PROBE_S", 0.02)
-    monkeypatch.setattr("receiver.inbox.health.LONGEST_PROBE_S", 0.1)
-    monkeypatch.setattr("receiver.inbox.health.IDLE_S", 0.05)
+    monkeypatch.setattr("receiver.core.inbox.health.FIRST_PROBE_S", 0.02)
+    monkeypatch.setattr("receiver.core.inbox.health.LONGEST_PROBE_S", 0.1)
+    monkeypatch.setattr("receiver.core.inbox.health.IDLE_S", 0.05)
     subscription_id = variables["ORBIT_SUBSCRIPTION_ID"]
     async with running(variables) as process:
         await process.logged("consuming")
@@ -182,6 +182,6 @@ async def test_a_worker_applies_the_retention(variables, receiver, monkeypatch):
         await asyncio.Event().wait()
 
     applied = []
-    monkeypatch.setattr("receiver.retention.retention.RetentionJob.run", run)
+    monkeypatch.setattr("receiver.core.retention.retention.RetentionJob.run", run)
     async with running(variables, applies_retention=True):
         await until(lambda: applied)

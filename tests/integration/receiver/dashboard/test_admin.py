@@ -143,7 +143,7 @@ import asyncio
 from django.db import connection
 from receiver.dashboard.connections import connect
 from receiver.django.config import project_variables
-from receiver.records.state import read_embedded_queue
+from receiver.core.records.state import read_embedded_queue
 
 def move(old, new):
     connection.cursor().execute(f"RENAME TABLE {{old}} TO {{new}}")

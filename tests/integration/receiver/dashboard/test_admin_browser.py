@@ -7,7 +7,7 @@ import pytest
 from celery import chord
 
 from receiver.celery.records.beat.lease import LEASE_NAME
-from receiver.records.state import DATABASE_ID
+from receiver.core.records.state import DATABASE_ID
 from tests.support.browser import BIDI, SCREENSHOTS, watched
 from tests.support.django_admin.site import PASSWORD, TASKS, installed
 from tests.support.processes.waiting import eventually

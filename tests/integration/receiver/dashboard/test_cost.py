@@ -2,7 +2,7 @@
 
 import pytest
 
-from receiver.restore.lost_tasks import SPOT_CHECKS
+from receiver.core.restore.lost_tasks import SPOT_CHECKS
 from receiver.tracking.summary import MAX_UNFINISHED_READ
 from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database.admin import named_rows

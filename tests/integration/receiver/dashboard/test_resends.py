@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from receiver.records.outbox.states import RowState
+from receiver.core.records.outbox.states import RowState
 from tests.integration.receiver.dashboard.test_arrivals import deliver, search
 from tests.support.database.admin import sql
 from tests.support.processes.waiting import eventually

@@ -27,24 +27,24 @@ from orbit.mysql.pool import LanePool
 from orbit.page.access import Access
 from orbit.runtime.monitor import Address
 from orbit.sdk import ConsumerCounts, Credentials, OrbitClient, Secret
+from receiver.core.handler.mistakes import Mistakes
+from receiver.core.inbox.health import Health
+from receiver.core.inbox.outcome import Outcome
+from receiver.core.inbox.store import Store
+from receiver.core.observe.monitor import Monitor
+from receiver.core.observe.tally import PERIOD_S, Tally
+from receiver.core.observe.task_counts import count_waiting
+from receiver.core.quarantine.keeper import QuarantineWriter
+from receiver.core.quarantine.refusal import RefusedEvent, UnparsedEvent
+from receiver.core.quarantine.rows import Quarantine
+from receiver.core.records.event_sql import COUNT_IN_PERIOD, OLDER
+from receiver.core.records.queries import Queries, TableStats
+from receiver.core.restore.loss import LossCheck
+from receiver.core.restore.watch import LossWatch
+from receiver.core.settings import ConsumeSettings
 from receiver.dashboard.snapshots import MAX_EVENTS_SHOWN
 from receiver.dashboard.worker import serve_pages as serve
-from receiver.handler.mistakes import Mistakes
-from receiver.inbox.health import Health
-from receiver.inbox.outcome import Outcome
-from receiver.inbox.store import Store
-from receiver.observe.monitor import Monitor
-from receiver.observe.tally import PERIOD_S, Tally
-from receiver.observe.task_counts import count_waiting
 from receiver.outbox.relay import Relay
-from receiver.quarantine.keeper import QuarantineWriter
-from receiver.quarantine.refusal import RefusedEvent, UnparsedEvent
-from receiver.quarantine.rows import Quarantine
-from receiver.records.event_sql import COUNT_IN_PERIOD, OLDER
-from receiver.records.queries import Queries, TableStats
-from receiver.restore.loss import LossCheck
-from receiver.restore.watch import LossWatch
-from receiver.settings import ConsumeSettings
 from tests.support.browser import BIDI, watched
 from tests.support.database.admin import named_rows
 from tests.support.receiver.fixtures.database import NAME

@@ -6,7 +6,7 @@ from asyncio import to_thread
 import pytest
 
 from orbit.server.services.access import Permission
-from receiver.setup.install import init
+from receiver.core.setup.install import init
 from receiver.tracking.state import DisplayState
 from tests.integration.receiver.embedded.test_page import ANY_PORT, PASSWORD, visitor
 from tests.support.browser import watched

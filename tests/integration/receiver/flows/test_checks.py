@@ -8,15 +8,15 @@ import pytest
 from orbit.mysql.errors import NotCommitted
 from orbit.protocol.json.values import new_id
 from receiver.app import exactly_once
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.outcome import Outcome
+from receiver.core.inbox.store import Store
+from receiver.core.quarantine.refusal import RefusedEvent
+from receiver.core.quarantine.retry import retry_event
+from receiver.core.quarantine.rows import Quarantine
+from receiver.core.repair.discards import discard_events
+from receiver.core.settings import DEFAULT_NAME
 from receiver.exactly_once import resubmission
-from receiver.handler.call import Handler
-from receiver.inbox.outcome import Outcome
-from receiver.inbox.store import Store
-from receiver.quarantine.refusal import RefusedEvent
-from receiver.quarantine.retry import retry_event
-from receiver.quarantine.rows import Quarantine
-from receiver.repair.discards import discard_events
-from receiver.settings import DEFAULT_NAME
 from receiver.testing import make_event, run_tasks, submitted
 from receiver.testing.results import QUEUE_ID
 from tests.support.receiver.fixtures.joins import HELD, RELEASED, WAITS, app, flows, step, task  # noqa: F401

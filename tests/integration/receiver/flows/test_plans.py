@@ -11,18 +11,18 @@ import pytest
 from orbit.mysql.statement import Statement
 from orbit.protocol.json.values import new_id
 from receiver.app.revoked import RevocationLookup, RevocationReader
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.store import Store
+from receiver.core.records.access import LONG_AGO, RowReader
+from receiver.core.records.join_states import after_join_id
+from receiver.core.settings import DEFAULT_NAME
 from receiver.flows import repairs
 from receiver.flows.records import blocked
 from receiver.flows.records.joins import lookups
-from receiver.handler.call import Handler
-from receiver.inbox.calls import HandlerCalls
-from receiver.inbox.store import Store
 from receiver.outbox.records import claims
 from receiver.outbox.records.inserts import query_for_keys
 from receiver.outbox.records.revocations import make_target
-from receiver.records.access import LONG_AGO, RowReader
-from receiver.records.join_states import after_join_id
-from receiver.settings import DEFAULT_NAME
 from receiver.testing import make_event
 from receiver.testing.results import QUEUE_ID
 from tests.support.receiver.fixtures.joins import RELEASED, app, flows, step, task  # noqa: F401

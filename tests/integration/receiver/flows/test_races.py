@@ -13,15 +13,15 @@ from orbit.protocol.json.values import new_id
 from orbit.sdk import InvalidRequest
 from receiver import App
 from receiver.app.revoked import RevocationLookup, RevocationReader
+from receiver.core.handler.mistakes import Mistakes
+from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.store import Store
+from receiver.core.restore.replay import ReplayHandler
+from receiver.core.settings import DEFAULT_NAME
 from receiver.flows.decision import failure_key
 from receiver.flows.outcome import MemberReport, NewChord, TaskOutcome, build_result, step_from_row
-from receiver.handler.mistakes import Mistakes
-from receiver.inbox.calls import HandlerCalls
-from receiver.inbox.store import Store
 from receiver.outbox.records.revocations import make_target
 from receiver.outbox.request import build_row
-from receiver.restore.replay import ReplayHandler
-from receiver.settings import DEFAULT_NAME
 from receiver.testing import make_event
 from receiver.testing.results import QUEUE_ID
 from tests.support.processes.waiting import DEADLINE_S

@@ -6,7 +6,7 @@ import pytest
 
 from orbit.mysql.statement import Statement
 from orbit.mysql.transaction import Transaction
-from receiver.inbox.outcome import HandlerFailed
+from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.notes_table import apply
 from tests.support.timeouts import time_out
@@ -35,7 +35,7 @@ def with_identity(change):
         (lambda _: None, 1),
         (with_identity(lambda session_id, server: (session_id + 1000, server)), 0),
         (with_identity(lambda session_id, _: (session_id, "another")), 0),
-        (lambda monkeypatch: monkeypatch.setattr("receiver.inbox.calls._UPTIME", Statement("SELECT '', -1")), 0),
+        (lambda monkeypatch: monkeypatch.setattr("receiver.core.inbox.calls._UPTIME", Statement("SELECT '', -1")), 0),
     ],
     ids=["the same server", "a proxy", "a failover", "a restart"],
 )

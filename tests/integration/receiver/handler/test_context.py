@@ -6,10 +6,10 @@ import threading
 import pytest
 
 from orbit.runtime import lease_clock
-from receiver.handler.origin import ORIGIN
-from receiver.handler.unreturned import UNRETURNED_CALLS, UnreturnedCalls
-from receiver.inbox.attempts import attempt_of
-from receiver.inbox.entry import Entry
+from receiver.core.handler.origin import ORIGIN
+from receiver.core.handler.unreturned import UNRETURNED_CALLS, UnreturnedCalls
+from receiver.core.inbox.attempts import attempt_of
+from receiver.core.inbox.entry import Entry
 from tests.support.processes.waiting import DEADLINE_S, until
 from tests.support.receiver.fixtures.notes_table import BUDGET_S, event_of
 

@@ -13,10 +13,10 @@ from sqlalchemy import event
 from structlog.testing import capture_logs
 
 from orbit.mysql.errors import CommitUnconfirmed
-from receiver.handler import ending, threads
-from receiver.handler.call import Handler
-from receiver.handler.mistakes import Mistakes
-from receiver.inbox.outcome import HandlerFailed
+from receiver.core.handler import ending, threads
+from receiver.core.handler.call import Handler
+from receiver.core.handler.mistakes import Mistakes
+from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.processes.waiting import DEADLINE_S, until
 from tests.support.receiver.fixtures.django_connections import connections  # noqa: F401 - a fixture
 from tests.support.receiver.fixtures.manual_examples import engine_of
@@ -104,7 +104,7 @@ async def test_a_callback_may_write_through_another_connection(receiver, lane):
 
 
 async def test_a_function_that_has_timed_out_hears_of_the_rollback_when_it_returns(lane, monkeypatch):
-    monkeypatch.setattr("receiver.inbox.calls.COMMIT_RESERVE_S", 23)  # leaves 77 s to the handler
+    monkeypatch.setattr("receiver.core.inbox.calls.COMMIT_RESERVE_S", 23)  # leaves 77 s to the handler
     begun, go, heard = threading.Event(), threading.Event(), []
 
     def handler(tx, _):
@@ -198,7 +198,7 @@ async def test_an_integration_hears_of_the_start_and_the_end_of_a_call(lane, mon
         call.end_callbacks.append(lambda: heard.append("end"))
         used.append(await asyncio.wrap_future(call.thread.submit(threading.current_thread)))
 
-    monkeypatch.setattr("receiver.handler.call.BEFORE_CALL_HOOKS", {before})
+    monkeypatch.setattr("receiver.core.handler.call.BEFORE_CALL_HOOKS", {before})
     await apply(lane, lambda *_: heard.append("call"))
     assert heard == ["before", "call", "end"]
     await until(lambda: not used[0].is_alive())

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from receiver import Router, testing
-from receiver.handler.call import Handler
-from receiver.inbox.outcome import HandlerFailed
-from receiver.inbox.store import Store
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.outcome import HandlerFailed
+from receiver.core.inbox.store import Store
 from tests.support.database.admin import session
 from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.fixtures.database import PATIENT

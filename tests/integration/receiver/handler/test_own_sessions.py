@@ -8,7 +8,7 @@ from sqlalchemy import ForeignKey, String, create_engine, select
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Session, mapped_column, relationship
 
-from receiver.handler.mistakes import Mistakes
+from receiver.core.handler.mistakes import Mistakes
 from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.receiver.fixtures.notes_table import Note, add, apply, notes
@@ -112,5 +112,5 @@ async def test_a_database_of_the_same_name_on_another_server_is_not_ours(receive
         with engine.begin() as connection:
             connection.execute(add("elsewhere"))
 
-    monkeypatch.setattr("receiver.handler.watch.SERVER_AND_DATABASE", "SELECT 'another', DATABASE()")
+    monkeypatch.setattr("receiver.core.handler.watch.SERVER_AND_DATABASE", "SELECT 'another', DATABASE()")
     assert (await mistakes_of(lane, handler), await notes(receiver)) == (0, {"elsewhere"})

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 import sqlalchemy as sa
 
-from receiver.handler.statements import execute_statement, queue_statement
-from receiver.inbox.outcome import HandlerFailed
+from receiver.core.handler.statements import execute_statement, queue_statement
+from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.receiver.fixtures.notes_table import apply, notes
 

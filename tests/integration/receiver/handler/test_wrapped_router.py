@@ -8,7 +8,7 @@ from functools import wraps
 import pytest
 
 from receiver import Router
-from receiver.inbox.outcome import HandlerFailed
+from receiver.core.inbox.outcome import HandlerFailed
 from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.receiver.fixtures.notes_table import add, apply, notes
 

@@ -11,9 +11,9 @@ import pytest
 
 from orbit.mysql.errors import Kind, NotCommitted
 from orbit.protocol.events.event import Event
-from receiver.inbox.outcome import Applied, EventConflict, InvalidEvent, VersionConflict
-from receiver.inbox.record import record_of
-from receiver.inbox.statements import INSERT_INBOX
+from receiver.core.inbox.outcome import Applied, EventConflict, InvalidEvent, VersionConflict
+from receiver.core.inbox.record import record_of
+from receiver.core.inbox.statements import INSERT_INBOX
 from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.fixtures.database import NAME, PATIENT, ReceiverDatabase
 from tests.support.wire.events import QUEUE, TASK, an_event, an_id, event_bytes

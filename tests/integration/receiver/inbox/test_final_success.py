@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from receiver.handler.call import Handler
-from receiver.inbox.calls import HandlerCalls
-from receiver.inbox.store import STORE_TIMEOUT_S, Store
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.store import STORE_TIMEOUT_S, Store
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.receiver.handlers import shop_handler

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from receiver.inbox import statements
-from receiver.inbox.outcome import Applied
-from receiver.inbox.record import record_of
+from receiver.core.inbox import statements
+from receiver.core.inbox.outcome import Applied
+from receiver.core.inbox.record import record_of
 from tests.support.receiver.fixtures.database import NAME, ReceiverDatabase
 from tests.support.wire.events import QUEUE, an_event, an_id
 

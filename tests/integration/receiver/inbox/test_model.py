@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from receiver.inbox.outcome import EventConflict, VersionConflict
+from receiver.core.inbox.outcome import EventConflict, VersionConflict
 from tests.support.receiver.fixtures.database import ReceiverDatabase, receiver_database
 from tests.support.wire.events import an_event, an_id
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
-    from receiver.inbox.store import Store
+    from receiver.core.inbox.store import Store
     from tests.support.database.servers import ReceiverDSNs
 
 pytestmark = pytest.mark.older_mysql

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 import pytest
 
-from receiver.records.queries import Queries
+from receiver.core.records.queries import Queries
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id
 

@@ -11,9 +11,9 @@ import pytest
 from orbit.mysql.errors import LOCK_WAIT_TIMEOUT
 from orbit.runtime import lease_clock
 from receiver import Router
-from receiver.inbox.decision import Acknowledge
-from receiver.inbox.entry import Entry
-from receiver.inbox.outcome import Applied, EventConflict, VersionConflict
+from receiver.core.inbox.decision import Acknowledge
+from receiver.core.inbox.entry import Entry
+from receiver.core.inbox.outcome import Applied, EventConflict, VersionConflict
 from tests.support.database.admin import session
 from tests.support.receiver.fixtures.database import PATIENT
 from tests.support.wire.events import an_event, an_id

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from receiver import Receiver
-from receiver.inbox.outcome import Applied, VersionConflict
+from receiver.core.inbox.outcome import Applied, VersionConflict
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.database import PATIENT, ReceiverDatabase
 from tests.support.receiver.fixtures.process import cancelled_task
@@ -16,7 +16,7 @@ from toxiproxy.mysql.proxy import MySQLProxy
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
-    from receiver.inbox.store import Store
+    from receiver.core.inbox.store import Store
 
 pytestmark = pytest.mark.older_mysql
 

@@ -32,7 +32,7 @@ def results(numbers):
 
 @pytest.mark.parametrize(("batch_size", "errno", "expected"), [(None, 1213, [100, 100]), (1, None, [99, 101])])
 async def test_only_a_batch_deadlocks_with_a_transfer(receiver, monkeypatch, batch_size, errno, expected):
-    monkeypatch.setattr("receiver.inbox.calls.BATCH_LIMIT_S", DEADLINE_S)
+    monkeypatch.setattr("receiver.core.inbox.calls.BATCH_LIMIT_S", DEADLINE_S)
     first, second = results([1, 2])
     holds_wallet_2, transfer_waits = asyncio.Event(), asyncio.Event()
 

@@ -9,16 +9,16 @@ import pytest
 
 from orbit.mysql.errors import Kind, NotCommitted
 from orbit.mysql.statement import Statement
-from receiver.inbox.outcome import Applied, EventConflict, VersionConflict
-from receiver.inbox.record import record_of
-from receiver.inbox.statements import ADVANCE_VIEW, NOT_NEWER
+from receiver.core.inbox.outcome import Applied, EventConflict, VersionConflict
+from receiver.core.inbox.record import record_of
+from receiver.core.inbox.statements import ADVANCE_VIEW, NOT_NEWER
 from tests.support.receiver.fixtures.database import NAME, ReceiverDatabase
 from tests.support.wire.events import QUEUE, an_event, an_id
 
 if TYPE_CHECKING:
     from orbit.mysql.statement import Parameter
     from orbit.protocol.events.event import Event
-    from receiver.inbox.store import Store
+    from receiver.core.inbox.store import Store
 
 pytestmark = pytest.mark.older_mysql
 

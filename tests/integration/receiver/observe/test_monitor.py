@@ -14,17 +14,17 @@ from orbit.mysql.errors import CommitUnconfirmed
 from orbit.mysql.pool import LanePool
 from orbit.runtime.address import Address, parse_address
 from orbit.sdk import Credentials, Delivery, EventConsumer, OrbitClient, Secret
-from receiver.handler.mistakes import Mistakes
-from receiver.inbox.health import Health
-from receiver.inbox.store import Store
-from receiver.observe.monitor import Monitor
-from receiver.observe.tally import Tally
-from receiver.observe.task_counts import count_waiting
+from receiver.core.handler.mistakes import Mistakes
+from receiver.core.inbox.health import Health
+from receiver.core.inbox.store import Store
+from receiver.core.observe.monitor import Monitor
+from receiver.core.observe.tally import Tally
+from receiver.core.observe.task_counts import count_waiting
+from receiver.core.quarantine.keeper import QuarantineWriter
+from receiver.core.quarantine.rows import Quarantine
+from receiver.core.restore.loss import LossCheck
+from receiver.core.restore.watch import LossWatch
 from receiver.outbox.relay import Relay
-from receiver.quarantine.keeper import QuarantineWriter
-from receiver.quarantine.rows import Quarantine
-from receiver.restore.loss import LossCheck
-from receiver.restore.watch import LossWatch
 from tests.support.platform.nodes import Api, Node
 from tests.support.processes.resources import MIB, bounded
 from tests.support.processes.scraped import Scraped, documented

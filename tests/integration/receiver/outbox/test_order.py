@@ -4,12 +4,12 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from receiver.core.records.outbox import rows
+from receiver.core.records.outbox.states import RowState
 from receiver.exactly_once.notice import notice_insert_statement
 from receiver.outbox.records import claims
 from receiver.outbox.records.claims import SendResult
 from receiver.outbox.request import build_row
-from receiver.records.outbox import rows
-from receiver.records.outbox.states import RowState
 
 YEAR = timedelta(days=365)
 

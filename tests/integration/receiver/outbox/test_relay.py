@@ -14,11 +14,11 @@ from orbit.mysql.statement import Statement
 from orbit.sdk import OrbitClient
 from orbit.server.services.access import Permission
 from receiver import metadata, outbox
+from receiver.core.records.outbox import rows
+from receiver.core.records.outbox.states import LEASE_S, RowState
 from receiver.outbox import relay, unclaimed
 from receiver.outbox.records import claims
 from receiver.outbox.records.claims import LOCKED_REASON, SendResult
-from receiver.records.outbox import rows
-from receiver.records.outbox.states import LEASE_S, RowState
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.processes.scraped import Scraped
 from tests.support.processes.waiting import DEADLINE_S, eventually, until

@@ -15,10 +15,10 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from orbit.sdk import InvalidRequest, OrbitClient
 from receiver import outbox
-from receiver.handler.call import Handler
-from receiver.handler.guard import NotAllowed
-from receiver.inbox.outcome import HandlerFailed
-from receiver.inbox.store import Store
+from receiver.core.handler.call import Handler
+from receiver.core.handler.guard import NotAllowed
+from receiver.core.inbox.outcome import HandlerFailed
+from receiver.core.inbox.store import Store
 from receiver.outbox.request import Options
 from receiver.testing import QUEUE_ID, apply, make_event, submitted, submitted_sync
 from tests.support.receiver.fixtures.manual_examples import engine_of

@@ -11,11 +11,11 @@ from sqlalchemy import text
 
 from orbit.runtime.throttle import Throttle
 from receiver import App, outbox
+from receiver.core.records.outbox.states import RowState
 from receiver.outbox import sending, unclaimed
 from receiver.outbox.records import claims
 from receiver.outbox.records.claims import LOCKED_REASON, SendResult
 from receiver.outbox.relay import Relay
-from receiver.records.outbox.states import RowState
 from tests.support.processes.waiting import eventually, until
 from tests.support.receiver.fixtures.relays import gap_locked, gate, is_claimed, leader, repeatable_read  # noqa: F401
 

@@ -5,10 +5,10 @@ import pytest
 from orbit.protocol.json.values import new_id
 from orbit.sdk import DeliveryState, HTTPError, OrbitClient
 from receiver.cli.commands.status import collect_status
-from receiver.quarantine.rows import Quarantine
-from receiver.restore.deliveries import discarded_in_orbit
-from receiver.restore.exemptions import read_exemptions
-from receiver.settings import load_consume_settings
+from receiver.core.quarantine.rows import Quarantine
+from receiver.core.restore.deliveries import discarded_in_orbit
+from receiver.core.restore.exemptions import read_exemptions
+from receiver.core.settings import load_consume_settings
 from tests.integration.receiver.quarantine.test_rows import conflict
 from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database import admin

@@ -6,11 +6,11 @@ from datetime import datetime
 import pytest
 from structlog.testing import capture_logs
 
-from receiver.inbox.outcome import HandlerFailed
-from receiver.quarantine import rows
-from receiver.quarantine.refusal import RefusedEvent
-from receiver.quarantine.rows import Quarantine
-from receiver.retention.prune import Pruner
+from receiver.core.inbox.outcome import HandlerFailed
+from receiver.core.quarantine import rows
+from receiver.core.quarantine.refusal import RefusedEvent
+from receiver.core.quarantine.rows import Quarantine
+from receiver.core.retention.prune import Pruner
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id
 

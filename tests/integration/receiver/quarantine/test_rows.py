@@ -8,22 +8,22 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from structlog.testing import capture_logs
 
-from receiver.inbox.outcome import EventConflict, HandlerFailed, Outcome, VersionConflict
-from receiver.quarantine import rows
-from receiver.quarantine.keeper import QuarantineWriter
-from receiver.quarantine.refusal import RefusedEvent, UnparsedEvent
-from receiver.quarantine.rows import Quarantine, QuarantineFull
-from receiver.records import quarantine as table
-from receiver.records import view_sql
-from receiver.records.quarantine import QuarantineState
-from receiver.repair.discards import discard_events
+from receiver.core.inbox.outcome import EventConflict, HandlerFailed, Outcome, VersionConflict
+from receiver.core.quarantine import rows
+from receiver.core.quarantine.keeper import QuarantineWriter
+from receiver.core.quarantine.refusal import RefusedEvent, UnparsedEvent
+from receiver.core.quarantine.rows import Quarantine, QuarantineFull
+from receiver.core.records import quarantine as table
+from receiver.core.records import view_sql
+from receiver.core.records.quarantine import QuarantineState
+from receiver.core.repair.discards import discard_events
 from tests.support.processes.waiting import DEADLINE_S, until
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id
 
 if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
-    from receiver.quarantine.rows import QuarantineEntry
+    from receiver.core.quarantine.rows import QuarantineEntry
     from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 
@@ -124,7 +124,7 @@ async def test_a_full_table_is_left_alone_and_named_in_one_warning(
     receiver: ReceiverDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(rows, "MAX_EVENTS", 1)
-    monkeypatch.setattr("receiver.quarantine.keeper.PAUSE_S", 3600)
+    monkeypatch.setattr("receiver.core.quarantine.keeper.PAUSE_S", 3600)
     lane = receiver.lane()
     keeper = QuarantineWriter(Quarantine(lane, consumer_name=NAME, queue_id=QUEUE))
     with capture_logs() as lines:
@@ -175,7 +175,7 @@ async def test_every_statement_finds_its_rows_by_the_key(receiver: ReceiverDatab
 async def test_what_cannot_be_written_is_logged_and_the_keeper_goes_on(
     receiver: ReceiverDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("receiver.quarantine.keeper.SHUTDOWN_WAIT_S", DEADLINE_S)
+    monkeypatch.setattr("receiver.core.quarantine.keeper.SHUTDOWN_WAIT_S", DEADLINE_S)
     keeper = QuarantineWriter(opened(receiver))
     await receiver.sql("RENAME TABLE receiver_quarantine TO elsewhere")
     with capture_logs() as lines:

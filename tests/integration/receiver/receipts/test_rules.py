@@ -7,7 +7,7 @@ from subprocess import run
 
 import pytest
 
-from receiver.setup.install import init
+from receiver.core.setup.install import init
 from tests.support.checkout import ROOT
 from tests.support.django_celery.site import PACKAGE
 from tests.support.django_once.site import DRIVER

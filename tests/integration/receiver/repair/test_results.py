@@ -8,10 +8,10 @@ import pytest
 
 from orbit.mysql.pool import LanePool
 from orbit.sdk import OrbitClient
-from receiver.quarantine.rows import Quarantine
-from receiver.records.quarantine import QuarantineState
-from receiver.repair.results import discard_results, retry_results
-from receiver.settings import load_consume_settings
+from receiver.core.quarantine.rows import Quarantine
+from receiver.core.records.quarantine import QuarantineState
+from receiver.core.repair.results import discard_results, retry_results
+from receiver.core.settings import load_consume_settings
 from tests.integration.receiver.cli.commands.test_failures import shop  # noqa: F401 - a fixture
 from tests.support.database.admin import named_rows
 from tests.support.database.dump import dump, restore

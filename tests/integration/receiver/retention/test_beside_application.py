@@ -6,12 +6,12 @@ import pytest
 
 from orbit.mysql.pool import LanePool
 from orbit.sdk import OrbitClient
-from receiver.config.retention import Retention
-from receiver.restore.fence import Fence
-from receiver.retention.removal import BATCH_BYTES
-from receiver.retention.retention import RetentionJob
-from receiver.settings import load_consume_settings
-from receiver.setup.subscribe import with_subscription
+from receiver.core.config.retention import Retention
+from receiver.core.restore.fence import Fence
+from receiver.core.retention.removal import BATCH_BYTES
+from receiver.core.retention.retention import RetentionJob
+from receiver.core.settings import load_consume_settings
+from receiver.core.setup.subscribe import with_subscription
 from tests.support.database import admin
 from tests.support.database.binlog import transaction_sizes
 from tests.support.receiver.fixtures.commands import ran

@@ -11,7 +11,7 @@ from orbit.sdk import OrbitClient
 from receiver.celery.messages import large
 from receiver.celery.retention import expiry
 from receiver.celery.retention.leftovers import LeftoverCleanup
-from receiver.records.outbox.rows import Outbox
+from receiver.core.records.outbox.rows import Outbox
 from receiver.testing import run_tasks
 from tests.support.database.binlog import transaction_sizes
 from tests.support.processes.waiting import eventually

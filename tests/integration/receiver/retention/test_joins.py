@@ -7,9 +7,9 @@ import pytest
 from celery import chord
 
 from orbit.mysql.lane import Lane
+from receiver.core.retention import retention
+from receiver.core.retention.dependencies import Dependencies
 from receiver.flows.retention import joins
-from receiver.retention import retention
-from receiver.retention.dependencies import Dependencies
 from tests.integration.receiver.retention.test_retention import (  # noqa: F401 - fixtures
     NOTHING,
     ONLY_FAILED,

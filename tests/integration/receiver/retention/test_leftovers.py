@@ -7,7 +7,7 @@ import pytest
 from orbit.mysql.lane import Lane
 from orbit.sdk import OrbitClient
 from receiver.celery.retention import leftovers
-from receiver.records.outbox.rows import Outbox
+from receiver.core.records.outbox.rows import Outbox
 from tests.support.receiver.apps import jobs
 from tests.support.receiver.fixtures.commands import ran
 from tests.support.receiver.fixtures.notes_shop import shop  # noqa: F401 - a fixture

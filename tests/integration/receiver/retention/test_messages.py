@@ -9,13 +9,13 @@ import pytest
 from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.sdk import OrbitClient
+from receiver.core.repair import RepairRefused
+from receiver.core.restore.fence import Fence
+from receiver.core.retention.retention import RetentionJob
+from receiver.core.settings import load_consume_settings
 from receiver.receipts.records import messages as first_time_sql
 from receiver.receipts.retention import messages
 from receiver.receipts.retention.messages import BATCH_SIZE, OldMessages
-from receiver.repair import RepairRefused
-from receiver.restore.fence import Fence
-from receiver.retention.retention import RetentionJob
-from receiver.settings import load_consume_settings
 from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database import admin
 from tests.support.database.binlog import transaction_sizes

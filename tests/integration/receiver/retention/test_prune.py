@@ -11,20 +11,20 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from orbit.mysql.errors import NotCommitted
-from receiver.inbox.outcome import Applied, EventConflict
-from receiver.quarantine.refusal import RefusedEvent
-from receiver.quarantine.retry import retry_event
-from receiver.quarantine.rows import Quarantine
-from receiver.records import event_sql
-from receiver.repair import RepairRefused
-from receiver.repair.discards import discard_events
-from receiver.repair.verify.examine import find_faults
-from receiver.repair.verify.reading import TableReader
-from receiver.repair.verify.rebuild import rebuild_views
-from receiver.repair.verify.rules import Scope
-from receiver.retention import prune as module
-from receiver.retention import removal
-from receiver.retention.prune import PruneCounts, Pruner
+from receiver.core.inbox.outcome import Applied, EventConflict
+from receiver.core.quarantine.refusal import RefusedEvent
+from receiver.core.quarantine.retry import retry_event
+from receiver.core.quarantine.rows import Quarantine
+from receiver.core.records import event_sql
+from receiver.core.repair import RepairRefused
+from receiver.core.repair.discards import discard_events
+from receiver.core.repair.verify.examine import find_faults
+from receiver.core.repair.verify.reading import TableReader
+from receiver.core.repair.verify.rebuild import rebuild_views
+from receiver.core.repair.verify.rules import Scope
+from receiver.core.retention import prune as module
+from receiver.core.retention import removal
+from receiver.core.retention.prune import PruneCounts, Pruner
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.database import NAME, PATIENT
 from tests.support.receiver.fixtures.process import ReceiverProcess, message

@@ -7,12 +7,12 @@ import pytest
 
 from orbit.mysql.pool import LanePool
 from receiver import first_time
-from receiver.config.retention import Retention
+from receiver.core.config.retention import Retention
+from receiver.core.repair import RepairRefused
+from receiver.core.restore.fence import Fence
+from receiver.core.retention.retention import RetentionJob
 from receiver.receipts.records.histories import PAGE_SIZE
 from receiver.receipts.retention import receipts
-from receiver.repair import RepairRefused
-from receiver.restore.fence import Fence
-from receiver.retention.retention import RetentionJob
 from tests.integration.receiver.dashboard.test_cost import copy_row
 from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database.admin import sql

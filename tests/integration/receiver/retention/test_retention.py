@@ -11,17 +11,17 @@ from orbit.mysql.lane import Lane
 from orbit.mysql.pool import LanePool
 from orbit.protocol.json.values import new_id
 from orbit.sdk import HTTPError, OrbitClient, Resolution, ResolveTask
-from receiver.config.retention import Retention
-from receiver.records import event_sql
-from receiver.records.access import RowReader
-from receiver.repair import RepairRefused
-from receiver.restore.fence import Fence
-from receiver.restore.loss import LossCheck
-from receiver.retention import horizon, removal, sweep
-from receiver.retention.requirements import find_unmet_requirements
-from receiver.retention.retention import RetentionJob
-from receiver.settings import load_consume_settings
-from receiver.setup.subscribe import with_subscription
+from receiver.core.config.retention import Retention
+from receiver.core.records import event_sql
+from receiver.core.records.access import RowReader
+from receiver.core.repair import RepairRefused
+from receiver.core.restore.fence import Fence
+from receiver.core.restore.loss import LossCheck
+from receiver.core.retention import horizon, removal, sweep
+from receiver.core.retention.requirements import find_unmet_requirements
+from receiver.core.retention.retention import RetentionJob
+from receiver.core.settings import load_consume_settings
+from receiver.core.setup.subscribe import with_subscription
 from tests.support.database import admin
 from tests.support.database.binlog import transaction_sizes
 from tests.support.platform.nodes import fresh_credentials

@@ -17,9 +17,9 @@ from orbit.server.services.access import not_found
 from orbit.server.services.events import subscriptions
 from receiver import BindingRefused, Receiver
 from receiver.cli.commands.doctor import diagnose
-from receiver.settings import load_consume_settings
-from receiver.setup.binding import REBIND_ADVICE, bind
-from receiver.setup.install import init
+from receiver.core.settings import load_consume_settings
+from receiver.core.setup.binding import REBIND_ADVICE, bind
+from receiver.core.setup.install import init
 from tests.support.database import admin
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.database import PATIENT

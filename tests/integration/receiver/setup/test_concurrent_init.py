@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from orbit.mysql.lane import Lane
-from receiver.records.migrate import SCHEMA_TIMES, lock_schema, migrate
+from receiver.core.records.migrate import SCHEMA_TIMES, lock_schema, migrate
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.embedded import own_database  # noqa: F401 - a fixture
 from tests.support.receiver.fixtures.process import ReceiverProcess, receiver_variables

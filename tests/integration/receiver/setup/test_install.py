@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from orbit.mysql.errors import Kind, NotCommitted
-from receiver.records.schema import ddl, schema_sql
-from receiver.setup.install import InstallRefused, init
+from receiver.core.records.schema import ddl, schema_sql
+from receiver.core.setup.install import InstallRefused, init
 from tests.support.database import admin
 from tests.support.receiver.fixtures.commands import Commands
 from tests.support.receiver.fixtures.database import ReceiverDatabase
@@ -157,7 +157,7 @@ async def test_foreign_keys_on_or_to_the_tables_are_seen_by_an_account_that_may_
         " e VARCHAR(32) COLLATE utf8mb4_0900_bin, FOREIGN KEY (c, q, e) REFERENCES receiver_inbox"
         " (consumer_name, queue_id, event_id))"
     )
-    monkeypatch.setattr("receiver.setup.install.ddl", lambda: (*ddl(), referring))
+    monkeypatch.setattr("receiver.core.setup.install.ddl", lambda: (*ddl(), referring))
     await admin.sql(
         receiver_dsns.admin,
         f"GRANT REFERENCES ON `{receiver_dsns.init.database}`.* TO %s@'%%'",

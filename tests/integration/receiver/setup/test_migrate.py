@@ -11,10 +11,10 @@ import pytest
 
 from orbit.mysql.errors import NotCommitted
 from orbit.mysql.statement import Statement
-from receiver.records import migrate as module
-from receiver.records.migrate import STEPS, MigrationRefused, MigrationStep, migrate
-from receiver.records.schema import ddl
-from receiver.setup.install import init
+from receiver.core.records import migrate as module
+from receiver.core.records.migrate import STEPS, MigrationRefused, MigrationStep, migrate
+from receiver.core.records.schema import ddl
+from receiver.core.setup.install import init
 from tests.support.database import admin
 from tests.support.receiver.fixtures.commands import Commands
 from tests.support.receiver.fixtures.process import ReceiverProcess, message

@@ -7,10 +7,10 @@ import pytest
 
 from orbit.mysql.lane import Lane
 from orbit.sdk import OrbitClient
+from receiver.core.settings import DEFAULT_NAME, load_consume_settings
+from receiver.core.setup.binding import bind
+from receiver.core.setup.senders import read_other_senders
 from receiver.outbox.relay import Relay
-from receiver.settings import DEFAULT_NAME, load_consume_settings
-from receiver.setup.binding import bind
-from receiver.setup.senders import read_other_senders
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.processes.waiting import eventually, until
 from tests.support.receiver.fixtures.process import cancelled_task, receiver_variables, subscribe

@@ -9,7 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from orbit.mysql.errors import NotCommitted
-from receiver.setup.startup import DatabaseRefused, check_at_start, check_essentials
+from receiver.core.setup.startup import DatabaseRefused, check_at_start, check_essentials
 from tests.support.database.servers import receiver_accounts
 from tests.support.receiver.fixtures.database import ReceiverDatabase, receiver_database
 from tests.support.wire.events import an_event, an_id

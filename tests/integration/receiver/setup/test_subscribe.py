@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from orbit.sdk import RESULT_EVENT_TYPES, InvalidConfiguration, OrbitClient
 from receiver import Receiver
-from receiver.settings import DEFAULT_NAME, load_consume_settings, load_settings
-from receiver.setup.subscribe import subscribe, with_subscription
+from receiver.core.settings import DEFAULT_NAME, load_consume_settings, load_settings
+from receiver.core.setup.subscribe import subscribe, with_subscription
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.commands import Commands
 from tests.support.receiver.fixtures.process import (

@@ -3,9 +3,9 @@
 Asking this module for a name makes that mistake.
 """
 
+from receiver.core.records.join_states import JoinState
 from receiver.flows import joins
 from receiver.flows.decision import next_state
-from receiver.records.join_states import JoinState
 from tests.support.chaos.flows.app import celery
 
 

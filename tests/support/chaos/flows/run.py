@@ -18,8 +18,8 @@ from sqlalchemy.exc import DBAPIError
 
 from orbit.sdk import InvalidRequest
 from receiver.celery.running.announcing import CHORD_INCOMPLETE
-from receiver.records.join_states import chord_join_id
-from receiver.records.outbox.states import CHECK_LONGEST_S
+from receiver.core.records.join_states import chord_join_id
+from receiver.core.records.outbox.states import CHECK_LONGEST_S
 from tests.support.chaos.flows import app
 from tests.support.chaos.flows.checker import LASTING, Call, Facts, Task, violations
 from tests.support.chaos.flows.faults import CATALOGUE, EVERY_S

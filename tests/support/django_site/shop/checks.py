@@ -19,13 +19,13 @@ from django.test import TestCase, TransactionTestCase
 from orbit.mysql.dsn import DSN
 from orbit.mysql.lane import Lane
 from receiver import Router
+from receiver.core.handler.call import Handler
+from receiver.core.handler.guard import NotAllowed
+from receiver.core.inbox.calls import HandlerCalls
+from receiver.core.inbox.outcome import HandlerFailed
+from receiver.core.inbox.store import Store
 from receiver.django import outbox
 from receiver.django.config import get_test_dsn
-from receiver.handler.call import Handler
-from receiver.handler.guard import NotAllowed
-from receiver.inbox.calls import HandlerCalls
-from receiver.inbox.outcome import HandlerFailed
-from receiver.inbox.store import Store
 from receiver.outbox import task
 from receiver.testing import HandlerWarning, apply, apply_sync, make_event, submitted_sync
 from tests.support.django_site.shop.models import Booking, Order, Thing

@@ -2,7 +2,7 @@
 
 from celery import Celery
 
-from receiver.handler.current import CURRENT_CALL
+from receiver.core.handler.current import CURRENT_CALL
 
 TABLES = (
     """CREATE TABLE orders (id INT AUTO_INCREMENT PRIMARY KEY, name VARCHAR(16) UNIQUE, state VARCHAR(16),

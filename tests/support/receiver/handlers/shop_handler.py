@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from receiver.settings import load_dsn
+from receiver.core.settings import load_dsn
 from tests.support.receiver.fixtures.manual_examples import engine_of
 
 if TYPE_CHECKING:
     from orbit.sdk import Event
-    from receiver.handler.call import Transaction
+    from receiver.core.handler.call import Transaction
 
 TABLE = "CREATE TABLE orders (task_id CHAR(32) PRIMARY KEY, state VARCHAR(32) NOT NULL, results INT NOT NULL DEFAULT 1)"
 

@@ -13,10 +13,10 @@ from sqlalchemy import event as sqlalchemy_event
 from orbit.mysql.dsn import DSN
 from orbit.mysql.lane import Lane
 from receiver import Router
-from receiver.handler.call import Handler
-from receiver.handler.mistakes import Mistakes
-from receiver.inbox.calls import TransactionOutcome
-from receiver.inbox.outcome import HandlerFailed
+from receiver.core.handler.call import Handler
+from receiver.core.handler.mistakes import Mistakes
+from receiver.core.inbox.calls import TransactionOutcome
+from receiver.core.inbox.outcome import HandlerFailed
 from receiver.testing import make_event
 
 

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
 from orbit.runtime.logs import configure_logging, get_logger
-from receiver.records import migrate
-from receiver.records.migrate import STEPS, MigrationStep
-from receiver.retention import prune, removal
-from receiver.settings import load_dsn
+from receiver.core.records import migrate
+from receiver.core.records.migrate import STEPS, MigrationStep
+from receiver.core.retention import prune, removal
+from receiver.core.settings import load_dsn
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.wire.events import QUEUE
 

@@ -21,11 +21,11 @@ from orbit.protocol.http.tasks import SubmitTask
 from orbit.protocol.json.values import new_id
 from orbit.runtime.logs import configure_logging, get_logger
 from receiver.cli import run_consume, run_demo
-from receiver.consume import demo, path
-from receiver.consume.demo import Demo
-from receiver.inbox.queue import InboxQueue
-from receiver.inbox.store import STORE_TIMEOUT_S, Store
-from receiver.settings import load_consume_settings, load_settings
+from receiver.core.consume import demo, path
+from receiver.core.consume.demo import Demo
+from receiver.core.inbox.queue import InboxQueue
+from receiver.core.inbox.store import STORE_TIMEOUT_S, Store
+from receiver.core.settings import load_consume_settings, load_settings
 
 _log = get_logger("tests.point")
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import itertools
 
 from orbit.mysql.errors import NotCommitted
-from receiver.inbox.outcome import Applied
-from receiver.inbox.statements import NOT_NEWER
-from receiver.inbox.store import Store
+from receiver.core.inbox.outcome import Applied
+from receiver.core.inbox.statements import NOT_NEWER
+from receiver.core.inbox.store import Store
 from tests.support.wire.events import an_event, an_id
 
 STRANGER = "stranger"

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from orbit.mysql.errors import CommitUnconfirmed
-from receiver.inbox.outcome import Applied
-from receiver.inbox.store import Store
+from receiver.core.inbox.outcome import Applied
+from receiver.core.inbox.store import Store
 
 if TYPE_CHECKING:
     from orbit.mysql.lane import Lane

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from orbit.mysql.errors import CommitUnconfirmed, Kind, NotCommitted, Stage
 
 if TYPE_CHECKING:
-    from receiver.inbox.outcome import Applied
+    from receiver.core.inbox.outcome import Applied
 
 DOUBT = CommitUnconfirmed(2013, 7)
 LOCKED = NotCommitted(1205, Kind.RETRY, Stage.WORKING)

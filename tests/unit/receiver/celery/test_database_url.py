@@ -14,7 +14,7 @@ from receiver.celery.database import dsn_variable_from_celery
 from receiver.celery.database_url import dsn_of_url
 from receiver.celery.sending.misspelt import find_ignored_options
 from receiver.celery.worker.tasks import TaskRegistrar
-from receiver.settings import DSN_VARIABLE, SETTINGS_ERRORS
+from receiver.core.settings import DSN_VARIABLE, SETTINGS_ERRORS
 
 SHOP = "mysql+pymysql://shop:hunter2@db/shop"
 

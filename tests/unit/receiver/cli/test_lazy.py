@@ -96,7 +96,12 @@ def test_init_imports_its_work_but_no_consumer_or_page(receiver):
     assert code == 2
     assert "ORBIT_RECEIVER_DSN" in said
     assert {"receiver.cli.commands.init", "aiomysql"} <= imported
-    assert not imported & {"receiver.cli.commands.status", "receiver.consume", "receiver.observe", "orbit.page"}
+    assert not imported & {
+        "receiver.cli.commands.status",
+        "receiver.core.consume",
+        "receiver.core.observe",
+        "orbit.page",
+    }
 
 
 @pytest.mark.long

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from orbit.runtime.settings import SettingsError
 from orbit.terminal.durations import spelled_out
-from receiver.ignored_settings import describe_ambiguous_retention
-from receiver.settings import find_wrong_settings, load_consume_settings
+from receiver.core.ignored_settings import describe_ambiguous_retention
+from receiver.core.settings import find_wrong_settings, load_consume_settings
 
 VARIABLES = {
     "ORBIT_URL": "http://127.0.0.1:1",

@@ -10,11 +10,11 @@ from structlog.testing import capture_logs
 from orbit.protocol.errors import InvalidValue
 from orbit.sdk import Delivery, InvalidDelivery, RetryLater, Unavailable
 from receiver.app.exactly_once import hand_back
-from receiver.consume.deliveries import DeliveryHandler
+from receiver.core.consume.deliveries import DeliveryHandler
+from receiver.core.inbox.outcome import Applied, EventConflict, HandlerFailed, Outcome, VersionConflict
+from receiver.core.inbox.queue import InboxQueue
+from receiver.core.observe.tally import Tally
 from receiver.exactly_once.own_retries import OwnRetries
-from receiver.inbox.outcome import Applied, EventConflict, HandlerFailed, Outcome, VersionConflict
-from receiver.inbox.queue import InboxQueue
-from receiver.observe.tally import Tally
 from tests.support.processes.waiting import until
 from tests.support.receiver.stores.scripted_store import (
     DENIED,

@@ -8,13 +8,13 @@ from structlog.testing import capture_logs
 
 from orbit.protocol.celery_names import DJANGO_TASK_HANDLER, TASK_LABEL
 from orbit.sdk import Delivery, InvalidDelivery, RetryLater
-from receiver.consume.reporting import FailureReporter
-from receiver.handler.call import Handler
-from receiver.inbox.decision import Release
-from receiver.inbox.entry import Entry
-from receiver.inbox.health import Health
-from receiver.inbox.outcome import Discarded, EventConflict, HandlerFailed, NoRoute, Outcome
-from receiver.observe.tally import Tally
+from receiver.core.consume.reporting import FailureReporter
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.decision import Release
+from receiver.core.inbox.entry import Entry
+from receiver.core.inbox.health import Health
+from receiver.core.inbox.outcome import Discarded, EventConflict, HandlerFailed, NoRoute, Outcome
+from receiver.core.observe.tally import Tally
 from tests.support.processes.waiting import until
 from tests.support.receiver.stores.scripted_store import DENIED, DOUBT, FULL, LOCKED, LOST, TOO_LONG
 from tests.support.wire.events import an_event, an_id
@@ -74,7 +74,7 @@ async def test_a_failure_has_the_id_that_its_advice_needs():
 
 @pytest.mark.parametrize(("remembered", "again"), [(2, False), (1, True)])
 async def test_the_stack_is_logged_once_while_its_cause_is_remembered(monkeypatch, remembered, again):
-    monkeypatch.setattr("receiver.consume.reporting.MAX_CAUSES", remembered)
+    monkeypatch.setattr("receiver.core.consume.reporting.MAX_CAUSES", remembered)
     rig = Failing(KeyError(), KeyError(), ValueError(), KeyError())
     lines = [(await rig.handle())[1][0] for _ in range(4)]
     assert ["traceback" in line for line in lines] == [True, False, True, again]

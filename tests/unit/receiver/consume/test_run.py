@@ -11,8 +11,8 @@ import pytest
 
 from orbit.protocol.http.tasks import EventType, Subscription
 from orbit.runtime.shutdown import Shutdown
-from receiver.consume.run import CLOSE_S, SubscriptionRefused, _run
-from receiver.consume.subscription import check_subscription
+from receiver.core.consume.run import CLOSE_S, SubscriptionRefused, _run
+from receiver.core.consume.subscription import check_subscription
 from tests.support.wire.events import QUEUE
 
 if TYPE_CHECKING:

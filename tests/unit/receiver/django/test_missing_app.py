@@ -11,7 +11,7 @@ from django.conf import settings
 from orbit.mysql.dsn import DSN
 from receiver import App, Router
 from receiver.django.missing_app import describe_missing_app
-from receiver.handler.mistakes import Mistakes
+from receiver.core.handler.mistakes import Mistakes
 
 pymysql.install_as_MySQLdb()
 shop = dict(ENGINE="django.db.backends.mysql", NAME="shop")
@@ -26,7 +26,7 @@ print(describe_missing_app(handler, DSN.parse("mysql://a:b@localhost/shop"), Mis
 CELERY = """
 import receiver.celery
 from celery import Celery
-from receiver.handler.call import load_handler
+from receiver.core.handler.call import load_handler
 
 celery = Celery("shop", broker_transport="receiver.celery:Transport")
 

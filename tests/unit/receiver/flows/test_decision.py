@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
+from receiver.core.records.join_states import AFTER_PREFIX, CHORD_PREFIX, OPEN_JOIN_STATES, Join
 from receiver.flows.decision import next_state, should_update_member, with_updated_counts
-from receiver.records.join_states import AFTER_PREFIX, CHORD_PREFIX, OPEN_JOIN_STATES, Join
 
 REPORTS = st.lists(
     st.tuples(st.integers(0, 3), st.sampled_from(["SUCCEEDED"] * 3 + ["FAILED", "CANCELLED", "PENDING", "MISSING"]))

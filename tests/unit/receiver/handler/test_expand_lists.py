@@ -1,6 +1,6 @@
 """Lists for a driver with positional parameters, such as Django's."""
 
-from receiver.handler.values import ExpandedList, expand_lists
+from receiver.core.handler.values import ExpandedList, expand_lists
 
 
 def test_positional_parameters_keep_their_order() -> None:

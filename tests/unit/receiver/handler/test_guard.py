@@ -2,7 +2,7 @@
 
 import pytest
 
-from receiver.handler.guard import NotAllowed, StatementGuard, is_write
+from receiver.core.handler.guard import NotAllowed, StatementGuard, is_write
 
 
 @pytest.mark.parametrize(

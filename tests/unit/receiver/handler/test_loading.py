@@ -3,8 +3,8 @@
 import pytest
 
 from receiver import Router
-from receiver.handler import adapters
-from receiver.handler.call import load_handler
+from receiver.core.handler import adapters
+from receiver.core.handler.call import load_handler
 
 
 class Discovering(Router):

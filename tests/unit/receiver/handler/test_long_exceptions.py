@@ -5,7 +5,7 @@ import tracemalloc
 import pytest
 
 from receiver.celery.failures import failure_details
-from receiver.quarantine.failure import describe_failure
+from receiver.core.quarantine.failure import describe_failure
 from tests.support.wire.events import an_event
 
 TEXT = "first\n" + "x\n" * 1_000_000 + "last"

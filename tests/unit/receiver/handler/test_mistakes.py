@@ -4,7 +4,7 @@ import asyncio
 
 from structlog.testing import capture_logs
 
-from receiver.handler.mistakes import Mistake, MistakeKind, Mistakes
+from receiver.core.handler.mistakes import Mistake, MistakeKind, Mistakes
 from tests.support.processes.waiting import DEADLINE_S
 from tests.support.timeouts import turns
 from tests.support.wire.events import an_event

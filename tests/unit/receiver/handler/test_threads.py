@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from receiver.handler.threads import HandlerThread
+from receiver.core.handler.threads import HandlerThread
 from tests.support.processes.waiting import DEADLINE_S, until
 from tests.support.receiver.fixtures.django_connections import connections  # noqa: F401 - a fixture
 

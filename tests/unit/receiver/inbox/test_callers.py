@@ -7,12 +7,12 @@ import pytest
 
 from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.runtime import lease_clock
-from receiver.handler.call import Handler
-from receiver.inbox.attempts import GivingUp, Retrying
-from receiver.inbox.decision import Conditions, TryAgain, TryResult, decide
-from receiver.inbox.entry import Entry
-from receiver.inbox.outcome import Applied, HandlerFailed
-from receiver.inbox.queue import InboxQueue
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.attempts import GivingUp, Retrying
+from receiver.core.inbox.decision import Conditions, TryAgain, TryResult, decide
+from receiver.core.inbox.entry import Entry
+from receiver.core.inbox.outcome import Applied, HandlerFailed
+from receiver.core.inbox.queue import InboxQueue
 from tests.support.processes.waiting import until
 from tests.support.receiver.stores.scripted_store import LOCKED, Scripted
 from tests.support.wire.events import an_event, an_id

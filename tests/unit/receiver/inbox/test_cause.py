@@ -2,8 +2,8 @@
 
 import pytest
 
-from receiver.inbox.cause import read_cause
-from receiver.inbox.outcome import HandlerFailed
+from receiver.core.inbox.cause import read_cause
+from receiver.core.inbox.outcome import HandlerFailed
 
 
 @pytest.mark.parametrize(

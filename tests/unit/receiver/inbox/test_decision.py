@@ -3,7 +3,7 @@
 import pytest
 
 from orbit.mysql.errors import BUDGET_SPENT, Kind, NotCommitted, Stage
-from receiver.inbox.decision import (
+from receiver.core.inbox.decision import (
     Acknowledge,
     Conditions,
     Pause,
@@ -15,7 +15,7 @@ from receiver.inbox.decision import (
     decide,
     retry_delay,
 )
-from receiver.inbox.outcome import Applied, EventConflict, HandlerFailed, Outcome
+from receiver.core.inbox.outcome import Applied, EventConflict, HandlerFailed, Outcome
 from tests.support.receiver.stores.scripted_store import DENIED, DOUBT, FULL, LOCKED, LOST, REFUSED, TOO_LONG
 
 DEADLOCK = NotCommitted(1213, Kind.RETRY, Stage.WORKING)

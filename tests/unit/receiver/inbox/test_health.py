@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from orbit.mysql.errors import CommitUnconfirmed
-from receiver.inbox.health import IDLE_S, IN_DOUBT_MAX, Health, probe_delay
+from receiver.core.inbox.health import IDLE_S, IN_DOUBT_MAX, Health, probe_delay
 from tests.support.processes.waiting import until
 from tests.support.receiver.stores.scripted_store import LOCKED, REFUSED
 from tests.support.timeouts import time_out
@@ -46,7 +46,7 @@ class Rig:
 @asynccontextmanager
 async def watched(monkeypatch):
     rig = Rig()
-    monkeypatch.setattr("receiver.inbox.health.lease_clock.sleep", rig.sleep)
+    monkeypatch.setattr("receiver.core.inbox.health.lease_clock.sleep", rig.sleep)
     task = asyncio.create_task(rig.watch())
     yield rig
     task.cancel()

@@ -6,11 +6,11 @@ import pytest
 
 from orbit.mysql.errors import unconfirmed_behind
 from orbit.runtime import lease_clock
-from receiver.handler.call import Handler
-from receiver.inbox.decision import Acknowledge, QueueTimeout
-from receiver.inbox.entry import Entry
-from receiver.inbox.outcome import Applied, Discarded, EventConflict, Outcome, Undecided
-from receiver.inbox.queue import InboxQueue
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.decision import Acknowledge, QueueTimeout
+from receiver.core.inbox.entry import Entry
+from receiver.core.inbox.outcome import Applied, Discarded, EventConflict, Outcome, Undecided
+from receiver.core.inbox.queue import InboxQueue
 from tests.support.processes.waiting import until
 from tests.support.receiver.stores.scripted_store import DENIED, DOUBT, LOCKED, REFUSED, TOO_LONG, Scripted
 from tests.support.suspension import suspend

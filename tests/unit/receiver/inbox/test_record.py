@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 from orbit.protocol.events.event import Event
-from receiver.inbox.outcome import Applied, EventConflict, InvalidEvent, Outcome, VersionConflict
-from receiver.inbox.record import record_of
+from receiver.core.inbox.outcome import Applied, EventConflict, InvalidEvent, Outcome, VersionConflict
+from receiver.core.inbox.record import record_of
 
 QUEUE = "a" * 32
 EVENT = "b" * 32

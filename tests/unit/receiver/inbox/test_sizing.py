@@ -7,12 +7,12 @@ import pytest
 from orbit.mysql.errors import DEADLOCK, Kind, NotCommitted, Stage
 from orbit.runtime import lease_clock
 from receiver import Router
-from receiver.handler.call import Handler
-from receiver.inbox.calls import Span
-from receiver.inbox.decision import LARGEST_BATCH
-from receiver.inbox.outcome import Applied
-from receiver.inbox.queue import InboxQueue
-from receiver.inbox.sizing import COMMITS_TO_DOUBLE, HOLD_TARGET_S
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.calls import Span
+from receiver.core.inbox.decision import LARGEST_BATCH
+from receiver.core.inbox.outcome import Applied
+from receiver.core.inbox.queue import InboxQueue
+from receiver.core.inbox.sizing import COMMITS_TO_DOUBLE, HOLD_TARGET_S
 from tests.support.wire.events import an_event, an_id
 
 CALL_S = {"quick": HOLD_TARGET_S / 15.5, "slow": 2 * HOLD_TARGET_S, "batch": 2 * HOLD_TARGET_S}

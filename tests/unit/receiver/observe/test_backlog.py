@@ -6,7 +6,7 @@ import pytest
 
 from orbit.protocol.json.values import format_time
 from orbit.sdk import DeliveryRecord, DeliveryState
-from receiver.observe.backlog import is_sent_in_vain
+from receiver.core.observe.backlog import is_sent_in_vain
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 PENDING, LEASED = DeliveryState.PENDING, DeliveryState.LEASED

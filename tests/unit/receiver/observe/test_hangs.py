@@ -8,8 +8,8 @@ import pytest
 
 from orbit.runtime.process.loop import cancelled_at_exit
 from orbit.runtime.progress import MAX_TICKS, TICK_S, idle, watched
-from receiver.handler.unreturned import UNRETURNED_CALLS
-from receiver.observe.hangs import HangWatch
+from receiver.core.handler.unreturned import UNRETURNED_CALLS
+from receiver.core.observe.hangs import HangWatch
 from tests.support.timeouts import time_out, turns
 
 

@@ -6,9 +6,9 @@ import shlex
 from collections import Counter
 
 from orbit.sdk import DeliveryState
-from receiver.observe.backlog import Backlog
-from receiver.observe.problems import find_problems
-from receiver.observe.unanswered import Unanswered
+from receiver.core.observe.backlog import Backlog
+from receiver.core.observe.problems import find_problems
+from receiver.core.observe.unanswered import Unanswered
 from tests.support.checkout import ROOT
 
 FINE = dict.fromkeys(("database", "orbit", "outage", "handler", "draining"))

@@ -1,6 +1,6 @@
 """A page repeats a slow search at once if it has found something, and otherwise after a while."""
 
-from receiver.observe import search_cache
+from receiver.core.observe import search_cache
 
 
 async def test_only_an_answer_without_findings_is_reused_and_only_for_a_while(monkeypatch):

@@ -7,8 +7,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from receiver.inbox.outcome import Applied, Outcome
-from receiver.observe.tally import PeriodCounter, Tally, Totals
+from receiver.core.inbox.outcome import Applied, Outcome
+from receiver.core.observe.tally import PeriodCounter, Tally, Totals
 from tests.support.wire.events import an_event
 
 

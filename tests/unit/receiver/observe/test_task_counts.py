@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 from orbit.sdk import Capability
-from receiver.observe.task_counts import UNKNOWN_QUEUE, count_by_queue_name
+from receiver.core.observe.task_counts import UNKNOWN_QUEUE, count_by_queue_name
 
 VERSIONS = {"handler_version": "v1", "payload_version": "v1"}
 

@@ -7,11 +7,11 @@ import pytest
 
 from orbit.protocol.http.search import FoundTask
 from receiver.cli.reading import tasks as command
-from receiver.inbox.outcome import Outcome
-from receiver.observe.find import EventSummary
-from receiver.quarantine.refusal import GIVEN_UP_SUFFIX
-from receiver.quarantine.rows import QuarantineEntry
-from receiver.records.quarantine import QuarantineState as Keeping
+from receiver.core.inbox.outcome import Outcome
+from receiver.core.observe.find import EventSummary
+from receiver.core.quarantine.refusal import GIVEN_UP_SUFFIX
+from receiver.core.quarantine.rows import QuarantineEntry
+from receiver.core.records.quarantine import QuarantineState as Keeping
 from receiver.tracking.state import DisplayState, TaskFacts, decide_status
 
 NOW, EARLIER, LATER = datetime(2026, 1, 2, tzinfo=UTC), "2026-01-01T00:00:00Z", "2026-01-03T00:00:00Z"

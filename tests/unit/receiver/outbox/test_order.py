@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 import pytest
 
 from orbit.sdk.submission import task_of
-from receiver.records.outbox.order import head_start_s, lateness
+from receiver.core.records.outbox.order import head_start_s, lateness
 
 WRITTEN = datetime(2030, 1, 1)
 NOW = WRITTEN + timedelta(seconds=600)

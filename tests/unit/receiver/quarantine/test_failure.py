@@ -5,8 +5,8 @@ import pytest
 from orbit.sdk.usercode.exceptions import MESSAGE_MAX, TRACEBACK_MAX
 from receiver.app.encrypted import encrypt_result, encrypt_to_members
 from receiver.app.exactly_once import hand_back
-from receiver.handler.hand_backs import CELERY_ENCRYPTED
-from receiver.quarantine.failure import describe_failure, stack_text
+from receiver.core.handler.hand_backs import CELERY_ENCRYPTED
+from receiver.core.quarantine.failure import describe_failure, stack_text
 from receiver.testing import make_event
 from tests.support.wire.events import an_event, an_id
 

@@ -6,16 +6,16 @@ import pytest
 
 from orbit.protocol.errors import InvalidValue
 from receiver.app.exactly_once import hand_back
-from receiver.handler.hand_backs import CELERY
-from receiver.inbox.outcome import HandlerFailed, Outcome
-from receiver.quarantine.refusal import (
+from receiver.core.handler.hand_backs import CELERY
+from receiver.core.inbox.outcome import HandlerFailed, Outcome
+from receiver.core.quarantine.refusal import (
     RefusedEvent,
     UnparsedEvent,
     delivery_cause,
     differing_members,
     split_detail,
 )
-from receiver.records.quarantine import MAX_DETAIL
+from receiver.core.records.quarantine import MAX_DETAIL
 from receiver.testing import make_event
 from tests.support.wire.events import an_event, an_id
 

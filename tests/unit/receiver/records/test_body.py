@@ -7,7 +7,7 @@ import hashlib
 import msgspec
 import pytest
 
-from receiver.records.body import BodyState, classify_body, without_result
+from receiver.core.records.body import BodyState, classify_body, without_result
 from tests.support.wire.events import an_event
 
 EVENT = an_event(1, result=msgspec.Raw(b'{"task_id":"x","n":1.50}'), attempt_id="b" * 32)

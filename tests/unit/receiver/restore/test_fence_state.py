@@ -4,8 +4,8 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from receiver.records.fence import FenceReading
-from receiver.restore.fence_state import FenceState
+from receiver.core.records.fence import FenceReading
+from receiver.core.restore.fence_state import FenceState
 
 
 def reading(level, *, run="first", number=100, paused=False):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from receiver.retention.removal import OldEvent, OldView, plan_removal
+from receiver.core.retention.removal import OldEvent, OldView, plan_removal
 
 
 def event(name: str, task: str = "t", *, applied: bool = True) -> OldEvent:

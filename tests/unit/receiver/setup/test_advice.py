@@ -7,8 +7,8 @@ import pytest
 from orbit.mysql.checks.server import Problem, Requirements, judge
 from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError, TransportError
-from receiver.settings import find_wrong_settings
-from receiver.setup.advice import excess_privileges, for_problem, for_subscription
+from receiver.core.settings import find_wrong_settings
+from receiver.core.setup.advice import excess_privileges, for_problem, for_subscription
 
 
 def test_every_setting_of_the_server_has_its_own_advice() -> None:

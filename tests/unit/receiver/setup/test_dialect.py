@@ -1,8 +1,8 @@
 """The receiver's DDL for each kind of server."""
 
-from receiver.records.dialect import ddl_for
-from receiver.records.migrate import STEPS
-from receiver.records.schema import ddl
+from receiver.core.records.dialect import ddl_for
+from receiver.core.records.migrate import STEPS
+from receiver.core.records.schema import ddl
 
 ALL = [*ddl(), *(step.statement.text for step in STEPS)]
 

@@ -12,7 +12,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from receiver.celery.tracer.closure import wrap_task_function
-from receiver.setup import patches
+from receiver.core.setup import patches
 
 pytestmark = pytest.mark.lowest
 

@@ -15,9 +15,9 @@ from orbit.sdk import OrbitClient
 from orbit.server.records.depths import read_depths
 from orbit.server.web.pages.problems import problems
 from receiver.cli.commands.status import collect_status
-from receiver.observe.backlog import read_backlog
-from receiver.quarantine.rows import Quarantine
-from receiver.settings import load_consume_settings
+from receiver.core.observe.backlog import read_backlog
+from receiver.core.quarantine.rows import Quarantine
+from receiver.core.settings import load_consume_settings
 from receiver.tracking.history import find_task, read_history
 from receiver.tracking.lists import TaskFilter, read_page
 from receiver.tracking.reader import TaskReader
@@ -65,7 +65,7 @@ async def test_results_without_a_receiver_are_a_problem(shop: Shop, node: Node) 
 
 
 async def test_many_failed_results_do_not_hide_that_the_receiver_is_gone(shop: Shop, monkeypatch) -> None:
-    monkeypatch.setattr("receiver.observe.backlog.PAGE_SIZE", 2)
+    monkeypatch.setattr("receiver.core.observe.backlog.PAGE_SIZE", 2)
     await shop.fail("order-1", "order-2", "order-3")
     (held,) = await shop.results("held")
     await shop.results("waiting")
@@ -84,7 +84,7 @@ async def test_a_clock_that_is_ahead_raises_no_alarm(shop: Shop) -> None:
     settings = load_consume_settings(shop.narrow)
     quarantine = Quarantine(shop.tables.lane(), **settings.scope)
     async with OrbitClient(settings.url, settings.credentials) as client:
-        with patch("receiver.observe.backlog.datetime") as local_clock:
+        with patch("receiver.core.observe.backlog.datetime") as local_clock:
             local_clock.now.return_value = datetime.now(UTC) + timedelta(days=1)
             backlog = await read_backlog(client, settings.subscription_id, quarantine)
     assert (backlog.waiting, backlog.is_unattended) == (1, False)

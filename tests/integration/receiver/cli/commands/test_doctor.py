@@ -7,8 +7,8 @@ from unittest.mock import ANY
 
 from receiver.cli.commands.doctor import diagnose
 from receiver.cli.commands.status import collect_status
-from receiver.inbox.store import Store
-from receiver.settings import load_consume_settings, load_settings
+from receiver.core.inbox.store import Store
+from receiver.core.settings import load_consume_settings, load_settings
 from receiver.testing import make_event
 from tests.support.database import admin
 from tests.support.database.admin import session

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from receiver.cli.commands.doctor import diagnose
-from receiver.setup.startup import DatabaseRefused, check_at_start
+from receiver.core.setup.startup import DatabaseRefused, check_at_start
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.apps import jobs
 from tests.support.receiver.fixtures.embedded import embedded, own_database  # noqa: F401 - fixtures

@@ -12,8 +12,8 @@ import pytest
 
 from orbit.sdk import OrbitClient
 from receiver.cli.commands.status import collect_status
-from receiver.records.quarantine import MAX_EVENTS
-from receiver.settings import load_consume_settings
+from receiver.core.records.quarantine import MAX_EVENTS
+from receiver.core.settings import load_consume_settings
 from tests.integration.receiver.test_permissions import CONSUME, narrow
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually

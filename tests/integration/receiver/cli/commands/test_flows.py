@@ -7,8 +7,8 @@ from celery import chord
 
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
+from receiver.core.records.join_states import COLUMNS
 from receiver.flows.reading import FlowReader
-from receiver.records.join_states import COLUMNS
 from receiver.testing import run_tasks
 from tests.support.receiver.apps.fixable_jobs import app, celery, load, load_once, report, step
 from tests.support.receiver.fixtures.manual_examples import engine_of

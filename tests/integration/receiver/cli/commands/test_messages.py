@@ -7,10 +7,10 @@ import pytest
 
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
+from receiver.core.records.access import RowReader
+from receiver.core.setup.install import init
 from receiver.receipts.message_search import parse_lookups, search_messages
 from receiver.receipts.records.message_search import IN_ALL_SOURCES
-from receiver.records.access import RowReader
-from receiver.setup.install import init
 from tests.integration.receiver.receipts.first_time.test_routers import ADD_OLD, KEYS, MIGRATE, billing, site  # noqa: F401
 from tests.support.database import admin
 from tests.support.receiver.fixtures.commands import ran

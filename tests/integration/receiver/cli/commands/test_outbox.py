@@ -4,7 +4,7 @@ import pytest
 
 from orbit.sdk import OrbitClient
 from orbit.server.services.access import Permission
-from receiver.restore.lost_tasks import RECENT_ROWS
+from receiver.core.restore.lost_tasks import RECENT_ROWS
 from tests.support.database.admin import sql
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.waiting import eventually

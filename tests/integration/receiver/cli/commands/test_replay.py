@@ -10,10 +10,10 @@ from orbit.protocol.http.replay import ReplaySource
 from orbit.sdk import OrbitClient
 from orbit.server.services.events import replay as service
 from orbit.server.services.retention import Retention
-from receiver.restore.fence import Fence
-from receiver.restore.replay import ReplaySelection, open_replay
-from receiver.settings import load_consume_settings
-from receiver.setup.admission import Admission
+from receiver.core.restore.fence import Fence
+from receiver.core.restore.replay import ReplaySelection, open_replay
+from receiver.core.settings import load_consume_settings
+from receiver.core.setup.admission import Admission
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.platform.reviews import Floor, resolve

@@ -6,7 +6,7 @@ import pytest
 
 from orbit.sdk import OrbitClient
 from receiver import Receiver, Router
-from receiver.inbox import sizing
+from receiver.core.inbox import sizing
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
 

@@ -7,8 +7,8 @@ import pytest
 from orbit.sdk import OrbitClient
 from orbit.server.services.access import Permission
 from receiver import App
+from receiver.core.records.outbox.replayed import UNCHECKED, UNKNOWN_TO_ORBIT
 from receiver.outbox import progress
-from receiver.records.outbox.replayed import UNCHECKED, UNKNOWN_TO_ORBIT
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import fresh_credentials
 from tests.support.processes.waiting import eventually

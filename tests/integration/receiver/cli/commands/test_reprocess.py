@@ -5,9 +5,9 @@ import signal
 
 import pytest
 
-from receiver.handler.call import Handler
-from receiver.inbox.store import Store
-from receiver.records.body import without_result
+from receiver.core.handler.call import Handler
+from receiver.core.inbox.store import Store
+from receiver.core.records.body import without_result
 from receiver.testing import make_event
 from tests.support.database.admin import session
 from tests.support.processes.waiting import until

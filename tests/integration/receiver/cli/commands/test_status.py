@@ -11,8 +11,8 @@ import pytest
 from orbit.protocol.http.permissions import GRANTED_BY
 from orbit.runtime.monitor import Address, alive, monitoring
 from receiver.cli.commands.status import collect_status, query_running_receiver
-from receiver.observe.unanswered import Unanswered
-from receiver.settings import load_consume_settings
+from receiver.core.observe.unanswered import Unanswered
+from receiver.core.settings import load_consume_settings
 from tests.support.database.admin import named_rows
 from tests.support.platform.nodes import Api, fresh_credentials
 from tests.support.platform.reviews import Floor, retry
@@ -106,7 +106,7 @@ async def test_it_asks_the_instance_the_database_and_the_platform(
 async def test_a_capped_count_is_marked_and_a_full_window_larger_than_a_page_is_noticed(
     variables: dict[str, str], api: Api, platform_dsn: DSN, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("receiver.observe.backlog.PAGE_SIZE", 2)
+    monkeypatch.setattr("receiver.core.observe.backlog.PAGE_SIZE", 2)
     subscription_id = await subscribe(api, window=3)
     settings = load_consume_settings(variables | {"ORBIT_SUBSCRIPTION_ID": subscription_id})
     for expected in ((1, None), (2, None), (2, True)):

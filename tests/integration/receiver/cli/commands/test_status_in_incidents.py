@@ -6,7 +6,7 @@ import pytest
 from orbit.runtime.monitor import Address, health, monitoring
 from receiver import Receiver
 from receiver.cli.commands.status import collect_status
-from receiver.settings import load_consume_settings
+from receiver.core.settings import load_consume_settings
 from tests.integration.receiver.cli.commands.test_failures import shop  # noqa: F401
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually, until

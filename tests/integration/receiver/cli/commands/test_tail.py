@@ -11,8 +11,8 @@ import pytest
 
 from receiver.cli.commands import tail
 from receiver.cli.commands.tail import Tail
-from receiver.records.event_sql import CREATE_TIME_INDEX
-from receiver.records.queries import Queries
+from receiver.core.records.event_sql import CREATE_TIME_INDEX
+from receiver.core.records.queries import Queries
 from tests.support.receiver.fixtures.commands import Commands
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.receiver.fixtures.process import ReceiverProcess, variables_without_orbit
@@ -21,7 +21,7 @@ from tests.support.wire.events import QUEUE, an_event, an_id
 if TYPE_CHECKING:
     import pytest
 
-    from receiver.records.queries import StoredEvent
+    from receiver.core.records.queries import StoredEvent
     from tests.support.receiver.fixtures.database import ReceiverDatabase
 
 

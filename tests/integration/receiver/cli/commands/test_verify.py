@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 import pytest
 
 from receiver import Receiver
-from receiver.inbox.outcome import EventConflict
-from receiver.quarantine.refusal import RefusedEvent
-from receiver.quarantine.rows import Quarantine
+from receiver.core.inbox.outcome import EventConflict
+from receiver.core.quarantine.refusal import RefusedEvent
+from receiver.core.quarantine.rows import Quarantine
 from tests.support.database.servers import ReceiverDSNs
 from tests.support.receiver.fixtures.commands import Commands
 from tests.support.receiver.fixtures.database import NAME, ReceiverDatabase, receiver_database

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from receiver.setup.install import init
+from receiver.core.setup.install import init
 from tests.integration.receiver.test_django import SiteProcess
 from tests.support.database import admin
 from tests.support.receiver.fixtures.embedded import APP, own_database  # noqa: F401

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 import msgspec
 import pytest
 
-from receiver.repair.verify.examine import find_faults
-from receiver.repair.verify.reading import LARGE_EVENT_BYTES, PAGE_SIZE, TableReader
-from receiver.repair.verify.rebuild import rebuild_views
-from receiver.repair.verify.rules import Scope
+from receiver.core.repair.verify.examine import find_faults
+from receiver.core.repair.verify.reading import LARGE_EVENT_BYTES, PAGE_SIZE, TableReader
+from receiver.core.repair.verify.rebuild import rebuild_views
+from receiver.core.repair.verify.rules import Scope
 from tests.support.receiver.fixtures.database import NAME
 from tests.support.wire.events import QUEUE, an_event, an_id
 

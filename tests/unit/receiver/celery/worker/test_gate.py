@@ -11,8 +11,8 @@ from receiver import App
 from receiver.app import exactly_once
 from receiver.celery.messages.conversion import ANNOUNCE_HANDLER, LARGE_ANNOUNCE_HANDLER, PAYLOAD_VERSION
 from receiver.celery.worker.gate import CeleryGate
+from receiver.core.handler import hand_backs
 from receiver.flows.outcome import BackendState, MemberReport, NewChord, OutboxStep, TaskOutcome, build_result
-from receiver.handler import hand_backs
 
 TASK_ID = "7" * 32
 STATES = [BackendState("id", "SUCCESS", "1", 60)]

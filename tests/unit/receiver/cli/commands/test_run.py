@@ -7,7 +7,7 @@ import pytest
 from orbit.mysql.errors import Kind, NotCommitted, Stage
 from orbit.protocol.errors import ErrorCode
 from orbit.sdk import HTTPError
-from receiver.fatal_errors import explain_error
+from receiver.core.fatal_errors import explain_error
 
 
 def test_a_missing_permission_is_named() -> None:

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 from orbit.page.problem import Problem
 from receiver.cli.commands.status import state_verdict
-from receiver.observe.survey import Survey
+from receiver.core.observe.survey import Survey
 from receiver.tracking.summary import Location, TasksOverview
 
 

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from receiver.repair.verify.examine import BUCKETS, CountBalance
+from receiver.core.repair.verify.examine import BUCKETS, CountBalance
 from tests.support.wire.events import an_id
 
 TASKS = [an_id(number, kind="c") for number in range(2 * BUCKETS)]

@@ -1,0 +1,245 @@
+"""The database checks of `receiver doctor`: the MySQL server, the account's privileges and the receiver's tables.
+
+First come the checks that a receiver runs when it starts (`Probe`), but here most failures do not end the run. Then
+come warnings about what does not prevent a start.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from itertools import filterfalse
+from typing import TYPE_CHECKING, Final
+
+from msgspec import UNSET, Raw
+
+from orbit.mysql.errors import COLUMN_DENIED, TABLE_DENIED, DatabaseError, Kind
+from orbit.mysql.lane import Lane
+from orbit.mysql.statement import Statement
+from orbit.protocol.errors import ErrorCode
+from orbit.sdk import HTTPError, OrbitClient, OrbitError, SubmitTask
+from receiver.core.command.check import Check, CheckState
+from receiver.core.command.collations import check_collations
+from receiver.core.fatal_errors import expected_errors, explain_error
+from receiver.core.observe.problems import NO_QUARANTINE
+from receiver.core.records.access import RowReader, if_migrated
+from receiver.core.records.fence import is_paused
+from receiver.core.records.privileges import select_nothing
+from receiver.core.records.schema import FEATURES, receiver_outbox
+from receiver.core.records.state import CALL_TIMEOUT_S
+from receiver.core.restore.fence import NO_FENCE_ADVICE, NO_FENCE_EFFECT
+from receiver.core.retention.requirements import advice_to_grant
+from receiver.core.settings import DEFAULT_NAME, describe_weak_tls
+from receiver.core.setup import advice
+from receiver.core.setup.binding import NO_BINDING_EFFECT, BindingRefused, check_binding
+from receiver.core.setup.probe import Probe
+from receiver.core.setup.startup import (
+    MIGRATE_ADVICE,
+    USE_INNODB,
+    DatabaseRefused,
+    check_database,
+    check_quarantine,
+    find_settings_left_out,
+    find_time_zone_mismatch,
+    is_other_collation,
+    tables_without_rollback,
+)
+from receiver.outbox import commits
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Mapping
+
+    from orbit.mysql.dsn import DSN
+    from orbit.mysql.transaction import Transaction
+    from receiver.core.settings import ConsumeSettings
+
+_CANNOT_CONNECT: Final = frozenset({2002, 2003})
+"""MySQL's error numbers for a server that cannot be reached, over a socket file and over TCP."""
+_SELECT_DATABASE_AND_ROLES: Final = Statement("SELECT DATABASE(), CURRENT_ROLE()")
+_COMMIT_UNTESTED_WITHOUT_EVENT: Final = Check(
+    CheckState.WARNING,
+    "COMMIT",
+    detail="not tested, because no event is stored yet, or other sessions have locked all",
+    advice="nothing for a new receiver; otherwise, look for sessions whose COMMIT hangs",
+)
+_OUTBOX_UNREADABLE: Final = Check(
+    CheckState.OK,
+    "outbox",
+    detail="not relayed, because the account may not read receiver_outbox",
+    advice="nothing, unless your application writes tasks there: then grant SELECT, INSERT and UPDATE on it",
+)
+_NO_SUBMIT_PERMISSION: Final = Check(
+    CheckState.OK,
+    "outbox",
+    detail="not relayed, because the credential lacks the permission tasks:submit",
+    advice="nothing, unless your application writes tasks there: then use a credential that also has tasks:submit",
+)
+_COMMIT_UNTESTED_WITHOUT_SETTINGS: Final = Check(
+    CheckState.WARNING,
+    "COMMIT",
+    detail="not tested, because the settings are wrong",
+    advice="correct them, and run this command again",
+)
+
+
+async def diagnose_database(dsn: DSN, settings: ConsumeSettings | None, *, subscribed: bool) -> AsyncIterator[Check]:
+    """Yield the result of each check.
+
+    `settings` is None if they are wrong. `subscribed` says whether Orbit has confirmed the subscription; otherwise the
+    checks that need Orbit are left out.
+    """
+    if (reason := describe_weak_tls(dsn)) is not None:
+        yield Check(CheckState.WARNING, "encryption", reason, "use TLS with ssl_ca")
+    # Without valid settings, any name and queue will do, because nothing is stored.
+    scope = {"consumer_name": DEFAULT_NAME, "queue_id": "0" * 32} if settings is None else settings.scope
+    commit_untested = _COMMIT_UNTESTED_WITHOUT_SETTINGS if settings is None else _COMMIT_UNTESTED_WITHOUT_EVENT
+    async with Lane(dsn, name="receiver-doctor") as lane:
+        for name, run_check in Probe(lane, **scope, on_result=None).checks().items():
+            try:
+                # Only the COMMIT test returns False: it needs a stored event to write to, and has found none.
+                skipped = await run_check() is False
+            except DatabaseRefused as error:
+                for problem in filterfalse(is_other_collation, error.problems):  # `check_collations` has the others
+                    yield Check(CheckState.FAILED, name, str(problem), advice.for_problem(problem))
+            except DatabaseError as error:
+                remedy = await _advice_for_error(error, lane)
+                yield Check(CheckState.FAILED, name, str(error), UNSET if remedy is None else remedy)
+                if name == "server and tables":  # not even the first check could query, so the others cannot
+                    return
+            else:
+                yield commit_untested if skipped else Check(CheckState.OK, name)
+        has_handler = settings is not None and settings.handler is not None
+        embedded = settings is not None and settings.embedded
+        for result in await _check_tables(lane, scope, has_handler=has_handler, embedded=embedded):
+            yield result
+        async for result in _check_outbox(lane, settings if subscribed else None):
+            yield result
+        if settings is not None and subscribed:
+            yield await _check_binding(lane, settings)
+        if has_handler:
+            async for result in _check_handler_safety(lane):
+                yield result
+
+
+async def _check_tables(lane: Lane, scope: Mapping[str, str], *, has_handler: bool, embedded: bool) -> list[Check]:
+    """Check the tables and the account beyond what a start does."""
+    collations = await lane.read(check_collations, budget_s=CALL_TIMEOUT_S)
+    find_warnings = partial(_find_warnings, has_handler=has_handler, embedded=embedded)
+    warnings = await lane.read(find_warnings, budget_s=CALL_TIMEOUT_S)
+    if await is_paused(lane, scope) is None:  # the fence's table is missing
+        warnings.append((NO_FENCE_EFFECT, NO_FENCE_ADVICE))
+    return [*collations, *(Check(CheckState.WARNING, "server and tables", *warning) for warning in warnings)]
+
+
+async def _check_feature_tables(lane: Lane) -> AsyncIterator[Check]:
+    """Report the optional features whose tables cannot be read. Their state is OK, because they may be unused."""
+    for table, feature in FEATURES.items():
+        if await if_migrated(RowReader(lane, {}, CALL_TIMEOUT_S).fetch(select_nothing(table.name))) is None:
+            detail = f"not available, because {table.name} is missing, or the account may not read it"
+            remedy = "if you need this, run `receiver migrate`, and grant SELECT, INSERT and UPDATE on the table"
+            yield Check(CheckState.OK, feature, detail, remedy)
+
+
+async def _check_outbox(lane: Lane, settings: ConsumeSettings | None) -> AsyncIterator[Check]:
+    """Report how the relay learns of new tasks, or why it cannot work.
+
+    The state is always OK, because the application perhaps does not use the outbox. `settings` is None if they are
+    wrong, or if Orbit has not confirmed the subscription.
+    """
+    try:
+        await lane.read(lambda tx: tx.fetch(select_nothing(receiver_outbox.name)), budget_s=CALL_TIMEOUT_S)
+    except DatabaseError as error:
+        # An account with privileges on single tables is denied access to any other, whether or not it exists. So this
+        # is reported as a missing privilege. After any other error, nothing is said about the outbox.
+        if error.errno != TABLE_DENIED:
+            return
+        yield _OUTBOX_UNREADABLE
+    else:
+        if settings is not None:
+            reason = await commits.find_obstacle(lane, settings.allowance)
+            yield Check(
+                CheckState.OK, "relay", f"polls, because {reason}" if reason else "waits for the server's commits"
+            )
+        async for check in _check_feature_tables(lane):
+            yield check
+    if settings is not None and await _lacks_submit_permission(settings):
+        yield _NO_SUBMIT_PERMISSION
+
+
+async def _lacks_submit_permission(settings: ConsumeSettings) -> bool:
+    """Return whether the credential lacks the permission tasks:submit, by submitting an invalid task.
+
+    Only Orbit can tell, because a credentials file says nothing about ORBIT_TOKEN. Orbit checks the permission before
+    it reads the request, and then refuses a task without a handler. So nothing is stored, and the key stays free.
+    """
+    try:
+        async with OrbitClient(settings.url, settings.credentials) as client:
+            queue_id = client.credentials.queue_id
+            invalid = SubmitTask(
+                queue_id=queue_id, handler="", handler_version="", payload_version="", payload=Raw(b"0")
+            )
+            await client.submit_task("receiver-doctor", invalid)
+    except OrbitError as error:
+        return isinstance(error, HTTPError) and error.code == ErrorCode.PERMISSION_DENIED
+    return False
+
+
+async def _check_binding(lane: Lane, settings: ConsumeSettings) -> Check:
+    name = "binding"
+    try:
+        async with OrbitClient(settings.url, settings.credentials) as client:
+            database = await check_binding(client, lane, settings)
+    except BindingRefused as error:
+        return Check(CheckState.FAILED, name, error.reason, error.todo)
+    except expected_errors() as error:
+        return Check(CheckState.FAILED, name, explain_error(error))
+    if database.unusable is not None:  # why the database cannot store the id by which a binding identifies it
+        return Check(CheckState.WARNING, name, f"{NO_BINDING_EFFECT}, because {database.unusable}", MIGRATE_ADVICE)
+    return Check(CheckState.OK, name)
+
+
+async def _check_handler_safety(lane: Lane) -> AsyncIterator[Check]:
+    if tables := await lane.read(tables_without_rollback, budget_s=CALL_TIMEOUT_S):
+        yield Check(CheckState.WARNING, "your function", f"MySQL cannot roll back changes of {tables}", USE_INNODB)
+    try:
+        for find in (find_time_zone_mismatch, find_settings_left_out):
+            if difference := await lane.read(find, budget_s=CALL_TIMEOUT_S):
+                yield Check(CheckState.WARNING, "your function", *difference)
+    except (DatabaseRefused, DatabaseError) as error:
+        yield Check(CheckState.FAILED, "your function", str(error))
+
+
+async def _advice_for_error(error: DatabaseError, lane: Lane) -> str | None:
+    """Return what an operator should do about an error, or None if its message already says that."""
+    if error.kind is Kind.UNCONFIRMED:
+        return "find out why the server confirms no COMMIT: a full disk, or replicas that do not answer"
+    if error.errno in {TABLE_DENIED, COLUMN_DENIED}:
+        with suppress(DatabaseError):
+            return await advice_to_grant(lane, "SELECT, INSERT, UPDATE")
+    if error.kind is Kind.DEFECT:  # the tables do not match our SQL
+        return "correct the problems of the tables first"
+    return None if error.errno in _CANNOT_CONNECT else "check ORBIT_RECEIVER_DSN, and the log of the server"
+
+
+async def _find_warnings(transaction: Transaction, *, has_handler: bool, embedded: bool) -> list[tuple[str, str]]:
+    """Return the database's problems that do not prevent a start, each with advice."""
+    _, tables = await check_database(transaction)
+    warnings = [(change, "nothing, if it was added on purpose; it has no effect") for change in tables.harmless]
+    if missing := await check_quarantine(transaction):
+        warnings.append((f"{NO_QUARANTINE.title}: {missing}", NO_QUARANTINE.todo))
+    # With an embedded Orbit, we use the application's own account. That also runs the migrations, so its further
+    # privileges are no reason for a warning.
+    if embedded:
+        return warnings
+    ((database, roles),) = await transaction.fetch(_SELECT_DATABASE_AND_ROLES)
+    # A role's name can have a percent sign, as in its host part, which is doubled so that it is not taken for a
+    # placeholder.
+    using_roles = "" if roles == "NONE" else f" FOR CURRENT_USER() USING {roles}".replace("%", "%%")
+    grants = await transaction.fetch(Statement(f"SHOW GRANTS{using_roles}"))
+    excess = advice.excess_privileges([row[0] for row in grants], database)
+    if has_handler:  # the user's code has the same account, and may delete rows
+        excess = [privilege for privilege in excess if privilege != "DELETE"]
+    if excess:
+        remedy = "revoke that unless your own code needs it, so that no mistake can damage the receiver's tables"
+        warnings.append((f"the account may also {', '.join(excess)}", remedy))
+    return warnings

@@ -1,0 +1,45 @@
+"""Find our tables that have got another collation, as when a whole database is converted, and print their repair."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.checks.server import read_version
+from orbit.mysql.checks.tables import read_tables
+from orbit.mysql.connection.session import COLLATION, for_server
+from orbit.protocol.embedded import FENCE_TABLE
+from receiver.core.command.check import Check, CheckState
+from receiver.core.records.migrate import conversion_ddl
+from receiver.core.records.schema import SHAPES, include_name, include_name_embedded, metadata
+from receiver.core.setup.install import read_table_names
+
+if TYPE_CHECKING:
+    from orbit.mysql.checks.tables import TableShape
+    from orbit.mysql.transaction import Transaction
+
+_ORBIT_COLLATIONS: Final = frozenset({None, COLLATION, "ascii_bin"})
+"""Orbit keeps ids as ASCII. After the repair they have COLLATION, which compares them in the same way."""
+
+
+async def check_collations(transaction: Transaction) -> list[Check]:
+    """Return one check with the statements for all converted tables, or none. Raises StatementFailed."""
+    names = await read_table_names(transaction)
+    is_application_table = include_name_embedded if FENCE_TABLE in names else include_name
+    ours = [name for name in names if not is_application_table(name, "table")]
+    shapes = await read_tables(transaction, ours) if ours else {}
+    if not (converted := sorted(name for name, shape in shapes.items() if _is_converted(name, shape))):
+        return []
+    collation = for_server(COLLATION, await read_version(transaction))
+    statements = [conversion_ddl(name, collation) for name in converted]
+    state = CheckState.FAILED if SHAPES.keys() & converted else CheckState.WARNING  # only these prevent a start
+    detail = f"keys that differ can count as equal, because these tables lack {collation}: {', '.join(converted)}"
+    advice = f"each statement copies its table, and blocks writes to it meanwhile; run: {' '.join(statements)}"
+    return [Check(state, "collation", detail, advice)]
+
+
+def _is_converted(name: str, shape: TableShape) -> bool:
+    if name not in metadata.tables:
+        return any(column.collation not in _ORBIT_COLLATIONS for column in shape.columns.values())
+    # A column that somebody has added may have any collation.
+    our_columns = [column for column_name, column in shape.columns.items() if column_name in metadata.tables[name].c]
+    return any(column.collation not in {None, COLLATION} for column in our_columns)

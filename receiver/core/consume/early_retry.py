@@ -1,0 +1,361 @@
+"""Retry failed events as soon as their cause may be fixed, so that they need not wait out hours of exponential backoff.
+
+There are four mechanisms:
+
+1. A restart may bring new code, so at the start, all failed deliveries are made due, except those with the cause
+   RETRYING. This uses no attempt.
+
+2. Probing. Periodically, one failed event of each cause is read from Orbit and tried without a delivery, which uses no
+   attempt either. If it is stored, the other deliveries with that cause are made due.
+
+3. Taking over. During a deploy, a process of the older release refuses results of a new task type, and Orbit may send
+   them to it again and again. So a process that knows the type does not wait for a delivery: it finds them in the
+   quarantine and stores them. Whoever gets the delivery later acknowledges a duplicate.
+
+4. Requests. An operator can request a retry; see `receiver.core.repair.results`. A worker takes a lease on the request, so
+   that no other runs the same failing function. If it dies, another takes the request later. That an event is stored
+   only once does not depend on this lease, but on the inbox table.
+
+To make a delivery *due* is to end its backoff, so that Orbit sends it now. Two causes are not failures that a fix would
+end: RETRYING (the task has itself asked for a later retry) and DISCARDED (it was given up).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from contextlib import aclosing, suppress
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.errors import DatabaseError
+from orbit.protocol.errors import InvalidJSON, InvalidValue
+from orbit.protocol.events.event import Event
+from orbit.runtime import lease_clock
+from orbit.runtime.logs import get_logger
+from orbit.runtime.progress import watched
+from orbit.sdk import DeliveryState, OrbitError
+from orbit.sdk.usercode.exceptions import class_name, line_of
+from receiver.core.consume.reporting import ExceptionFields, report_stored
+from receiver.core.inbox.attempts import RETRYING
+from receiver.core.inbox.decision import Acknowledge
+from receiver.core.inbox.entry import Entry as QueueEntry
+from receiver.core.inbox.outcome import EventRefused, HandlerFailed, NoRoute, Outcome, Undecided
+from receiver.core.quarantine.refusal import DISCARDED, RefusedEvent, UnparsedEvent
+from receiver.core.quarantine.retry import RETRY_TIMEOUT_S, retry_in_queue
+from receiver.core.records.access import if_migrated
+from receiver.core.records.quarantine import MAX_EVENTS
+from receiver.core.repair import results
+from receiver.core.repair.discards import discard_events
+from receiver.core.restore.deliveries import discarded_in_orbit, fetch_events
+from receiver.core.setup.binding import none_if_unsupported
+
+if TYPE_CHECKING:
+    from typing import Never
+
+    from orbit.sdk import OrbitClient
+    from receiver.core.inbox.decision import FinalDecision
+    from receiver.core.inbox.queue import InboxQueue
+    from receiver.core.observe.tally import Tally
+    from receiver.core.quarantine.rows import Quarantine, QuarantineEntry
+    from receiver.core.setup.admission import Admission
+
+PROBE_INTERVAL_S: Final = 15.0
+"""The wait between rounds of probing. It is also the deadline of an early try, which has no lease to give it one."""
+TAKE_OVER_INTERVAL_S: Final = 1.0
+EMBEDDED_TAKE_OVER_INTERVAL_S: Final = 10.0
+"""Longer, because with an embedded Orbit, the application's database server also answers all of Orbit's queries."""
+MAX_CAUSES_PER_ROUND: Final = 16
+"""Each round tries at most this many causes. If there are more, it chooses at random."""
+TAKE_OVER_BATCH_SIZE: Final = 64
+"""This many events are taken over together, which limits the memory that they need."""
+REQUEST_POLL_INTERVAL_S: Final = 3.0
+REQUEST_LEASE_S: Final = int(2 * RETRY_TIMEOUT_S)
+
+_log: Final = get_logger("receiver.consume.early_retry")  # users' filters know this name
+
+
+class EarlyRetry:
+    """Retries one receiver's failed events before their next attempt is due.
+
+    The tries use the receiver's own queue, so its limit on concurrency holds. An older Orbit refuses to list failed
+    deliveries or to make them due. No harm is done, because it does not delay them either.
+    """
+
+    def __init__(
+        self,
+        client: OrbitClient,
+        subscription_id: str,
+        queue: InboxQueue,
+        quarantine: Quarantine,
+        tally: Tally,
+        *,
+        admission: Admission,
+    ) -> None:
+        self._quarantine = quarantine
+        self._client = client
+        self._subscription_id = subscription_id
+        self._queue = queue
+        self._tally = tally
+        self._admission = admission
+        self._exception_fields = ExceptionFields()
+        self._requests_for_others: set[str] = set()
+        """The requests whose function this process lacks, so that it reads their events only once."""
+
+    async def start(self) -> None:
+        """Make all failed events due, because a restart may bring a fix. Safe to cancel.
+
+        An error of Orbit is ignored, because `run` notices a fix too.
+        """
+        with suppress(OrbitError):
+            failures = await self._client.list_failures(self._subscription_id)
+            causes = [group.cause for group in failures.causes if group.waiting]
+            if RETRYING not in causes:
+                await self._make_due(None)  # all causes in one call
+                return
+            for cause in causes:  # a task's own countdown has nothing to do with a fix
+                if cause != RETRYING:
+                    await self._make_due(cause)
+
+    async def run(self, *, embedded: bool) -> Never:
+        """Probe causes and take over events until cancelled. Safe to cancel."""
+        async with asyncio.TaskGroup() as group:
+            if self._queue.has_handler:
+                every_s = EMBEDDED_TAKE_OVER_INTERVAL_S if embedded else TAKE_OVER_INTERVAL_S
+                group.create_task(self._keep_taking_over(every_s), name="receiver-take-over")
+            await self._keep_probing_causes()
+        raise AssertionError("both loops only end with an exception")
+
+    @watched("requested retries")
+    async def follow_requests(self, draining: asyncio.Event) -> Never:
+        """Carry out requested retries one by one, until cancelled. Safe to cancel.
+
+        No further retry is started once `draining` is set.
+        """
+        while True:
+            await asyncio.sleep(REQUEST_POLL_INTERVAL_S)
+            if not self._queue.health.outage:
+                # After an error, the request stays in the quarantine for a later round. Nothing is logged here,
+                # because other parts of the process report an outage, a restore or a missing table.
+                with suppress(DatabaseError, OrbitError):
+                    await self._process_requests(draining)
+
+    @watched("take-over")
+    async def _keep_taking_over(self, every_s: float) -> Never:
+        """Poll the quarantine for events whose task type another receiver did not know, and try each one once."""
+        seen: set[str] = set()  # the open entries that need no further try by this loop
+        while True:
+            await asyncio.sleep(every_s)
+            with suppress(OrbitError, DatabaseError):  # the probing loop reports Orbit's permanent errors
+                open_ids: set[str] = set()
+                if not self._queue.health.outage:
+                    open_ids = await if_migrated(self._quarantine.open_delivery_ids()) or set()
+                undecided = await self._take_over(open_ids - seen)
+                seen = open_ids - undecided
+
+    async def _take_over(self, delivery_ids: set[str]) -> set[str]:
+        """Store those of these quarantined events that were refused for a type that this process knows.
+
+        Return the ids of the deliveries that could not be decided now, and should be tried again.
+        """
+        if not delivery_ids:
+            return set()
+        # The quarantine keeps about MAX_EVENTS events, but can exceed that a little, so the limit leaves room.
+        delivery_by_event = {
+            entry.event_id: entry.delivery_id
+            for entry in await self._quarantine.list_open(2 * MAX_EVENTS)
+            # `NoRoute` is the exception for an unknown task type. It is recognised by the text of `detail`, which
+            # begins with the exception's class in all releases. A new column would not do, because the older release
+            # that writes these rows would not fill it.
+            if entry.delivery_id in delivery_ids and entry.event_id and entry.detail.startswith(NoRoute.__name__)
+        }
+        if not delivery_by_event:
+            return set()
+        if await self._is_paused():
+            return set(delivery_by_event.values())
+        discarded = await discarded_in_orbit(self._client, self._subscription_id, delivery_by_event.values())
+        event_ids = [event_id for event_id, delivery_id in delivery_by_event.items() if delivery_id not in discarded]
+        undecided = set()
+        for start in range(0, len(event_ids), TAKE_OVER_BATCH_SIZE):
+            events = fetch_events(self._client, self._subscription_id, event_ids[start : start + TAKE_OVER_BATCH_SIZE])
+            known = [event async for event in events if self._queue.knows_task_type(event)]
+            for event_id, decision in (await self._try_to_store(known)).items():
+                # A stored event and a refused one are both decided. Only a failure of the database is tried again.
+                if not isinstance(decision, Acknowledge) and not isinstance(decision.error, EventRefused):
+                    undecided.add(delivery_by_event[event_id])
+        return undecided
+
+    @watched("early retries")
+    async def _keep_probing_causes(self) -> Never:
+        """Periodically try one failed event of each cause, and copy Orbit's discards into the quarantine."""
+        has_failures = True
+        while True:
+            await asyncio.sleep(PROBE_INTERVAL_S)
+            try:
+                # Only ask Orbit if there may be failures: the last round found some, or the quarantine, which all
+                # processes write to, has open entries. Without that table, `open_ids` is None, and Orbit is asked.
+                open_ids = await if_migrated(self._quarantine.open_delivery_ids())
+                may_have_failures = has_failures or open_ids != set()
+                has_failures = may_have_failures and await self._probe_causes()
+                # If a delivery was discarded in Orbit, mark its entry in the quarantine as discarded too, because not
+                # every reader of the quarantine asks Orbit.
+                if open_ids:
+                    await discard_events(
+                        self._quarantine, *await discarded_in_orbit(self._client, self._subscription_id, open_ids)
+                    )
+            except (OrbitError, DatabaseError) as error:
+                if isinstance(error, OrbitError) and not error.temporary:  # other log lines report an outage
+                    _log.warning("failed events not tried early", reason=str(error))
+
+    async def _probe_causes(self) -> bool:
+        """Try one event of each cause, each in its own transaction. Return whether failed deliveries were waiting."""
+        # Orbit returns one group for each cause, with the id of one of its events.
+        failures = await none_if_unsupported(self._client.list_failures(self._subscription_id))
+        all_groups = failures.causes if failures else []
+        groups = [group for group in all_groups if group.waiting and group.cause not in {DISCARDED, RETRYING}]
+        if not groups or self._queue.health.outage:
+            return bool(groups)
+        if await self._is_paused():
+            return True
+        cause_by_event = {
+            group.event_id: group.cause for group in random.sample(groups, min(MAX_CAUSES_PER_ROUND, len(groups)))
+        }
+        events = [event async for event in fetch_events(self._client, self._subscription_id, list(cause_by_event))]
+        for event_id, decision in (await self._try_to_store(events, largest_batch=1)).items():
+            if isinstance(decision, Acknowledge):
+                await self._make_due(cause_by_event[event_id])
+        return True
+
+    async def _try_to_store(
+        self, events: list[Event], largest_batch: int = TAKE_OVER_BATCH_SIZE
+    ) -> dict[str, FinalDecision]:
+        """Store events without their deliveries. Return the decisions by the events' ids."""
+        started_at, deadline = time.monotonic(), lease_clock.now() + PROBE_INTERVAL_S
+        entries = [
+            QueueEntry(event=event, deadline=deadline, low_priority=True, largest_batch=largest_batch)
+            for event in events
+        ]
+        decision_by_event: dict[str, FinalDecision] = {}
+        async with aclosing(self._queue.put(entries)) as decisions:
+            async for decision, decided in decisions:
+                if isinstance(decision, Acknowledge):
+                    report_stored(self._tally, decision, decided, started_at)
+                elif isinstance(decision.error, HandlerFailed) and not decision.error.unknown_type:
+                    # These events have failed before, so this only keeps an existing report of the failure current.
+                    self._tally.record_handler_failure(decision.error.cause, new=False)
+                decision_by_event |= {entry.event.event_id: decision for entry in decided}
+        return decision_by_event
+
+    async def _is_paused(self) -> bool:
+        """Whether the subscription is paused. Nothing may be stored then, so each kind of retry checks this first."""
+        return not (await self._client.get_subscription(self._subscription_id)).enabled
+
+    async def _make_due(self, cause: str | None) -> None:
+        if count := await self._client.retry_failed(self._subscription_id, cause=cause):
+            _log.info("failed events are due", count=count, cause=cause)
+
+    async def _process_requests(self, draining: asyncio.Event) -> None:
+        """Run each requested retry for which this process has the function, and can get the lease."""
+        for_others = set()
+        async for delivery_id in self._quarantine.requested_retries():
+            if draining.is_set():
+                return
+            if delivery_id in self._requests_for_others:
+                for_others.add(delivery_id)
+            elif await self._is_paused():
+                return
+            elif (row := await self._quarantine.read(delivery_id)) is not None:
+                entry, text = row
+                event = _parse_event(text)
+                if not self._has_function(entry, event):
+                    for_others.add(delivery_id)
+                elif await self._quarantine.take_request(delivery_id, REQUEST_LEASE_S, self._admission.check):
+                    await self._run_requested_retry(entry, event)
+        self._requests_for_others = for_others
+
+    def _has_function(self, entry: QuarantineEntry, event: Event | UnparsedEvent) -> bool:
+        """Whether this process has the handler that the event needs. A text that cannot be parsed needs none."""
+        if entry.reason is Outcome.HANDLER_FAILED and not self._queue.has_handler:
+            return False
+        return isinstance(event, UnparsedEvent) or self._queue.knows_task_type(event)
+
+    async def _run_requested_retry(self, entry: QuarantineEntry, event: Event | UnparsedEvent) -> None:
+        """Try to store one event whose request this process has leased.
+
+        If the event is stored or refused, that ends the request. If the database is unavailable or does not confirm the
+        COMMIT, the request stays, and any process can take it when the lease is over.
+        """
+        started_at = time.monotonic()
+        try:
+            # An event as old as those that pruning has removed is normally refused, but an operator has asked for this
+            # one.
+            with self._admission.requested(entry.event_id):
+                applied = await retry_in_queue(self._queue, self._quarantine, entry.delivery_id)
+        except EventRefused as error:
+            await self._record_refusal(entry, event, error.outcome, error)
+        except Undecided as error:
+            if error.outcome is Outcome.INVALID:  # the database will always refuse these values
+                await self._record_refusal(entry, event, error.outcome, error.failure)
+            else:
+                _log.warning(
+                    "requested retry postponed", **_log_fields(entry), reason=str(error), delay_s=REQUEST_LEASE_S
+                )
+        except DatabaseError:
+            raise
+        except Exception as error:  # noqa: BLE001 - see below
+            # If this were raised, it would end the process, and then each other process that takes the request. Only
+            # its class and line are recorded, because its text can contain secrets.
+            unexpected = Exception(f"unexpected {class_name(error)} at {line_of(error)}")
+            await self._record_refusal(entry, event, Outcome.UNAVAILABLE, unexpected)
+        else:
+            if applied is not None:  # None means that the quarantine's entry is gone
+                _log.info("requested retry stored", **_log_fields(entry), outcome=str(applied.outcome))
+                if isinstance(event, Event):
+                    report_stored(self._tally, Acknowledge(applied), [QueueEntry(event=event, deadline=0)], started_at)
+                await self._request_redelivery(entry)
+                await self._quarantine.end_request(entry.delivery_id)
+
+    async def _record_refusal(
+        self, entry: QuarantineEntry, event: Event | UnparsedEvent, outcome: Outcome, error: Exception
+    ) -> None:
+        """Write the new reason for the refusal into the quarantine's entry, which also ends the request.
+
+        A discarded event stays discarded, and its failure is not reported to Celery a second time.
+        """
+        refused = RefusedEvent.from_error(entry.delivery_id, event, outcome, error)
+        _log.error(
+            "requested retry failed", **_log_fields(entry), reason=refused.detail, **self._exception_fields(error)
+        )
+        await self._quarantine.keep_again(entry, refused)
+
+    async def _request_redelivery(self, entry: QuarantineEntry) -> None:
+        """Ask Orbit to deliver an event that is stored now. The consumer then acknowledges it as a duplicate."""
+        client, subscription_id = self._client, self._subscription_id
+        try:
+            # An event from before the subscription came by a replay and has no delivery, so the quarantine uses the
+            # event's id instead. Orbit is then simply told that it is stored.
+            if entry.delivery_id == entry.event_id:
+                await results.note_replayed(client, subscription_id, [entry.delivery_id])
+            else:
+                deliveries = await results.find_deliveries(client, subscription_id, [entry.delivery_id])
+                live = [
+                    delivery
+                    for delivery in deliveries
+                    if delivery.state not in {DeliveryState.ACKED, DeliveryState.DISCARDED}
+                ]
+                await results.redeliver(client, subscription_id, live, attempts=1)
+        except OrbitError as error:
+            if error.temporary:
+                raise  # the request stays, and its next try finds the event stored
+            _log.warning("Orbit not told of a stored event", **_log_fields(entry), reason=str(error))
+
+
+def _parse_event(text: str) -> Event | UnparsedEvent:
+    try:
+        return Event.parse(text.encode())
+    except (InvalidJSON, InvalidValue):
+        return UnparsedEvent(text)
+
+
+def _log_fields(entry: QuarantineEntry) -> dict[str, str | None]:
+    return {"delivery_id": entry.delivery_id, "event_id": entry.event_id, "key": entry.key, "handler": entry.handler}

@@ -1,0 +1,99 @@
+"""The path of an event: from Orbit, through the queue, into the store, and back as an acknowledgement."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from orbit.sdk import EventConsumer, OrbitClient
+from orbit.sdk.events.handling import SetHandler
+from receiver.core.consume.database import Database
+from receiver.core.consume.deliveries import DeliveryHandler
+from receiver.core.handler.router import has_batches
+from receiver.core.inbox.queue import InboxQueue
+from receiver.core.inbox.store import Store
+from receiver.core.observe.tally import Tally
+from receiver.core.quarantine.keeper import QuarantineWriter
+from receiver.core.quarantine.rows import Quarantine
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable
+
+    from receiver.core.consume.deliveries import RetryRules
+    from receiver.core.handler.transaction import OnResult
+    from receiver.core.inbox.queue import Observer
+    from receiver.core.settings import ConsumeSettings
+
+MAX_IN_FLIGHT: Final = 768
+"""The most deliveries that a receiver holds: a batch that arrives, one in a transaction, and one being acknowledged."""
+MAX_IN_FLIGHT_UNBATCHED: Final = 256
+"""The limit instead of MAX_IN_FLIGHT if the handler is called once for each event. That is slower, so the rest of the
+subscription's window is left to other receivers."""
+MAX_IN_FLIGHT_BYTES: Final = 16 * 1024 * 1024
+"""The most bytes of events that a receiver holds: enough for 64 results of the largest size."""
+
+
+class EventPath(NamedTuple):
+    """The parts of the path. No delivery is taken until `consumer` runs."""
+
+    consumer: EventConsumer
+    queue: InboxQueue
+    store: Store
+    quarantine: Quarantine
+    quarantine_writer: QuarantineWriter
+    tally: Tally
+
+
+@asynccontextmanager
+async def open_event_path(
+    settings: ConsumeSettings,
+    client: OrbitClient,
+    database: Database,
+    *,
+    draining: asyncio.Event,
+    observer: Observer | None,
+    retry_rules: Callable[[Quarantine], RetryRules],
+) -> AsyncIterator[EventPath]:
+    """Let an EventConsumer feed a Store. What the store refuses goes to the quarantine."""
+    store = Store(database.lanes, **database.admission.for_store)
+    quarantine = Quarantine(database.lanes, **settings.scope)
+    quarantine_writer = QuarantineWriter(Quarantine(database.quarantine_lane, **settings.scope))
+    queue = InboxQueue(
+        store,
+        concurrent_transactions(settings),
+        batch_size=settings.batch_size,
+        draining=draining,
+        find_discarded=quarantine.discarded_among,
+        observer=observer,
+    )
+    tally = Tally()
+    delivery_handler = DeliveryHandler(
+        queue,
+        tally,
+        quarantine_writer.keep,
+        retry_rules=partial(retry_rules, quarantine),
+        name=settings.consumer_name,
+        subscription_id=settings.subscription_id,
+    )
+    consumer = EventConsumer(
+        client,
+        settings.subscription_id,
+        SetHandler(delivery_handler, MAX_IN_FLIGHT, MAX_IN_FLIGHT_BYTES),
+        concurrency=_max_in_flight(settings.handler),
+        prefetch=0,
+        renew_s=0,  # a transaction is much shorter than a lease, and the queue keeps all tries within it
+        on_invalid=delivery_handler.invalid,
+    )
+    async with queue, quarantine_writer.running():
+        yield EventPath(consumer, queue, store, quarantine, quarantine_writer, tally)
+
+
+def concurrent_transactions(settings: ConsumeSettings) -> int:
+    """Return how many transactions may store events at once."""
+    return min(settings.transactions, settings.max_concurrent_calls or settings.transactions)
+
+
+def _max_in_flight(handler: OnResult | None) -> int:
+    return MAX_IN_FLIGHT if handler is None or has_batches(handler) else MAX_IN_FLIGHT_UNBATCHED

@@ -1,0 +1,193 @@
+"""Starts the event's path and the services beside it, and runs them until shutdown.
+
+`receiver consume`, `receiver work` and `receiver.service` all call `consume`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack, aclosing, nullcontext
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit.runtime.logs import get_logger
+from orbit.runtime.monitor import monitoring
+from orbit.sdk import EventConsumer, OrbitClient
+from orbit.sdk.usercode.functions import called
+from receiver.core.consume.database import Database, open_database
+from receiver.core.consume.path import concurrent_transactions, open_event_path
+from receiver.core.consume.reporting import ExceptionFields
+from receiver.core.consume.services import Services
+from receiver.core.consume.subscription import SubscriptionRefused as SubscriptionRefused  # noqa: PLC0414 - exported
+from receiver.core.consume.subscription import find_subscription, retry_while_unavailable
+from receiver.core.handler.router import Router
+from receiver.core.inbox.outcome import Outcome
+from receiver.core.observe.hangs import HangWatch
+from receiver.core.observe.mistakes import record_configured_handler
+from receiver.core.observe.monitor import Monitor
+from receiver.core.setup.binding import bind
+from receiver.core.setup.connections import warn_of_limit
+from receiver.core.setup.senders import TAKE_OVER_ADVICE, describe_other_senders, read_other_senders
+from receiver.core.setup.startup import check_handler_tables
+from receiver.exactly_once.hooks import OwnRetries, install_back_pressure
+from receiver.outbox.relay import Relay
+
+if TYPE_CHECKING:
+    from collections import Counter
+    from collections.abc import Callable, Coroutine
+    from contextlib import AbstractAsyncContextManager
+    from typing import Never, TypeAlias
+
+    from orbit.runtime.monitor import Address
+    from orbit.runtime.shutdown import Shutdown
+    from orbit.sdk import ConsumerCounts
+    from receiver.core.config.retention import Retention
+    from receiver.core.handler.transaction import OnResult
+    from receiver.core.settings import ConsumeSettings
+
+    ServePage: TypeAlias = Callable[[ConsumeSettings, OrbitClient, Monitor], AbstractAsyncContextManager[Address]]
+
+DRAIN_S: Final = 10.0
+CLOSE_S: Final = 2.0
+"""Time at the end of the drain for closing the connections. A WebSocket whose other side hangs needs 1 s of it."""
+
+_log: Final = get_logger("receiver.consume.run")  # users' filters know this name
+
+
+async def consume(
+    settings: ConsumeSettings,
+    shutdown: Shutdown,
+    *,
+    http: Address | None = None,
+    page: ServePage | None = None,
+    while_ready: Callable[[Monitor], AbstractAsyncContextManager[object]] = nullcontext,
+    applies_retention: bool = False,
+) -> None:
+    """Consume until the first signal of `shutdown`, then drain for at most 10 s. A second signal ends it at once.
+
+    With `http`, serve metrics and health checks at that address. With `page`, serve the web pages. The context
+    `while_ready` lasts from when all checks have passed until the end of the drain. `settings` must have the
+    subscription's id; see `resolve_subscription`. With `applies_retention`, delete old rows as the settings say, and
+    Celery's expired results.
+
+    Raises CannotListen, SubscriptionRefused, BindingRefused, DatabaseRefused, SettingsError, OrbitError or
+    DatabaseError before it takes any deliveries, and OrbitError if Orbit permanently refuses this consumer. During
+    outages of Orbit or the database, it waits.
+    """
+    async with (
+        HangWatch(shutdown.drain).watching() as hangs,
+        OrbitClient(settings.url, settings.credentials) as client,
+        open_database(settings) as database,
+        open_event_path(
+            settings,
+            client,
+            database,
+            draining=shutdown.drain,
+            observer=install_back_pressure(settings.handler, concurrent_transactions(settings)),
+            retry_rules=partial(OwnRetries, client, exception_fields=ExceptionFields()),
+        ) as path,
+        aclosing(Services(settings, client, database, path, shutdown.drain, hangs=hangs)) as services,
+        AsyncExitStack() as stack,
+    ):
+        if http is not None:
+            await stack.enter_async_context(monitoring(http, services.monitor.pages))
+        if page is not None:
+            address = await stack.enter_async_context(page(settings, client, services.monitor))
+            _log.info("page", url=f"http://{address}/")
+        retention = settings.retention if applies_retention else None
+        checked = await shutdown.unless(_run_startup_checks(client, settings, database, retention, services.relay))
+        if not (checked and await services.start(shutdown, applies_retention=applies_retention)):
+            _log.info("stopped before any delivery was taken")
+            return
+        _log.info(
+            "consuming",
+            subscription_id=settings.subscription_id,
+            queue_id=settings.credentials.queue_id,
+            consumer_name=settings.consumer_name,
+            handler=_name_in_log(settings.handler),
+            batch_size=settings.batch_size,
+        )
+        try:
+            async with while_ready(services.monitor):
+                await _run(path.consumer, services.relay, services.loops(), shutdown)
+        finally:
+            _log_totals(path.consumer.counts, path.tally.outcomes)
+
+
+def _name_in_log(handler: OnResult | None) -> str:
+    if handler is None:
+        return "none"
+    definition = type(handler) if isinstance(handler, Router) else called(handler)
+    return definition.__qualname__.removesuffix(".__call__")
+
+
+async def _run_startup_checks(
+    client: OrbitClient, settings: ConsumeSettings, database: Database, retention: Retention | None, relay: Relay
+) -> None:
+    """Check the subscription and the database, and bind them to each other, before any delivery is taken.
+
+    The binding keeps a process with the wrong database from acknowledging these events.
+    """
+    probe, admission = database.probe, database.admission
+    subscription = await retry_while_unavailable(partial(find_subscription, client, settings))
+    for check in probe.checks().values():
+        await check()
+    await warn_of_limit(probe.lane, settings)
+    if settings.handler is not None:
+        await check_handler_tables(probe.lane)
+    if retention is not None:
+        from receiver.core.retention.requirements import check_requirements  # `receiver consume` deletes nothing
+
+        await retry_while_unavailable(partial(check_requirements, client, probe.lane), has_answered=True)
+    binding = await retry_while_unavailable(partial(bind, client, probe.lane, settings, subscription))
+    if other_senders := await read_other_senders(probe.lane, settings):
+        relay.may_send = False
+        _log.warning("outbox not relayed", reason=describe_other_senders(other_senders), todo=TAKE_OVER_ADVICE)
+    await admission.prepare(probe.lane, subscription, binding)
+    await record_configured_handler(probe.lane, settings, admission.earlier_names)
+    if not admission.earlier_names and (names := await probe.other_names()):
+        # A new receiver name can be intended. But if it is a mistake, results end up where nobody looks for them.
+        _log.warning("no events under this name", consumer_name=settings.consumer_name, others=", ".join(names))
+
+
+async def _run(
+    consumer: EventConsumer, relay: Relay, background_loops: list[Coroutine[Any, Any, Never]], shutdown: Shutdown
+) -> None:
+    """Run the consumer, the background loops, and the tasks that stop it. All of them end before this returns."""
+    # A background loop only ends with an exception. The consumer must then end too, because nothing might resume it.
+    background_tasks = [asyncio.create_task(loop, name="receiver-watch") for loop in background_loops]
+    running = asyncio.create_task(consumer.run(), name="receiver-consumer")
+    stopping = [
+        asyncio.create_task(_stop_on_signal(shutdown.drain, consumer, DRAIN_S - CLOSE_S), name="receiver-drain"),
+        asyncio.create_task(_stop_on_signal(shutdown.hard, consumer, 0), name="receiver-hard-stop"),
+    ]
+    try:
+        await asyncio.wait({running, *background_tasks}, return_when=asyncio.FIRST_COMPLETED)
+        if running.done() and not shutdown.hard.is_set():
+            await relay.finish()  # lets it submit the tasks that it has already taken from the outbox
+    finally:
+        for task in (running, *background_tasks, *stopping):
+            task.cancel()
+        await asyncio.wait({running, *background_tasks, *stopping})
+    for task in (*background_tasks, running):
+        if not task.cancelled():
+            await task
+
+
+async def _stop_on_signal(signal: asyncio.Event, consumer: EventConsumer, drain_s: float) -> None:
+    await signal.wait()
+    _log.info("draining", at_most_s=drain_s)
+    await consumer.stop(drain_s)
+
+
+def _log_totals(consumer: ConsumerCounts, outcomes: Counter[Outcome]) -> None:
+    _log.info(
+        "stopped",
+        received=consumer.received,
+        acknowledged=consumer.acknowledged,
+        failed=consumer.failed,
+        released=consumer.released,
+        pending=consumer.pending,
+        reconnects=consumer.reconnects,
+        **{str(outcome): outcomes[outcome] for outcome in Outcome},
+    )

@@ -1,0 +1,181 @@
+"""The services beside the event's path: the relay, early retries, the watch for restores, retention and monitoring."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from orbit.mysql.errors import DatabaseError
+from orbit.runtime.progress import watched
+from orbit.sdk import EventConsumer, OrbitClient
+from receiver.core.consume import app_hooks
+from receiver.core.consume.database import Database
+from receiver.core.consume.early_retry import EarlyRetry
+from receiver.core.consume.leases import log_leased_results
+from receiver.core.consume.path import EventPath
+from receiver.core.inbox.store import Store
+from receiver.core.observe.hangs import HangWatch
+from receiver.core.observe.mistakes import keep_recording_mistakes
+from receiver.core.observe.monitor import Monitor
+from receiver.core.observe.task_counts import count_waiting
+from receiver.core.repair.verify.examine import are_tables_consistent
+from receiver.core.repair.verify.rules import Scope
+from receiver.core.restore.loss import LossCheck
+from receiver.core.restore.recovery import Recovery
+from receiver.core.restore.watch import LossWatch
+from receiver.core.setup.probe import Probe
+from receiver.embedded.node_client import EmbeddedNodeClient
+from receiver.outbox.relay import Relay
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Coroutine
+    from typing import Never
+
+    from orbit.protocol.events.event import Event
+    from orbit.runtime.shutdown import Shutdown
+    from receiver.core.inbox.health import Health
+    from receiver.core.retention.retention import RetentionJob
+    from receiver.core.settings import ConsumeSettings
+
+
+class Services:
+    """Connects the services to the path. Nothing runs before `start` and `loops`."""
+
+    def __init__(
+        self,
+        settings: ConsumeSettings,
+        client: OrbitClient,
+        database: Database,
+        path: EventPath,
+        draining: asyncio.Event,
+        *,
+        hangs: HangWatch,
+    ) -> None:
+        self._settings, self._client, self._database, self._path = settings, client, database, path
+        self._draining = draining
+        self._early_retry = EarlyRetry(
+            client, settings.subscription_id, path.queue, path.quarantine, path.tally, admission=database.admission
+        )
+        loss_check = LossCheck(client, database.lanes, settings.scope, settings.subscription_id)
+        self.relay = Relay(
+            client,
+            database.lanes,
+            _nothing_removed if settings.embedded else loss_check.permanent_losses.removed_until,
+            draining,
+            app_hooks.blocked_rows_check(settings, client, database),
+            is_awaited=app_hooks.awaited_tasks(settings),
+        )
+        self._loss_watch = self._create_loss_watch(loss_check)
+        hangs.is_outage = lambda: path.queue.health.outage
+        self.monitor = self._create_monitor(hangs)
+        self._retention: RetentionJob | None = None
+
+    async def start(self, shutdown: Shutdown, *, applies_retention: bool) -> bool:
+        """Do what must precede the first delivery. Return False if a signal comes first."""
+        if applies_retention:
+            # `receiver consume` does not need this. A worker loads it now, before any task can run.
+            from receiver.core.retention.retention import RetentionJob
+
+            database = self._database
+            self._retention = RetentionJob(
+                self._client, database.lanes, self._settings, database.fence.check, database.admission.earlier_names
+            )
+        return (
+            await shutdown.unless(self._loss_watch.start())
+            and await shutdown.unless(self._early_retry.start())
+            and await shutdown.unless(log_leased_results(self._client, self._settings.subscription_id))
+        )
+
+    def loops(self) -> list[Coroutine[Any, Any, Never]]:
+        """Return the loops to run beside the consumer. Each must be `watched`, or it could hang unnoticed."""
+        settings, database, path = self._settings, self._database, self._path
+        lanes, fence = database.lanes, database.fence
+        loops = [
+            _pause_in_outages(
+                path.queue.health, path.consumer, path.store, database.probe, partial(fence.advance, lanes)
+            ),
+            self._early_retry.run(embedded=settings.embedded),
+            self._early_retry.follow_requests(self._draining),
+            keep_recording_mistakes(settings.mistakes, lanes, settings.scope),
+            self.relay.run(),
+            *([self.relay.leadership.run(settings.allowance, self._draining)] if self.relay.may_send else []),
+            fence.follow_storing(lanes),
+            watched("spare connections")(settings.allowance.close_spare)(),
+        ]
+        if self._retention is not None:
+            loops.append(self._retention.run(settings.retention))
+        return loops
+
+    async def aclose(self) -> None:
+        """End what the monitor and the watch have started."""
+        try:
+            await self.monitor.close()
+        finally:
+            await self._loss_watch.close()
+
+    def _create_loss_watch(self, loss_check: LossCheck) -> LossWatch:
+        settings, database, health = self._settings, self._database, self._path.queue.health
+        check_tables = partial(are_tables_consistent, settings.dsn, Scope(**settings.scope), settings.allowance)
+        recovery = Recovery(
+            self._client, database.lanes, settings, database.admission, database.fence, health, check_tables
+        )
+        return LossWatch(
+            loss_check,
+            database.lanes,
+            recovery.replay_missing if settings.replays_automatically else None,
+            recovery.before_check,
+            embedded=settings.embedded,
+            on_complete=database.fence.note_complete,
+            on_loss=recovery.check_loss if settings.replays_automatically else None,
+        )
+
+    def _create_monitor(self, hangs: HangWatch) -> Monitor:
+        settings, path = self._settings, self._path
+        return Monitor(
+            loss=self._loss_watch,
+            relay=self.relay,
+            hangs=hangs,
+            consumer=path.consumer,
+            store=path.store,
+            quarantine=path.quarantine,
+            keeper=path.quarantine_writer,
+            lanes=self._database.lanes,
+            database=path.queue.health,
+            tally=path.tally,
+            mistakes=settings.mistakes,
+            draining=self._draining,
+            count_waiting=partial(count_waiting, self._client, settings.handler),
+            node=EmbeddedNodeClient(settings) if settings.embedded else None,
+        )
+
+
+async def _nothing_removed() -> None:
+    """Return None, which tells the relay that Orbit has not removed any old tasks.
+
+    A restore can bring back outbox rows that were already submitted. A separate Orbit may have removed those tasks and
+    their idempotency keys since, so the relay asks up to which time it has. An embedded Orbit is restored together with
+    the outbox, so that cannot happen, and this function replaces the query.
+    """
+
+
+@watched("outage check")
+async def _pause_in_outages(
+    health: Health, consumer: EventConsumer, store: Store, probe: Probe, advance_fence: Callable[[], Awaitable[None]]
+) -> Never:
+    """Pause the consumer whenever the database is unavailable, and resume it when a probe succeeds."""
+
+    async def is_outage_over(in_doubt: Event | None, probes: int) -> bool:
+        # Raise the fence first, because that is how it notices that the database was dropped for a restore, or that an
+        # operator has ended the restore with a replay. An error is left to the probe, which logs what is wrong.
+        with suppress(DatabaseError):
+            await advance_fence()
+        return await probe.is_outage_over(in_doubt, probes)
+
+    while True:
+        # Looking up no events serves as a ping, by which an idle receiver notices an outage.
+        await health.until_outage(partial(store.recorded, ()))
+        consumer.pause()
+        await health.until_available(is_outage_over)
+        consumer.resume()

@@ -1,0 +1,155 @@
+"""SQLAlchemy's engine, connection and session for a handler. They cannot connect, or end the event's transaction."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from sqlalchemy import URL, Connection, Engine, event
+from sqlalchemy.dialects.mysql.aiomysql import MySQLDialect_aiomysql
+from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
+from sqlalchemy.orm import Session
+from sqlalchemy.pool import NullPool
+
+from receiver.core.handler.dbapi import GuardedConnection
+from receiver.core.handler.errors import on_error
+from receiver.core.handler.guard import WHY_NO_COMMIT, NotAllowed
+from receiver.core.handler.queued import OPTION, Queued
+from receiver.core.handler.transaction import OnlyAsync
+
+if TYPE_CHECKING:
+    from sqlalchemy.orm import SessionTransaction
+
+
+def create_engine(dbapi: GuardedConnection, database: str | None) -> AsyncEngine:
+    """Create an engine that only provides the dialect for this server. It cannot open a connection."""
+
+    def refuse_connection() -> NoReturn:
+        raise NotAllowed("another connection would not commit with the event: use transaction.connection")
+
+    dialect = _Dialect(dbapi=MySQLDialect_aiomysql.import_dbapi())
+    engine = Engine(NullPool(refuse_connection), dialect, URL.create("mysql+aiomysql", database=database))
+    dialect.initialize(Connection(engine, dbapi))
+    event.listen(engine, "handle_error", on_error)
+    return AsyncEngine(engine)
+
+
+def create_connection(engine: AsyncEngine, dbapi: GuardedConnection) -> Connection:
+    connection = _Connection(engine.sync_engine, dbapi)
+    connection.dbapi = dbapi
+    connection.begin()
+    return connection
+
+
+def create_session(connection: AsyncConnection, dbapi: GuardedConnection) -> AsyncSession:
+    session = AsyncSession(
+        connection,
+        sync_session_class=_Session,
+        join_transaction_mode="rollback_only",
+        expire_on_commit=False,
+    )
+    assert isinstance(session.sync_session, _Session)
+    session.sync_session.dbapi = dbapi
+    dbapi.guard.unflushed = session.sync_session.unflushed
+    Session.begin(session.sync_session)  # the base class's method, because `_Session.begin` would set a savepoint
+    return session
+
+
+def is_handler_session(session: Session) -> bool:
+    return isinstance(session, _Session)
+
+
+class _Context(MySQLDialect_aiomysql.execution_ctx_cls):  # type: ignore[misc, valid-type]
+    queued: Queued | None = None
+
+    def pre_exec(self) -> None:
+        super().pre_exec()
+        # Until now, SQLAlchemy may have run queries for defaults in this context, and those needed their answers.
+        self.queued = self.execution_options.get(OPTION)
+
+
+class _Dialect(MySQLDialect_aiomysql):
+    supports_statement_cache = True
+    execution_ctx_cls = _Context
+
+    def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
+        if context is None or context.queued is None:
+            cursor.execute(statement, parameters)
+        else:
+            cursor.execute_later(statement, parameters, context.queued)
+
+    def do_execute_no_params(self, cursor: Any, statement: str, context: Any = None) -> None:
+        self.do_execute(cursor, statement, None, context)
+
+    def do_executemany(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
+        if context is None or context.queued is None:
+            super().do_executemany(cursor, statement, parameters, context)
+        else:
+            cursor.executemany_later(statement, parameters, context.queued)
+
+    def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
+        # Once MySQL's transaction is over, so is any savepoint that the handler has left open, and nothing is sent.
+        if not connection.dbapi.is_reporting_outcome:
+            super().do_rollback_to_savepoint(connection, name)  # type: ignore[no-untyped-call]
+
+
+def _only_async(name: str) -> property:
+    """Return a property that raises OnlyAsync, by which `running` recognizes a function that needs the event loop."""
+
+    def refuse(self: _RefusesToEnd) -> NoReturn:
+        error = OnlyAsync(f"only the session or connection of an async handler has {name}")
+        if self.dbapi.is_used_by_thread and self.dbapi.on_loop:
+            # A wrapper has taken this object in its thread, and its coroutine now uses it on the event loop. That may
+            # catch the error, so record it too.
+            self.dbapi.fail(error)
+        raise error
+
+    return property(refuse)
+
+
+class _RefusesToEnd:
+    dbapi: GuardedConnection
+
+    run_sync = _only_async("run_sync")
+    stream = _only_async("stream")
+    stream_scalars = _only_async("stream_scalars")
+    sync_connection = _only_async("sync_connection")
+    sync_session = _only_async("sync_session")
+
+    def commit(self) -> NoReturn:
+        self.dbapi.refuse(f"commit() is refused, because {WHY_NO_COMMIT}")
+
+    def rollback(self) -> NoReturn:
+        self.dbapi.refuse(f"rollback() is refused, because {WHY_NO_COMMIT}")
+
+    def close(self) -> NoReturn:
+        self.dbapi.close()  # always refuses
+
+
+class _Connection(_RefusesToEnd, Connection):
+    pass
+
+
+class _Session(_RefusesToEnd, Session):
+    _beginning = False
+
+    def begin(self, nested: bool = False) -> SessionTransaction:
+        """Set a savepoint, also for `begin()`: the event's transaction has begun, and must outlast the block."""
+        transaction = super().begin(nested=True)
+        # Send SAVEPOINT now. The session would delay it until its own first statement, so that a rollback would miss
+        # earlier statements of `transaction.execute`.
+        self._beginning = True
+        try:
+            self.connection()
+        finally:
+            self._beginning = False
+        return transaction
+
+    def unflushed(self) -> frozenset[int] | None:
+        """Return the ids of the objects with unwritten changes, or None while `begin` sets its savepoint."""
+        return None if self._beginning else frozenset(map(id, (*self.new, *self.dirty, *self.deleted)))
+
+    def add(self, instance: object, *arguments: Any, **options: Any) -> None:
+        if self.dbapi.ended:
+            # The handler has ended, so nothing will flush this object.
+            self.dbapi.on_late()
+        super().add(instance, *arguments, **options)

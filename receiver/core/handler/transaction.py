@@ -1,0 +1,170 @@
+"""The `transaction` that a handler gets: `Transaction` for an async function, and `SyncTransaction` for a plain one.
+
+Both offer SQLAlchemy's own connection and session. These can do everything but end the transaction, which the receiver
+commits together with the event.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, cast
+
+from sqlalchemy import Connection
+from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
+from sqlalchemy.orm import Session
+from sqlalchemy.util import greenlet_spawn
+
+from receiver.core.handler.guard import NotAllowed
+from receiver.core.handler.statements import Parameters
+from receiver.core.records import locks
+
+if TYPE_CHECKING:
+    from sqlalchemy import Executable
+
+    from orbit.protocol.events.event import Event
+    from receiver.core.handler.dbapi import GuardedConnection
+    from receiver.core.handler.function import UserFunction
+
+OnResult: TypeAlias = "Callable[[Transaction, Event], Awaitable[object]] | Callable[[SyncTransaction, Event], object]"
+"""The type of a handler."""
+
+_NO_PARAMETERS: Final[Mapping[str, Any]] = MappingProxyType({})
+
+
+class _Call(Protocol):
+    dbapi: GuardedConnection
+    moved: dict[UserFunction, Exception | None]
+    transaction: Transaction
+
+    @property
+    def connection(self) -> AsyncConnection: ...
+
+    @property
+    def session(self) -> AsyncSession: ...
+
+    def execute(self, statement: str | Executable, parameters: Parameters) -> int: ...
+
+    def execute_later(self, statement: str | Executable, parameters: Parameters, *, must_match: bool) -> None: ...
+
+    def fetch(self, statement: str | Executable, parameters: Parameters) -> list[tuple[Any, ...]]: ...
+
+
+class Transaction:
+    """The transaction of an async handler. Use it only in the function that got it, and do not commit it."""
+
+    def __init__(self, call: _Call) -> None:
+        self._call = call
+
+    @property
+    def connection(self) -> AsyncConnection:
+        """SQLAlchemy Core in this transaction."""
+        return self._call.connection
+
+    @property
+    def session(self) -> AsyncSession:
+        """An ORM session in this transaction. It is new for each call, and is flushed when the handler returns."""
+        return self._call.session
+
+    async def execute(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> int:
+        """Run SQL with parameters such as `:name`, or a SQLAlchemy statement. Return the number of matched or new rows.
+
+        If MySQL refuses the statement outside of a savepoint, the event is not stored, even if you catch the error.
+        """
+        return await greenlet_spawn(self._call.execute, statement, parameters)
+
+    def execute_later(
+        self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS, *, must_match: bool = False
+    ) -> None:
+        """Queue a statement whose answer you do not need, so that a batch can share a round trip. Do not await it.
+
+        It takes what `execute` takes, and runs before the transaction's next statement or its COMMIT. If it fails, or
+        matches no row although it `must_match`, the event is not stored. You cannot catch that error.
+        """
+        self._call.execute_later(statement, parameters, must_match=must_match)
+
+    async def fetch(
+        self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS
+    ) -> list[tuple[Any, ...]]:
+        """Run a query like `execute`, and return its rows."""
+        return await greenlet_spawn(self._call.fetch, statement, parameters)
+
+    async def lock(self, name: str) -> None:
+        """Wait until no other transaction has this name, in any receiver on this database, and keep it until COMMIT.
+
+        Call it before you read what you will change. It is a row lock, and different names can share a row.
+        """
+        await self.execute(locks.LOCK, locks.parameters_for(name))
+
+
+class SyncTransaction:
+    """The transaction of a plain function, which runs in a thread. It has the members of `Transaction`, and blocks.
+
+    On the event loop, where nothing may block, each member acts as that of `Transaction`. So a wrapper such as
+    `lambda tx, event: save(tx, event)` can pass this object to an async function.
+    """
+
+    def __init__(self, call: _Call) -> None:
+        self._call = call
+
+    @property
+    def _async_transaction(self) -> Any:
+        """The async transaction if the caller is on the event loop, or None in a thread, where it may block.
+
+        A use in a thread is also recorded, so that SQLAlchemy's listeners later run in the call's thread too.
+        """
+        dbapi = self._call.dbapi
+        if not dbapi.on_loop:
+            dbapi.is_used_by_thread = True
+            return None
+        if self._call.moved and isinstance(dbapi.failure, NotAllowed):
+            # A function that was moved to the event loop may be blocking code after all. Here `fetch` gives it a
+            # coroutine, which is always true, so `while transaction.fetch(...)` would never end. But dropping that
+            # coroutine without an `await` fails the event with NotAllowed, and raising that error ends such a loop.
+            raise dbapi.failure
+        return self._call.transaction
+
+    @property
+    def connection(self) -> Connection:
+        """SQLAlchemy Core in this transaction."""
+        return cast(
+            "Connection",
+            self._async_transaction.connection if self._async_transaction else self._call.connection.sync_connection,
+        )
+
+    @property
+    def session(self) -> Session:
+        """An ORM session in this transaction. It is new for each call, and is flushed when the handler returns."""
+        return cast(
+            "Session", self._async_transaction.session if self._async_transaction else self._call.session.sync_session
+        )
+
+    def execute(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> int:
+        """See `Transaction.execute`."""
+        return (self._async_transaction or self._call).execute(statement, parameters)
+
+    def execute_later(
+        self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS, *, must_match: bool = False
+    ) -> None:
+        """See `Transaction.execute_later`."""
+        (self._async_transaction or self._call).execute_later(statement, parameters, must_match=must_match)
+
+    def fetch(self, statement: str | Executable, parameters: Parameters = _NO_PARAMETERS) -> list[tuple[Any, ...]]:
+        """See `Transaction.fetch`."""
+        return (self._async_transaction or self._call).fetch(statement, parameters)
+
+    def lock(self, name: str) -> None:
+        """See `Transaction.lock`."""
+        if transaction := self._async_transaction:
+            return cast("None", transaction.lock(name))  # a coroutine, for the async function that has this object
+        self._call.execute(locks.LOCK, locks.parameters_for(name))
+        return None
+
+
+class OnlyAsync(AttributeError):
+    """A blocking session or connection was asked for a member that only the async one has."""
+
+
+def call_of(transaction: Transaction | SyncTransaction) -> Any:
+    """Return the `CallScope` to which a transaction belongs. Naming that type here would be an import cycle."""
+    return transaction._call  # noqa: SLF001 - hidden from users only

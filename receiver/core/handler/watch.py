@@ -1,0 +1,149 @@
+"""Detects that the user's handler writes through another connection than that of its event's transaction.
+
+Such a write does not commit with the event, so it can be doubled or lost. Hooks in SQLAlchemy and Django therefore see
+each statement. All hooks are installed once for the process, and do nothing for code that does not belong to a call.
+"""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from functools import cache, wraps
+from typing import TYPE_CHECKING, Any, Final
+
+from greenlet import getcurrent
+from sqlalchemy import Engine, event
+
+from orbit.mysql.connection.session import SERVER_ID
+from orbit.runtime.exceptions import line_among
+from receiver.core.handler.after_import import call_after_import
+from receiver.core.handler.awaits import install_unawaited_hook
+from receiver.core.handler.background_work import BACKGROUND_WORK, install_thread_hooks, stack_lines
+from receiver.core.handler.current import CURRENT_CALL
+from receiver.core.handler.cursor import Cursor
+from receiver.core.handler.guard import NotAllowed, is_write
+from receiver.core.handler.mistakes import Mistake, MistakeKind
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from receiver.core.handler.function import UserFunction
+    from receiver.core.handler.scope import CallScope
+
+SERVER_AND_DATABASE: Final = f"SELECT {SERVER_ID}, DATABASE()"
+
+_DJANGO_CURSORS: Final = "django.db.backends.utils"
+_OUTSIDE_WRITE_MESSAGE: Final = (
+    "a write through another connection would not commit with the event: use the handler's transaction."
+    " A task with exactly_once must write and send in the thread that runs it. For a session of your own, replace"
+    " that option with @once(session=...)"
+)
+
+
+def install_hooks() -> None:
+    """Install the hooks that are not installed yet. Django's hook can only be installed once Django is imported."""
+    install_unawaited_hook()
+    _install_sqlalchemy_hook()
+    install_thread_hooks()
+    if hasattr(sys.modules.get(_DJANGO_CURSORS), "CursorWrapper"):
+        _install_django_hook()
+    else:
+        _install_import_hook()
+
+
+def report_late_write(call: CallScope, function: UserFunction) -> None:
+    """Report a use of the transaction after the handler has returned. A failed call needs no such report."""
+    if call.succeeded:
+        line = find_user_line(call)
+        # In the thread of Django's async methods, the stack has no user code, so name the handler's definition.
+        call.report(Mistake(MistakeKind.LATE_WRITE, (function.line or line) if "/asgiref/" in line else line))
+
+
+@cache
+def _install_sqlalchemy_hook() -> None:
+    def before(cursor: Any, statement: str, *rest: Any) -> None:
+        # The three events have different arguments, but the last is always SQLAlchemy's execution context.
+        if not isinstance(cursor, Cursor) and rest[-1].dialect.name == "mysql":
+            _check_outside_write(cursor, statement)
+
+    for name in ("do_execute", "do_execute_no_params", "do_executemany"):
+        event.listen(Engine, name, before)
+
+
+@cache
+def _install_import_hook() -> None:
+    """Cover a handler that imports Django during its call."""
+    call_after_import(_DJANGO_CURSORS, _install_django_hook)
+
+
+@cache
+def _install_django_hook() -> None:
+    # Django's public `execute_wrapper` only applies to one connection of one thread, and we cannot know which ones a
+    # handler will use. So patch the method through which every cursor of Django executes.
+    cursors = sys.modules[_DJANGO_CURSORS].CursorWrapper
+    execute: Callable[..., Any] = cursors._execute_with_wrappers  # noqa: SLF001
+
+    @wraps(execute)
+    def watched(self: Any, sql: object, *arguments: Any, **options: Any) -> Any:
+        if self.db.vendor == "mysql" and not isinstance(getattr(self.cursor, "cursor", None), Cursor):
+            _check_outside_write(self.cursor, str(sql))
+        return execute(self, sql, *arguments, **options)
+
+    cursors._execute_with_wrappers = watched  # noqa: SLF001
+
+
+def _check_outside_write(cursor: Any, sql: str) -> None:
+    """Report a mistake if a handler is about to write to the receiver's database through another connection.
+
+    The write and the event go ahead, and RECEIVER_ACCEPT_OUTSIDE_WRITES switches the report off. But in a `strict`
+    call, the write raises NotAllowed and fails the event, whatever that setting says, unless it is too late to keep the
+    event from being stored.
+    """
+    call, work = CURRENT_CALL.get(), None
+    if call is None and (work := BACKGROUND_WORK.get()) is not None:
+        call = work.call
+    if call is None:
+        return
+    is_accepted = call.mistakes.accept_outside_writes and not call.strict
+    if is_accepted or not is_write(sql):
+        return
+    # A write to another server or database is allowed. One server can have several addresses, so ask the
+    # other connection for its server's id and its database.
+    server = database = None
+    with suppress(Exception):  # after an error, the server is not MySQL, or the statement itself will fail too
+        cursor.execute(SERVER_AND_DATABASE)
+        ((server, database),) = cursor.fetchall()
+    ours = call.dbapi.application
+    if server != ours.server_id:
+        return
+    uses_our_database = database == ours.database or f"{ours.database}." in sql.replace("`", "")
+    if not uses_our_database:
+        return
+    if work is None:
+        if call.strict and not call.succeeded:
+            call.dbapi.refuse(_OUTSIDE_WRITE_MESSAGE)
+        call.report(Mistake(MistakeKind.OUTSIDE_WRITE, find_user_line(call)))
+        return
+    # This is another thread, so the call can end at any moment.
+    if call.strict and not call.dbapi.ended:
+        call.dbapi.fail(refusal := NotAllowed(_OUTSIDE_WRITE_MESSAGE))
+        # If the call has ended just now, its event may be stored in spite of the failure. No retry would then repeat a
+        # refused write, so it is let through and only reported.
+        if not call.dbapi.ended:
+            raise refusal
+    call.report(Mistake(MistakeKind.OUTSIDE_WRITE, find_user_line(call, work.lines)))
+
+
+def find_user_line(call: CallScope, started_at: Sequence[str] = ()) -> str:
+    """Return the user's line that has led here.
+
+    An async library runs its work in a greenlet, a task or a thread, whose stack lacks the caller. So this also looks
+    at the greenlet's parent, at the code that has handed the work to a thread, and at what the handler is awaiting.
+    """
+    awaiting = []
+    coroutine = None if call.task is None else call.task.get_coro()
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        awaiting.append(f"{frame.f_code.co_filename}:{frame.f_lineno}")
+        coroutine = getattr(coroutine, "cr_await", None)
+    parent = stack_lines(getattr(getcurrent().parent, "gr_frame", None))
+    return line_among([*awaiting, *started_at, *parent, *stack_lines(sys._getframe())])  # noqa: SLF001 - documented

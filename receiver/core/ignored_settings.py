@@ -1,0 +1,53 @@
+"""Warn of settings that have no effect, or that can be read in two ways, such as a retention of "6m"."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Final
+
+from orbit.runtime.logs import get_logger
+from orbit.runtime.settings import Environment
+from orbit.terminal.durations import doubt_about, spelled_out
+from receiver.app.misspelt import find_ignored
+from receiver.core.config.retention import RETENTION_VARIABLE, split_durations
+from receiver.django.installed import django_settings, is_django_app_ready
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from receiver.app.extension import IgnoredSetting
+    from receiver.core.config.retention import Retention
+
+_log: Final = get_logger("receiver.commands.ignored")  # users' filters know this name
+
+
+def find_ignored_settings(handler: object) -> list[IgnoredSetting]:
+    """Return what has no effect in the environment, in Django's settings, and in `handler`, which may be None."""
+    return find_ignored(os.environ, django_settings() if is_django_app_ready() else None, handler)
+
+
+def warn_of_ignored_settings(handler: object) -> None:
+    """Log a warning for each setting or task option that has no effect."""
+    for ignored in find_ignored_settings(handler):
+        _log.warning("setting has no effect", reason=ignored.reason, todo=ignored.todo)
+
+
+def describe_ambiguous_retention(variables: Mapping[str, str], retention: Retention | None) -> str | None:
+    """Return a warning if RECEIVER_RETENTION is ambiguous, or None. `retention` is how it was understood."""
+    if retention is None:
+        return None
+    finished, failed = map(spelled_out, retention)
+    effect = f"tasks are removed after {finished}" + ("" if failed == finished else f", and failed ones after {failed}")
+    if text := Environment(variables).optional(RETENTION_VARIABLE):
+        for duration in split_durations(text):
+            if ambiguity := doubt_about(duration):
+                examples = "Write a time such as 6min or 180d, or 7d,failed=30d to keep failed tasks longer"
+                return f"{RETENTION_VARIABLE}: {ambiguity}, so {effect}. {examples}"
+        return None
+    # In other settings of Django, None often means "for ever".
+    if is_django_app_ready() and hasattr(django_settings(), RETENTION_VARIABLE):
+        return (
+            f"{RETENTION_VARIABLE}: None or an empty text means the default, so {effect}."
+            ' To keep all tasks, set it to "off"; to keep the default, remove the setting'
+        )
+    return None

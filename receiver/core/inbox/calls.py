@@ -1,0 +1,392 @@
+"""Runs the calls of the user's handler in one transaction of the inbox, and enforces their time limit.
+
+When the time is up, the running statement is cancelled, but that only drops its connection. MySQL goes on with it and
+keeps the transaction's locks, so the session is killed. An account may kill its own sessions. But an id only means the
+same session on the same run of the same server, and some proxies have ids of their own. In any doubt, nothing is
+killed. OceanBase needs no KILL, because it ends the statement of a lost connection by itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
+
+from orbit.mysql.checks.server import read_version
+from orbit.mysql.connection.session import is_oceanbase
+from orbit.mysql.errors import BUDGET_SPENT, LOCK_WAIT_TIMEOUT, CommitUnconfirmed, Kind, NotCommitted, Stage
+from orbit.mysql.statement import Statement
+from orbit.runtime.exceptions import line_of
+from orbit.runtime.logs import get_logger
+from receiver.core.inbox.outcome import HandlerFailed
+
+if TYPE_CHECKING:
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.transaction import Transaction
+    from orbit.protocol.events.event import Event
+
+T = TypeVar("T")
+
+MIN_HANDLER_TIME_S: Final = 4.0
+"""A timeout only counts as the handler's failure if the call had at least this many seconds. That leaves most of a
+second of the transaction's time for connecting, and for our own statements."""
+BATCH_LIMIT_S: Final = 1.0
+"""The calls for a batch are interrupted after this time, because other transactions wait only 2 s for their rows."""
+COMMIT_RESERVE_S: Final = 0.25
+"""The end of the transaction's time that is kept for the COMMIT, and that the handler may not use."""
+KILL_TIMEOUT_S: Final = 2.0
+"""Enough to connect and send three statements. With the transaction before it, this fits into a drain of 10 s."""
+IDLE_SESSION_S: Final = 2
+"""If a session was idle for so long while its client waited for an answer, the network has lost something."""
+
+_UPTIME: Final = Statement("SHOW GLOBAL STATUS LIKE 'Uptime'")
+_SESSIONS: Final = Statement("SHOW PROCESSLIST")
+_KILL: Final = Statement("KILL %s", ("id",))
+_NOT_KILLED: Final = frozenset({1094, 1095})  # KILL's errors for a session that has ended, and for another account's
+
+_log: Final = get_logger("receiver.inbox.calls")  # users' filters know this name
+
+
+class TransactionOutcome(NamedTuple):
+    """How a transaction has ended. `committed` is None if its COMMIT got no answer.
+
+    Without an answer, the session that got the COMMIT may still commit. `wait_sql`, unless it is empty, is a query that
+    blocks until that session has committed or rolled back.
+    """
+
+    committed: bool | None
+    wait_sql: str = ""
+
+
+class NeedsSavepoint(Exception):
+    """A call of the handler must be repeated, but has already written, and there is no savepoint to undo that.
+
+    A call is only repeated to move its function (see `receiver.core.handler.running`), which is too rare to begin every call
+    with a savepoint.
+    """
+
+
+class Function(Protocol):
+    """A user's function. With `batch`, one call takes all of its events in a transaction."""
+
+    batch: bool
+
+
+class Span(NamedTuple):
+    """The time of some work for these events: while it may have held locks on the user's rows, and without.
+
+    It `is_shared` if it is done once however many events there are, like a batch function's call.
+    """
+
+    events: Sequence[Event]
+    locked_s: float
+    unlocked_s: float = 0.0
+    is_shared: bool = False
+
+
+class Statements(Protocol):
+    """The statements of the handler's calls in one transaction. A *queued* one can outlast its call."""
+
+    first_sent_at: float | None
+    bulk_s: float
+    """The time of the first statement and of the multi-row INSERTs that follow it, or 0 if it shared its round trip."""
+    deadline: float
+    """The loop's time at which the running call is cancelled, for a call that queues statements and never waits."""
+
+    @property
+    def queued_count(self) -> int: ...
+
+    @property
+    def queued_events(self) -> Sequence[Event]: ...
+
+    @property
+    def suspects(self) -> Sequence[Event]:
+        """The events whose queued statement has failed, or was interrupted."""
+
+    def locate_timeout(self, error: BaseException) -> BaseException:
+        """Return an exception that points at the interrupted queued statement, or else `error`."""
+
+    async def flush(self) -> None:
+        """Send what is queued. Raises HandlerFailed and StatementFailed."""
+
+
+class Dispatcher(Protocol):
+    """Passes events to the user's functions, within the transaction that stores them.
+
+    `receiver.core.handler.call.Handler` implements this.
+    """
+
+    def function_for(self, event: Event) -> Function | None:
+        """Return the function for an event, without calling it. Raises HandlerFailed for an unknown type of task."""
+
+    def split(self, events: Sequence[Event]) -> Sequence[Sequence[Event]]:
+        """Divide the events into one list for each call. Events that need no call are left out."""
+
+    async def statements_of(self, transaction: Transaction) -> Statements: ...
+
+    async def invoke(
+        self, transaction: Transaction, events: Sequence[Event], waiting: list[Any], *, undoable: bool
+    ) -> None:
+        """Make one call, and add it to `waiting` if it must learn how the transaction ends.
+
+        Raises HandlerFailed and StatementFailed, and NeedsSavepoint unless the call is `undoable`, which means that it
+        begins with a savepoint.
+        """
+
+    async def conclude(self, transaction: Transaction, events: Sequence[Event]) -> None:
+        """Write the rows that follow from the events, such as a chain's next steps, after all the handler's calls.
+
+        `events` includes those that needed no call.
+        """
+
+    async def finish(self, waiting: Sequence[Any], outcome: TransactionOutcome | None) -> None:
+        """Tell the waiting calls how the transaction has ended. Raises nothing. Safe to cancel.
+
+        With None, as after a cancellation, only free what the calls hold.
+        """
+
+
+def function_of(on_result: Dispatcher | None, event: Event) -> Function | None:
+    try:
+        return None if on_result is None else on_result.function_for(event)
+    except HandlerFailed:
+        return None
+
+
+def unknown_type_failure(on_result: Dispatcher | None, event: Event) -> HandlerFailed | None:
+    try:
+        if on_result is not None:
+            on_result.function_for(event)
+    except HandlerFailed as error:
+        return error
+    return None
+
+
+class HandlerCalls:
+    """Runs one transaction with calls of the handler, until `deadline` on the loop's clock.
+
+    In a short try (see `queue`), `short_s` gives the time that the handler has for an event. `took_s` is the time of
+    the calls that have succeeded. `current` has the events of the call that is running or has failed, be it by a
+    statement that it had queued.
+    """
+
+    def __init__(
+        self,
+        on_result: Dispatcher,
+        deadline: float,
+        *,
+        batched: bool = False,
+        short_s: Callable[[Event], float] | None = None,
+    ) -> None:
+        self._on_result = on_result
+        self._deadline = deadline
+        self._limit_s = BATCH_LIMIT_S if batched else math.inf
+        self._short_s = short_s
+        self._now = asyncio.get_running_loop().time
+        self._created_at = self._now()
+        self._allowed_s = 0.0
+        self._transaction: Transaction | None = None
+        self._session = (0, "")
+        """The id of the transaction's MySQL session, and the identity of its server."""
+        self._overrun: BaseException | None = None
+        """The exception that ended a call at its time limit, or None."""
+        self._waiting: list[Any] = []
+        self._undoable = False
+        self.current: Sequence[Event] = ()
+        self.took_s = 0.0
+        self.has_only_queued = False
+        """Whether the calls have sent no statement themselves, but queued some."""
+        self.spans: list[Span] = []
+        """The work that has succeeded."""
+        self.durations: list[tuple[Event, float]] = []
+        """The first event and the seconds of each call, also of one that has failed."""
+
+    async def transact(
+        self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]], wait_sql: Callable[[], str] = str
+    ) -> T:
+        """Like `Lane.run`, for a `work` that calls `handle`. Afterwards, pass the outcome to the waiting calls.
+
+        Raises HandlerFailed if a call has used up its time.
+        """
+        with suppress(NeedsSavepoint):
+            return await self._try_transaction(lane, work, wait_sql)
+        self._undoable, self._transaction, self.current = True, None, ()
+        return await self._try_transaction(lane, work, wait_sql)
+
+    async def _try_transaction(
+        self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]], wait_sql: Callable[[], str]
+    ) -> T:
+        outcome = None
+        try:
+            value = await self._run_transaction(lane, work)
+            outcome = TransactionOutcome(committed=True)
+        except CommitUnconfirmed as error:
+            outcome = TransactionOutcome(committed=None, wait_sql=wait_sql())
+            if self._waiting:
+                # If the next try finds the events stored, it cannot tell whether this transaction or another process
+                # has stored them. So the callbacks are not run later either.
+                reason = "the COMMIT got no answer; they only run if the handler is called again"
+                _log.warning("on_commit callbacks not run", reason=reason, connection_id=error.connection_id)
+            raise
+        except Exception:
+            outcome = TransactionOutcome(committed=False)
+            raise
+        finally:
+            if self._waiting:
+                waiting, self._waiting = self._waiting, []
+                started_at = self._now()
+                await self._on_result.finish(waiting, outcome)
+                if outcome is not None and outcome.committed:
+                    # This counts too, so that slow callbacks make batches smaller, and do not pile up.
+                    took_s = self._now() - started_at
+                    self.spans.append(Span([event for event, _ in self.durations], 0.0, unlocked_s=took_s))
+        return value
+
+    async def _run_transaction(self, lane: Lane | LanePool, work: Callable[[Transaction], Awaitable[T]]) -> T:
+        """Run and commit the transaction. If a call runs out of time, the error says who is to blame:
+
+        - the database or the network has failed: NotCommitted with RECONNECT, to try again on a new connection;
+        - the call had less than MIN_HANDLER_TIME_S: NotCommitted with RETRY, to try again;
+        - the call had enough time, and the database was answering: HandlerFailed.
+        """
+        try:
+            return await lane.run(work, budget_s=self._deadline - self._now())
+        except Exception as error:
+            if self._overrun is None or not self.current:
+                if isinstance(error, HandlerFailed):
+                    # The handler itself may have cancelled one of its statements, which MySQL then still runs.
+                    await self._kill_abandoned_session(lane)
+                raise
+        was_database_answering = await self._kill_abandoned_session(lane)
+        if not was_database_answering:
+            raise NotCommitted(errno=None, kind=Kind.RECONNECT, stage=Stage.WORKING, reason="no answer in time")
+        if self._allowed_s < MIN_HANDLER_TIME_S:
+            raise NotCommitted(errno=None, kind=Kind.RETRY, stage=Stage.WORKING, reason=BUDGET_SPENT)
+        reason = f"it did not end within {self._allowed_s:.1f} s"
+        raise HandlerFailed(
+            self.current[0].event_id, "TimeoutError", line_of(self._overrun), None, reason, self._overrun
+        )
+
+    async def handle(self, transaction: Transaction, events: Sequence[Event]) -> None:
+        """Call the handler for these events. Safe to cancel."""
+        events_by_call = self._on_result.split(events)
+        if not events_by_call:
+            return
+        statements = await self._on_result.statements_of(transaction)
+        if self._transaction is None:
+            self._transaction = transaction
+            self._session = await transaction.identity()
+        # Unless this is a short try, all calls must end at the same time, and one timer is cheaper than many.
+        end = min(self._deadline - COMMIT_RESERVE_S, self._now() + self._limit_s - self.took_s)
+        async with asyncio.timeout_at(end) as limit:
+            for call_events in events_by_call:
+                started_at = self._now()
+                self._allowed_s = end - started_at
+                if self._short_s is not None:
+                    self._allowed_s = min(self._allowed_s, sum(map(self._short_s, call_events)))
+                    limit.reschedule(started_at + self._allowed_s)
+                statements.deadline = started_at + self._allowed_s
+                # A short try must find out whose statement waits, so it shares no round trip.
+                flushes = call_events is events_by_call[-1] or self._short_s is not None
+                with self._timing(call_events, statements, limit, started_at):
+                    await self._call(transaction, call_events, statements)
+                    if flushes and statements.queued_count:
+                        await self._flush(statements)
+
+    async def _call(self, transaction: Transaction, events: Sequence[Event], statements: Statements) -> None:
+        started_at, queued_before = self._now(), statements.queued_count
+        await self._on_result.invoke(transaction, events, self._waiting, undoable=self._undoable)
+        ended_at, function = self._now(), self._on_result.function_for(events[0])
+        is_batch_function = function is not None and function.batch
+        if statements.first_sent_at is None:
+            locked_at = ended_at if is_batch_function or statements.queued_count > queued_before else started_at
+        elif is_batch_function:
+            # One statement for many events is the quickest way to write them. Smaller batches would halve its rate,
+            # and not help the application. A single event is not exempt, so that its statement counts as base time.
+            exempt_s = statements.bulk_s if len(events) > 1 else 0.0
+            locked_at = max(started_at, statements.first_sent_at + exempt_s)
+        else:
+            locked_at = started_at  # any call but the first runs under the locks of those before it
+        self.spans.append(Span(events, ended_at - locked_at, locked_at - started_at, is_shared=is_batch_function))
+
+    async def _flush(self, statements: Statements) -> None:
+        started_at, events = self._now(), statements.queued_events
+        self.has_only_queued = statements.first_sent_at is None
+        await statements.flush()
+        self.spans.append(Span(events, self._now() - started_at, is_shared=True))
+
+    @contextmanager
+    def _timing(
+        self, events: Sequence[Event], statements: Statements, limit: asyncio.Timeout, started_at: float
+    ) -> Iterator[None]:
+        self.current = events
+        try:
+            yield
+        except BaseException as error:
+            self.current = statements.suspects or events
+            if limit.expired():
+                self._overrun = statements.locate_timeout(error)
+            raise
+        finally:
+            took_s = self._now() - started_at
+            self.durations.append((events[0], took_s))
+        # A handler can return too late if it has caught its cancellation, or has blocked the event loop.
+        if limit.expired() or took_s > self._allowed_s:
+            self._overrun = TimeoutError()
+            raise self._overrun
+        self.current = ()
+        self.took_s += took_s
+
+    @property
+    def has_reached_batch_limit(self) -> bool:
+        return self._overrun is not None and self._limit_s == BATCH_LIMIT_S and self._short_s is None
+
+    def was_stuck(self, error: Exception) -> bool:
+        """Whether the failed call was stuck: it has hit MySQL's lock timeout, or has run out of time.
+
+        This is never true in a short try. Nor is it after a timeout for which earlier calls had used up most of the
+        time, or of a call for several events, which may only have been too many.
+        """
+        if not self.current or self._short_s is not None:
+            return False
+        if self._overrun is not None:
+            return len(self.current) == 1 and self._allowed_s > self.took_s
+        return isinstance(error, NotCommitted) and error.errno == LOCK_WAIT_TIMEOUT
+
+    async def _kill_abandoned_session(self, lane: Lane | LanePool) -> bool:
+        """Kill the session of a statement that got no answer, if there is one.
+
+        Return false if there is a sign that the database or the network has failed.
+        """
+        failure = None if self._transaction is None else self._transaction.failure
+        # Only a statement that was cancelled or lost its connection can still be running. Such a failure is transient,
+        # and has no error number from the server.
+        if failure is None or failure.errno is not None or not failure.kind.is_transient:
+            return True
+        try:
+            return await lane.read(self._kill_session, budget_s=KILL_TIMEOUT_S)
+        except NotCommitted as error:
+            return error.errno in _NOT_KILLED
+
+    async def _kill_session(self, other: Transaction) -> bool:
+        assert self._transaction is not None
+        session_id, server = self._session
+        other_id, other_server = await other.identity()
+        if (session_id, other_id) != (self._transaction.connection_id, other.connection_id):
+            return True  # a proxy has ids of its own
+        if other_server != server:
+            return is_oceanbase(await read_version(other))  # in a cluster, another server is no sign of a failover
+        ((_, uptime_s),) = await other.fetch(_UPTIME)
+        has_restarted = int(uptime_s) < self._now() - self._created_at
+        if has_restarted:
+            return False
+        for listed_id, _, _, _, command, time_s, *_ in await other.fetch(_SESSIONS):
+            if listed_id == session_id:
+                await other.execute(_KILL, {"id": session_id})
+                # If the server was still working, or has only just finished, the handler's statement was slow. If it
+                # has been idle for long, the statement or its answer was lost on the way.
+                return bool(command != "Sleep" or time_s < IDLE_SESSION_S)
+        return True

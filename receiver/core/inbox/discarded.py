@@ -1,0 +1,34 @@
+"""Finds the entries that an operator has discarded, with as few queries as possible."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from receiver.core.inbox.decision import LARGEST_BATCH
+
+if TYPE_CHECKING:
+    from receiver.core.inbox.entry import Entry
+
+FindDiscarded = Callable[[list[str], float], Awaitable[set[str]]]
+"""It returns those of some event ids that an operator has discarded, within so many seconds."""
+
+
+async def mark_discarded(
+    find_discarded: FindDiscarded, batch: list[Entry], waiting: Iterable[Entry], *, has_handler: bool, budget_s: float
+) -> None:
+    """Set `is_discarded` for a batch's entries, and for `waiting` ones if that saves a query. Safe to cancel."""
+    if batch[0].low_priority:
+        # An operator can discard an event that has failed before at any moment, so each try asks again.
+        asked = [entry for entry in batch if not entry.is_requested]
+    elif has_handler and any(entry.is_discarded is None for entry in batch):
+        # Other events can only have been discarded before they arrived, so one query serves later batches too.
+        # Without a handler they need none, because storing them changes none of the user's rows.
+        upcoming = (*batch, *islice(waiting, LARGEST_BATCH - len(batch)))
+        asked = [entry for entry in upcoming if entry.is_discarded is None and not entry.low_priority]
+    else:
+        return
+    discarded = await find_discarded([entry.event.event_id for entry in asked], budget_s)
+    for entry in asked:
+        entry.is_discarded = bool(entry.is_discarded) or entry.event.event_id in discarded

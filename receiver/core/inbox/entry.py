@@ -1,0 +1,58 @@
+"""An event in the inbox's queue, and the caller that waits for the decision about it. No I/O."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from receiver.core.inbox.decision import RetryState
+from receiver.core.inbox.store import STORE_TIMEOUT_S
+
+if TYPE_CHECKING:
+    from orbit.protocol.events.event import Event
+    from receiver.core.inbox.calls import Function
+    from receiver.core.inbox.decision import FinalDecision
+
+
+@dataclass(slots=True, eq=False)
+class Caller:
+    """One call of `InboxQueue.put`, which waits for the decisions about its entries."""
+
+    decided: asyncio.Queue[tuple[FinalDecision, list[Entry]]] = field(default_factory=asyncio.Queue)
+    """This queue needs no limit, because it never holds more than the caller's own entries."""
+    has_left: bool = False
+
+
+@dataclass(slots=True, eq=False, kw_only=True)
+class Entry(RetryState):
+    """An event in the queue. The queue ignores `position`: the caller uses it to find the event's delivery."""
+
+    event: Event
+    position: int = 0
+    low_priority: bool = False
+    is_requested: bool = False
+    """Whether an operator has asked for this try, so that the event is stored even if it was discarded before."""
+    is_discarded: bool | None = None
+    """None until the queue has asked."""
+    function: Function | None = None
+    sent: bool = False
+    """Whether its transaction is running, or has committed."""
+    sent_at: float = 0.0
+    not_before: float = 0.0
+    start_by: float = 0.0
+    """The earliest and the latest time for its next try. After `start_by`, it leaves the queue with a QueueTimeout."""
+    caller: Caller = field(init=False)
+
+    @property
+    def unconfirmed(self) -> bool:
+        """Whether the event may be committed. A caller needs this if it is cancelled before it gets the decision."""
+        return self.sent or self.in_doubt
+
+    def schedule(self, now: float, delay_s: float = 0.0) -> None:
+        """Set when the next try may begin, and by when it must, so that a transaction still fits into the lease."""
+        left_s = self.deadline - now - delay_s
+        self.not_before = now + delay_s
+        # Keep a whole transaction and a second in reserve. If the lease is too short for that, the event may still wait
+        # for a tenth of the remaining time.
+        self.start_by = self.not_before + max(left_s - STORE_TIMEOUT_S - 1, left_s / 10)

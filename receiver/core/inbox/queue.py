@@ -1,0 +1,361 @@
+"""The in-memory queue that batches result events into transactions, and tries them again after a failure.
+
+A try gives each event a *verdict*, `Applied` or an exception, which `decide` turns into a decision.
+
+A handler can get stuck, as on a row that a nightly job has locked. Its event is then *blocked*: when the lock's timeout
+ends the try, the event is released, so that it waits in Orbit and holds up nothing here. Other events may need locked
+rows too, and each would wait for that timeout. So those in the queue at that moment get a *short try*: their calls are
+interrupted as soon as they take unusually long, and they count as blocked too.
+
+A try that was cancelled before its COMMIT, or never began, gets a `NotCommitted` with `Kind.RETRY` and `Stage.OPENING`,
+so that no event is blamed.
+
+Times are those of the lease clock, except for a transaction's deadline, which is on the loop's clock.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable
+from contextlib import aclosing
+from functools import partial
+from typing import TYPE_CHECKING, Final, Protocol, Self
+
+from orbit.mysql.errors import DEADLOCK, CommitUnconfirmed, Kind, NotCommitted, Stage, unconfirmed_behind
+from orbit.mysql.group_commit import GroupTally
+from orbit.runtime import lease_clock
+from orbit.runtime.logs import get_logger, log_each
+from orbit.runtime.progress import idle, watched
+from receiver.core.inbox.attempts import ATTEMPTS
+from receiver.core.inbox.calls import HandlerCalls, function_of, unknown_type_failure
+from receiver.core.inbox.decision import (
+    LARGEST_BATCH,
+    Acknowledge,
+    Conditions,
+    FinalDecision,
+    Pause,
+    QueueTimeout,
+    TryAgain,
+    TryResult,
+    decide,
+)
+from receiver.core.inbox.discarded import FindDiscarded, mark_discarded
+from receiver.core.inbox.entry import Caller, Entry
+from receiver.core.inbox.health import Health
+from receiver.core.inbox.outcome import Applied, Discarded, EventRefused, Outcome, Undecided, failure_log_fields
+from receiver.core.inbox.sizing import BatchSizer
+from receiver.core.inbox.store import STORE_TIMEOUT_S
+from receiver.core.inbox.waiting import LIMITS, WaitingEntries
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Sequence
+
+    from orbit.protocol.events.event import Event
+    from receiver.core.inbox.clock import LeaseClock
+    from receiver.core.inbox.store import Store, Verdict
+
+_DEADLOCK_ADVICE: Final = "if your application gets error 1213 on the handler's rows, set RECEIVER_BATCH_SIZE=1"
+
+
+_LOGGER: Final = "receiver.inbox.queue"  # users' filters know this name
+_log: Final = get_logger(_LOGGER)
+
+
+class Observer(Protocol):
+    """Follows how much work a queue has."""
+
+    def arrived(self, event: Event) -> None:
+        """Note an event that was added, unless it has a low priority."""
+
+    def called(self, event: Event, took_s: float) -> None:
+        """Note a call of the handler."""
+
+    def left(self, event: Event) -> None:
+        """Note that an event is decided, or that its caller is gone."""
+
+
+class InboxQueue:
+    """Stores events with up to `transactions` at a time. Its callers limit how many wait. Use it with `async with`.
+
+    When `draining` is set, running transactions finish, and events that wait are released. The events that
+    `find_discarded` names are not stored.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        transactions: int = 1,
+        *,
+        batch_size: int | None = None,
+        budget_s: float = STORE_TIMEOUT_S,
+        draining: asyncio.Event | None = None,
+        find_discarded: FindDiscarded | None = None,
+        in_order: bool = False,
+        observer: Observer | None = None,
+        clock: LeaseClock = lease_clock,
+        jitter: Callable[[], float] = random.random,
+    ) -> None:
+        self.clock = clock
+        self.health = Health(clock, jitter)
+        self.tally = GroupTally()
+        self._jitter = jitter
+        self._store = store
+        self._transactions = 1 if in_order else transactions
+        self._observer = observer
+        self._budget_s = budget_s
+        self._draining = draining or asyncio.Event()
+        self._find_discarded = find_discarded
+        batch_size = min(batch_size or LARGEST_BATCH, LARGEST_BATCH)
+        self._sizer = BatchSizer(batch_size)
+        self._waiting = WaitingEntries(
+            self._sizer, batch_size=batch_size, transactions=self._transactions, in_order=in_order
+        )
+        self._running: dict[asyncio.Task[list[Verdict]], list[Entry]] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._closed = False
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        """Cancel the running transactions. Nobody waits for them, and their events come again."""
+        self._closed = True
+        for task in self._running:
+            task.cancel()
+        if self._running:
+            await asyncio.wait(self._running)
+
+    @property
+    def has_handler(self) -> bool:
+        return self._store.on_result is not None
+
+    def knows_task_type(self, event: Event) -> bool:
+        return unknown_type_failure(self._store.on_result, event) is None
+
+    async def put(self, entries: Sequence[Entry]) -> AsyncGenerator[tuple[FinalDecision, list[Entry]]]:
+        """Add events, and yield each final decision with its entries, without waiting for the others.
+
+        Use it with `aclosing`. Safe to cancel: a transaction that has begun goes on; see `Entry.unconfirmed`.
+        """
+        if self._closed:
+            raise RuntimeError("the queue is closed")
+        caller, undecided, now = Caller(), len(entries), self.clock.now()
+        for entry in entries:
+            entry.caller = caller
+            entry.function = function_of(self._store.on_result, entry.event)
+            entry.low_priority |= entry.function is None and not self.knows_task_type(entry.event)
+            entry.schedule(now)
+            if self._observer is not None and not entry.low_priority:
+                self._observer.arrived(entry.event)
+        self._waiting.add(entries)
+        asyncio.get_running_loop().call_soon(self._start_transactions)
+        try:
+            while undecided:
+                with idle():  # each transaction is watched itself
+                    decision, decided = await caller.decided.get()
+                undecided -= len(decided)
+                self._notify_left(decided)
+                yield decision, decided
+        finally:
+            caller.has_left = True
+            if undecided:
+                self._notify_left(entries)
+
+    def _notify_left(self, entries: Sequence[Entry]) -> None:
+        if self._observer is not None:
+            for entry in entries:
+                self._observer.left(entry.event)
+
+    async def apply(self, event: Event, *, deadline: float, is_requested: bool = False) -> Applied:
+        """Store one event that is not leased from Orbit, such as one whose retry an operator has requested.
+
+        An event that `is_requested` runs alone, because if a batch failed, the handler would be called for it a second
+        time.
+
+        Raises EventRefused, and Undecided after a failure of the database. Safe to cancel. If the event may have been
+        committed, the CancelledError has a CommitUnconfirmed as its cause, which `unconfirmed_behind` finds.
+        """
+        entry = Entry(event=event, deadline=deadline)
+        if is_requested:
+            entry.is_requested, entry.low_priority, entry.largest_batch = True, True, 1
+        try:
+            async with aclosing(self.put([entry])) as decisions:
+                decision, _ = await anext(decisions)
+        except asyncio.CancelledError as cancelled:
+            cause = CommitUnconfirmed(errno=None, connection_id=0) if entry.unconfirmed else None
+            raise cancelled from cause
+        if isinstance(decision, Acknowledge):
+            return decision.applied
+        if isinstance(decision.error, CommitUnconfirmed | NotCommitted):
+            raise Undecided(decision.outcome, decision.error)
+        raise decision.error
+
+    def _start_transactions(self, *, overdue: bool = False) -> None:
+        """Unless `overdue`, a small batch waits while another transaction runs."""
+        loop, now = asyncio.get_running_loop(), self.clock.now()
+        turn_in_s = 0.0
+        while self._waiting and not self._closed and len(self._running) < self._transactions:
+            if self._running and not overdue and not self._waiting.has_enough_for_batch():
+                break
+            if turn_in_s := self._waiting.seconds_until_turn(self._running.values(), now):
+                break
+            if not (batch := self._waiting.take_batch(self._running.values(), now)):
+                break
+            deadline = loop.time() + min(self._budget_s, min(entry.deadline for entry in batch) - now)
+            calls = self._create_calls(batch, deadline)
+            task = loop.create_task(self._store_batch(batch, deadline, calls), name="receiver-store")
+            task.add_done_callback(partial(self._on_transaction_done, calls))
+            self._running[task] = batch
+            self.tally.count(len(batch))
+        if self._waiting and self._timer is None:
+            self._timer = loop.call_later(turn_in_s or LIMITS.patience_s, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._expire_waiting_entries()
+        self._start_transactions(overdue=True)
+
+    def _create_calls(self, batch: list[Entry], deadline: float) -> HandlerCalls | None:
+        if self._store.on_result is None:
+            return None
+        short_s = self._sizer.short_try_s if all(entry.short_try for entry in batch) else None
+        return HandlerCalls(self._store.on_result, deadline, batched=len(batch) > 1, short_s=short_s)
+
+    @watched("inbox")
+    async def _store_batch(self, batch: list[Entry], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
+        # The context variable needs no reset, because this coroutine has an asyncio task of its own.
+        ATTEMPTS.set({entry.event.event_id: entry.attempt for entry in batch})
+        if self._find_discarded is not None:
+            left_s = deadline - asyncio.get_running_loop().time()
+            await mark_discarded(
+                self._find_discarded, batch, self._waiting, has_handler=self.has_handler, budget_s=left_s
+            )
+        discarded = {entry for entry in batch if entry.is_discarded}
+        wanted = [entry.event for entry in batch if entry not in discarded]
+        verdicts = iter(await self._store.apply_batch(wanted, deadline, calls))
+        return [Discarded() if entry in discarded else next(verdicts) for entry in batch]
+
+    def _on_transaction_done(self, calls: HandlerCalls | None, task: asyncio.Task[list[Verdict]]) -> None:
+        batch = self._running.pop(task)
+        error: Exception | None = None
+        try:
+            results = [TryResult(verdict) for verdict in task.result()]
+        except asyncio.CancelledError as cancelled:
+            error = unconfirmed_behind(cancelled) or NotCommitted(None, Kind.RETRY, Stage.OPENING, "it was cancelled")
+        except Exception as failure:  # noqa: BLE001 - it belongs to the callers
+            error = failure
+        if calls is not None:
+            self._sizer.update(calls, error)
+            if self._observer is not None:
+                for event, took_s in calls.durations:
+                    self._observer.called(event, took_s)
+        if error is None:
+            self._decide(batch, results)
+        else:
+            self._on_batch_failed(batch, calls, error)
+        # After the callers have had their turn, so that their next events can join the next batch.
+        asyncio.get_running_loop().call_soon(self._start_transactions)
+
+    def _on_batch_failed(self, batch: list[Entry], calls: HandlerCalls | None, error: Exception) -> None:
+        if isinstance(error, CommitUnconfirmed):
+            fields = {"errno": error.errno, "connection_id": error.connection_id, "reason": str(error)}
+            rows = [{"event_id": entry.event.event_id, "task_id": entry.event.task_id, **fields} for entry in batch]
+            log_each(_LOGGER, "warning", "commit unconfirmed", rows)
+        elif isinstance(error, NotCommitted) and error.errno == DEADLOCK and calls is not None:
+            self._shrink_batches(batch)
+        suspects = set() if calls is None else {event.event_id for event in calls.current}
+        waiting_task_ids = {entry.event.task_id for entry in self._waiting}
+        if calls is not None and calls.was_stuck(error):
+            for entry in (*batch, *self._waiting):
+                # A sole suspect is the stuck event itself, and not one of those behind it.
+                entry.short_try = not entry.low_priority and suspects != {entry.event.event_id}
+        results = [
+            TryResult(
+                error,
+                batch_size=len(batch),
+                suspect=_count_fellow_suspects(entry, suspects),
+                has_later_event=entry.event.task_id in waiting_task_ids,
+                reached_handler=calls is not None and bool(calls.durations),
+            )
+            for entry in batch
+        ]
+        self._decide(batch, results)
+        self._expire_waiting_entries()  # if an outage has begun, no other event is tried
+
+    def _shrink_batches(self, victim: list[Entry]) -> None:
+        before = self._sizer.deadlock_limit.events
+        self._sizer.deadlock_limit.note_deadlock(sum(entry.function is not None for entry in victim) or len(victim))
+        if (after := self._sizer.deadlock_limit.events) < before:
+            _log.warning("smaller batches after a deadlock", batch_size=after, todo=_DEADLOCK_ADVICE)
+
+    def _expire_waiting_entries(self) -> None:
+        if expired := self._waiting.take_expired(self._conditions()):
+            timeout = QueueTimeout(None, Kind.RETRY, Stage.OPENING, "it waited behind other events")
+            self._decide(expired, [TryResult(timeout)] * len(expired))
+
+    def _conditions(self) -> Conditions:
+        is_draining = self._closed or self._draining.is_set()
+        return Conditions(self.clock.now(), is_draining, self.health.outage, self._jitter())
+
+    def _decide(self, entries: list[Entry], results: list[TryResult]) -> None:
+        conditions = self._conditions()
+        to_retry: list[Entry] = []
+        final: dict[tuple[Caller, FinalDecision], list[Entry]] = {}
+        for entry, result in zip(entries, results, strict=True):
+            failure = None if isinstance(result.verdict, Applied) else self._record_failure(entry, result)
+            decision = decide(entry, result, conditions)
+            entry.sent = isinstance(decision, Acknowledge)
+            if not isinstance(decision, TryAgain):
+                final.setdefault((entry.caller, decision), []).append(entry)
+                continue
+            entry.largest_batch = decision.largest_batch
+            if decision.largest_batch == 1:
+                entry.low_priority, entry.short_try = True, False
+            # Without a failure of its own, the entry only repeats because its batch has failed, and needs no delay.
+            if failure is None:
+                self.tally.alone_after_group += int(decision.largest_batch == 1)
+            else:
+                entry.schedule(conditions.now, decision.delay_s)
+                _log_retry(entry, failure, decision.delay_s)
+            to_retry.append(entry)
+        self._waiting.put_back(to_retry)
+        for (caller, decision), decided in final.items():
+            # Only an event with a lease may begin an outage, because the pause exists to save deliveries' attempts.
+            if isinstance(decision, Pause) and decided[0].epoch:
+                self.health.record_failed(decision.error)
+            elif isinstance(decision, Acknowledge):
+                self.health.record_stored(entry.event.event_id for entry in decided)
+            caller.decided.put_nowait((decision, decided))
+
+    def _record_failure(self, entry: Entry, result: TryResult) -> CommitUnconfirmed | NotCommitted | None:
+        failure = entry.count_failure(result)
+        # Once an event is in doubt, each further failure of the database counts as an unconfirmed COMMIT, even if
+        # `failure` is None: the earlier COMMIT may still be stalled, and hold the row locks for which this try has
+        # waited in vain. But a try that has reached a call was past these locks.
+        may_be_stalled = entry.in_doubt and result.suspect is None
+        if may_be_stalled and entry.epoch and isinstance(result.verdict, CommitUnconfirmed | NotCommitted):
+            self.health.record_unconfirmed(entry.event, result.verdict)
+        elif result.suspect or (isinstance(result.verdict, EventRefused) and not result.is_batch_failure):
+            # This event's call has failed, or the event was refused, so its outcome is known.
+            self.health.record_settled([entry.event.event_id])
+        return failure
+
+
+def _count_fellow_suspects(entry: Entry, suspects: set[str]) -> int | None:
+    if not suspects:
+        return None
+    return len(suspects) if entry.event.event_id in suspects else 0
+
+
+def _log_retry(entry: Entry, failure: CommitUnconfirmed | NotCommitted, delay_s: float) -> None:
+    outcome = Outcome.UNCONFIRMED if entry.in_doubt else Outcome.UNAVAILABLE
+    row = {
+        "event_id": entry.event.event_id,
+        "outcome": str(outcome),
+        "tries": entry.tries,
+        **failure_log_fields(failure),
+    }
+    # A lost connection says nothing about the event. If the database is unavailable, another line says so once.
+    level = "debug" if failure.kind is Kind.RECONNECT and not entry.in_doubt else "warning"
+    log_each(_LOGGER, level, "trying event again", [row | {"delay_s": round(delay_s, 3)}])

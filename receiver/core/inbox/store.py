@@ -1,0 +1,347 @@
+"""The transaction that stores a batch of result events exactly once. One event is a batch too.
+
+After an unconfirmed COMMIT, call `apply` again with the same event. A SELECT is not enough, because the old session may
+still commit. The INSERT waits for the row lock of that session. Then it either finds the row, which was committed, or
+inserts it now.
+
+The usual case needs no SELECT. The statement that updates the views fails with NOT_NEWER if an event's version is not
+higher than that of its view. Only after that error, or after a duplicate key, is the transaction repeated with queries
+that find out which events were the cause.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
+
+from orbit.mysql.checks.tables import judge_shape, read_tables
+from orbit.mysql.errors import DUPLICATE_KEY, DuplicateKey, Kind, NotCommitted, Stage
+from receiver.core.inbox.calls import HandlerCalls, function_of, unknown_type_failure
+from receiver.core.inbox.outcome import Applied, EventConflict, InvalidEvent, VersionConflict
+from receiver.core.inbox.record import Record, record_of
+from receiver.core.inbox.statements import (
+    ADVANCE_MANY,
+    ADVANCE_UNLESS_SUCCEEDED,
+    INSERT_MANY,
+    MARK_STALE,
+    NOT_NEWER,
+    SELECT_EARLIER_VERSIONS,
+    SELECT_MANY,
+    SELECT_VERSIONS,
+    WAIT_FOR_INSERT,
+)
+from receiver.core.records.schema import SHAPES
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.statement import Parameter, Statement
+    from orbit.mysql.transaction import Answer, BoundStatement, Transaction
+    from orbit.protocol.events.event import Event
+    from receiver.core.inbox.calls import Dispatcher
+
+STORE_TIMEOUT_S: Final = 5.0
+"""The time for one try. Several fit into a lease. It must stay below the sessions' `wait_timeout`, or MySQL would close
+the connection during a slow call."""
+
+MAX_ROUNDS: Final = 3
+"""One call gives up after its transaction has failed this often with a duplicate key, or this often with NOT_NEWER.
+The first failure is normal, and the second can be a race with another receiver."""
+
+_APPLIED: Final = Applied(applied=True, duplicate=False)
+_STALE: Final = Applied(applied=False, duplicate=False)
+_DUPLICATE: Final = {applied: Applied(applied=applied, duplicate=True) for applied in (False, True)}
+
+Verdict: TypeAlias = "Applied | Exception"
+"""What `Store.apply` returns or raises."""
+
+
+class _Conflicts(Exception):
+    """Has the errors of refused events by their ids. Raised in the transaction, so that the lane rolls it back."""
+
+
+class Admit(Protocol):
+    """Checks in each transaction that storing is still safe."""
+
+    def begin(self, transaction: Transaction) -> Sequence[BoundStatement]:
+        """Return the queries that must run after the inbox and the views were written. It may refuse like `judge`."""
+
+    def judge(self, answers: Sequence[Answer], events: Sequence[Event]) -> Mapping[str, Exception]:
+        """Refuse the whole transaction with NotCommitted, or return errors for single events, by their ids."""
+
+
+class Store:
+    """The inbox and the views of one consumer of one queue.
+
+    With a lane, it allows one call at a time. With a pool, it allows many.
+
+    The handler, `on_result`, is called for each event that updates its task's view, after the update. Its rows are
+    committed or rolled back together with the event. The handler is not called for an event that was applied under one
+    of the `earlier_names`, which the receiver had before an operator renamed it. Nor is it called if the view had a
+    success: only an Orbit that was restored to an older state ends such a task again, and the success has already taken
+    effect.
+    """
+
+    def __init__(
+        self,
+        lane: Lane | LanePool,
+        *,
+        consumer_name: str,
+        queue_id: str,
+        on_result: Dispatcher | None = None,
+        admit: Admit | None = None,
+        earlier_names: Callable[[], Sequence[str]] = tuple,
+    ) -> None:
+        self._lane = lane
+        self.on_result = on_result
+        self._admit = admit
+        self._earlier_names = earlier_names
+        self.scope = {"consumer_name": consumer_name, "queue_id": queue_id}
+        self._expects_duplicates = False
+        """Whether the last lookup has found any. Duplicates come in runs, as after a crash or in a replay."""
+
+    async def apply(self, event: Event, *, budget_s: float = STORE_TIMEOUT_S) -> Applied:
+        """Store `event` and update its task's view, in one transaction of at most `budget_s` seconds.
+
+        When this returns, the event is committed, so the delivery may be acknowledged.
+
+        Raises
+
+        - InvalidEvent before any SQL;
+        - EventConflict, VersionConflict or HandlerFailed, after which nothing was changed;
+        - CommitUnconfirmed if the event may or may not be stored. Call this again with the same event to find out;
+        - NotCommitted if this call has not stored the event. An earlier unconfirmed call may still have stored it.
+
+        Safe to cancel. During COMMIT, the outcome is then unconfirmed; before it, nothing is stored.
+        """
+        deadline = asyncio.get_running_loop().time() + budget_s
+        calls = None if self.on_result is None else HandlerCalls(self.on_result, deadline)
+        (verdict,) = await self.apply_batch([event], deadline, calls)
+        if isinstance(verdict, Exception):
+            raise verdict
+        return verdict
+
+    async def apply_batch(self, events: Sequence[Event], deadline: float, calls: HandlerCalls | None) -> list[Verdict]:
+        """Store events of different tasks together, until `deadline` on the loop's clock.
+
+        Return a verdict for each, which can be an InvalidEvent, a conflict, or the HandlerFailed of an unknown type of
+        task. Raise the other errors of `apply`.
+        """
+        records = []
+        verdicts: dict[str, Verdict] = {}
+        for event in events:
+            try:
+                records.append(record_of(event, **self.scope))
+            except InvalidEvent as error:
+                verdicts[event.event_id] = error
+        try:
+            verdicts |= await self._write_until_decided(records, deadline, calls) if records else {}
+            return [verdicts[event.event_id] for event in events]
+        except NotCommitted as error:
+            if error.errno not in {DUPLICATE_KEY, NOT_NEWER}:
+                raise
+            failure = error
+        raise await self._explain_key_violation(failure, deadline)
+
+    async def _write_until_decided(
+        self, records: Sequence[Record], deadline: float, calls: HandlerCalls | None
+    ) -> dict[str, Verdict]:
+        """Write the events as if all were new, which is fastest, and start again with more checks if they are not.
+
+        Each round is a new transaction. A duplicate key does not say which event is stored, so the next round begins
+        with a `lookup` in the inbox. After NOT_NEWER, it must `compare` with the views, but needs no lookup, because
+        the INSERT has just found no duplicate.
+        """
+        lookup, compare = self._expects_duplicates, False
+        verdicts: dict[str, Verdict] = {}
+        duplicate_rounds = not_newer_rounds = 0
+        while True:
+            if lookup:
+                verdicts |= await self._find_stored(records, deadline)
+            if not (records := [record for record in records if record.event_id not in verdicts]):
+                return verdicts
+            # The INSERT keeps finding a duplicate key, but the lookup does not find the event that has it.
+            if duplicate_rounds == MAX_ROUNDS:
+                raise NotCommitted(
+                    DUPLICATE_KEY, Kind.DATA, Stage.WORKING, "the duplicate key does not belong to this event"
+                )
+            work = partial(self.write, records, calls, compare=compare)
+            try:
+                if calls is not None:
+                    return verdicts | await calls.transact(self._lane, work, partial(self._wait_sql, records[0]))
+                return verdicts | await self._lane.run(work, budget_s=self._seconds_left(deadline))
+            except DuplicateKey:
+                # This can only be the primary key. The start-up check ensures that there is no other unique key.
+                lookup, duplicate_rounds = True, duplicate_rounds + 1
+            except _Conflicts as conflicts:
+                verdicts |= conflicts.args[0]
+            except NotCommitted as error:
+                # NOT_NEWER can occur even with `compare`: a view that does not exist yet cannot be locked, so another
+                # transaction can create it meanwhile. But a user's trigger can raise the same error every time, so the
+                # rounds are limited.
+                if error.errno != NOT_NEWER:
+                    raise
+                not_newer_rounds += 1
+                if not_newer_rounds == MAX_ROUNDS:
+                    raise
+                lookup, compare = False, True
+
+    def _wait_sql(self, record: Record) -> str:
+        return WAIT_FOR_INSERT.sql({**self.scope, "event_id": record.event_id}).decode()
+
+    async def _find_stored(self, records: Sequence[Record], deadline: float) -> dict[str, Verdict]:
+        """Return the verdicts of the events that are already stored: duplicate or conflict.
+
+        This reads in a new transaction, which does not hold the locks of the failed INSERT.
+
+        If an event is not found, only the INSERT can tell for certain.
+        """
+        digests = {record.event_id: record.event.sha256 for record in records}
+        parameters = {**self.scope, "event_ids": list(digests)}
+        rows = await self._lane.read(
+            lambda tx: tx.fetch_last(SELECT_MANY, parameters), budget_s=self._seconds_left(deadline)
+        )
+        self._expects_duplicates = bool(rows)
+        return {
+            event_id: _DUPLICATE[bool(applied)]
+            if sha256 == digests[event_id]
+            else EventConflict(event_id, sha256, digests[event_id])
+            for event_id, sha256, applied in rows
+        }
+
+    async def write(
+        self, records: Sequence[Record], calls: HandlerCalls | None, transaction: Transaction, *, compare: bool
+    ) -> dict[str, Verdict]:
+        """Run the statements of the transaction, and return the verdict of each event.
+
+        An event that is already in the inbox raises DuplicateKey before the handler is called.
+
+        With `compare`, the views are locked and read before they are written. Without it, this fails with NOT_NEWER if
+        an event is not newer than its view, or if the handler would get an event of a task that has already succeeded.
+        """
+        checks = () if self._admit is None else self._admit.begin(transaction)
+        # Always in the order of the keys, so that two transactions with the same rows wait instead of deadlocking.
+        insert_events = INSERT_MANY.of([record.inbox for record in sorted(records, key=attrgetter("event_id"))])
+        earlier_names = () if calls is None else self._earlier_names()
+        reads_views = compare or bool(earlier_names)
+        if reads_views:  # otherwise, the INSERT is sent together with the views' statement, which saves a round trip
+            await transaction.execute(insert_events, report_duplicate=True)
+
+        not_newer: dict[str, Verdict] = {}
+        succeeded_tasks: set[str] = set()
+        if compare:
+            not_newer, succeeded_tasks = await self._compare_with_views(
+                transaction, records, SELECT_VERSIONS, self.scope
+            )
+        newer = sorted((record for record in records if record.event_id not in not_newer), key=attrgetter("task_id"))
+
+        handled_earlier: dict[str, Verdict] = {}
+        if newer and earlier_names:
+            earlier_scope = {"names": earlier_names, "queue_id": self.scope["queue_id"]}
+            handled_earlier, succeeded_earlier = await self._compare_with_views(
+                transaction, newer, SELECT_EARLIER_VERSIONS, earlier_scope
+            )
+            succeeded_tasks |= succeeded_earlier
+            newer = [record for record in newer if handled_earlier.get(record.event_id) is not _STALE]
+
+        # If a view has a success, ADVANCE_UNLESS_SUCCEEDED fails. The next round then finds that task in
+        # `succeeded_tasks`, and updates its view without calling the handler.
+        writes = [] if reads_views else [insert_events]
+        if views := [record.view for record in newer if record.task_id not in succeeded_tasks]:
+            writes.append((ADVANCE_MANY if calls is None else ADVANCE_UNLESS_SUCCEEDED).of(views))
+        if views := [record.view for record in newer if record.task_id in succeeded_tasks]:
+            writes.append(ADVANCE_MANY.of(views))
+        events = [record.event for record in newer if record.event_id not in handled_earlier]
+        for_handler = [event for event in events if event.task_id not in succeeded_tasks]
+        # `report_duplicate` applies to the first statement, which is the INSERT unless that was sent.
+        answers = await transaction.together(
+            *((write, {}) for write in writes),
+            *checks,
+            report_duplicate=not reads_views,
+            then_application=calls is not None and any(function_of(self.on_result, event) for event in for_handler),
+        )
+        if self._admit is not None and (refused := self._admit.judge(answers[len(writes) :], events)):
+            raise _Conflicts(refused)
+
+        if calls is not None:
+            await self._call_handler(calls, transaction, for_handler)
+        return not_newer | handled_earlier | {event.event_id: _APPLIED for event in events}
+
+    async def _call_handler(self, calls: HandlerCalls, transaction: Transaction, events: Sequence[Event]) -> None:
+        # The types are checked this late because a duplicate or stale event needs no function, and must not fail for
+        # lack of one. They are checked before the first call, because the rollback would undo that call's work.
+        unknown = {event.event_id: error for event in events if (error := unknown_type_failure(self.on_result, event))}
+        if unknown:
+            raise _Conflicts(unknown)
+        await calls.handle(transaction, events)
+        if self.on_result is not None:
+            await self.on_result.conclude(transaction, events)
+
+    async def _compare_with_views(
+        self, transaction: Transaction, records: Sequence[Record], views: Statement, scope: Mapping[str, Parameter]
+    ) -> tuple[dict[str, Verdict], set[str]]:
+        """Lock the events' views, and compare the events with them.
+
+        Return verdicts for the events that are not newer than their view, and the ids of the tasks whose view has a
+        success. Mark stale events in the inbox. Raises _Conflicts for version conflicts.
+        """
+        events = {record.task_id: record.event for record in records}
+        rows = await transaction.fetch(views, {**scope, "task_ids": list(events)})
+        not_newer: dict[str, Verdict] = {}
+        succeeded_tasks: set[str] = set()
+        for task_id, version, last_event_id, state in rows:
+            event = events[task_id]
+            if event.task_version <= version:
+                not_newer[event.event_id] = _verdict_if_not_newer(event, version, last_event_id)
+            if state == "SUCCEEDED":
+                succeeded_tasks.add(task_id)
+        conflicts = {
+            event_id: verdict for event_id, verdict in not_newer.items() if isinstance(verdict, VersionConflict)
+        }
+        if conflicts:
+            raise _Conflicts(conflicts)
+        if stale := [event_id for event_id, verdict in not_newer.items() if verdict is _STALE]:
+            await transaction.execute(MARK_STALE, {**self.scope, "event_ids": stale})
+        return not_newer, succeeded_tasks
+
+    async def _explain_key_violation(self, failure: NotCommitted, deadline: float) -> NotCommitted:
+        """Return the error to raise for an unexpected key violation: a configuration error if the tables were changed.
+
+        If somebody adds a unique key while the program runs, it can refuse all events.
+        """
+        try:
+            tables = await self._lane.read(lambda tx: read_tables(tx, SHAPES), budget_s=self._seconds_left(deadline))
+        except NotCommitted:
+            return failure
+        problems = judge_shape(SHAPES, tables).breaking
+        if not problems:
+            return failure
+        reason = "; ".join(str(problem) for problem in problems)
+        return NotCommitted(failure.errno, Kind.CONFIGURATION, Stage.WORKING, reason)
+
+    async def recorded(self, event_ids: Sequence[str], *, budget_s: float = STORE_TIMEOUT_S) -> set[str]:
+        """Return the ids of those events that are in the inbox. An old session may still commit one of the others.
+
+        Without any ids, this only shows that the inbox can be read. Raises NotCommitted. Safe to cancel.
+        """
+        scope = {**self.scope, "event_ids": [*event_ids] or [""]}
+        return {row[0] for row in await self._lane.read(lambda tx: tx.fetch(SELECT_MANY, scope), budget_s=budget_s)}
+
+    @staticmethod
+    def _seconds_left(deadline: float) -> float:
+        return deadline - asyncio.get_running_loop().time()
+
+
+def _verdict_if_not_newer(event: Event, version: int, last_event_id: str) -> Verdict:
+    if version > event.task_version:
+        return _STALE
+    if last_event_id != event.event_id:
+        # Only the view's current version can conflict.
+        return VersionConflict(event.event_id, event.task_id, event.task_version)
+    # This very event has updated the view before. Its INSERT has found no duplicate, because its row in the inbox was
+    # deleted, or is stored under an earlier name of the consumer. This transaction writes that row again.
+    return _DUPLICATE[True]

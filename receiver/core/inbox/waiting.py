@@ -1,0 +1,135 @@
+"""The entries that wait in the inbox's queue, and the choice of those that form the next batch. No I/O.
+
+The rules for batches are:
+
+1. Events that arrive during a transaction go together. With a handler, the size of batches follows its speed.
+2. The events of one task are stored one after the other, in the order in which they arrived.
+3. An event has a low priority if it was delivered before, must run alone, or has a type that the handler does not know.
+   Such events share no transaction with the others, and get at most half of the transactions.
+4. After a deadlock, all batches are smaller, and grow slowly; see `sizing`.
+5. A queue that is `in_order` runs one transaction at a time, and no event overtakes another that is still undecided.
+6. Batches of queued writes take turns. Side by side, they would mostly wait for each other's rows, and a request of the
+   application for all of them. So a further one only begins once the newest transaction has run for `patience_s`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.group_commit import BatchLimits
+from receiver.core.inbox.decision import LARGEST_BATCH
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator, Sequence
+
+    from receiver.core.inbox.decision import Conditions
+    from receiver.core.inbox.entry import Entry
+    from receiver.core.inbox.sizing import BatchSizer
+
+LIMITS: Final = BatchLimits(commands=LARGEST_BATCH)
+"""While a transaction runs, another one only begins once a full batch, `enough` events or `enough_bytes` are waiting,
+or after `patience_s`.
+"""
+_FULL: Final = 1 + 1e-9
+"""The sum of the entries' shares in a full batch, with room for rounding."""
+
+
+class WaitingEntries:
+    """The entries that are in no transaction, oldest first."""
+
+    def __init__(self, sizer: BatchSizer, *, batch_size: int, transactions: int, in_order: bool) -> None:
+        self._sizer = sizer
+        self._batch_size = batch_size
+        self._transactions = transactions
+        self._in_order = in_order
+        self._entries: deque[Entry] = deque()
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def __iter__(self) -> Iterator[Entry]:
+        return iter(self._entries)
+
+    def add(self, entries: Sequence[Entry]) -> None:
+        self._entries.extend(entries)
+
+    def put_back(self, entries: Sequence[Entry]) -> None:
+        """Return entries to the front, so that no later event of their tasks overtakes them."""
+        self._entries.extendleft(reversed(entries))
+
+    def take_expired(self, conditions: Conditions) -> list[Entry]:
+        """Take the entries whose next try may no longer begin."""
+        late = {entry for entry in self._entries if conditions.now > entry.start_by or conditions.forbid_retry(entry)}
+        expired = [entry for entry in self._entries if entry in late]
+        self._entries = deque(entry for entry in self._entries if entry not in late)
+        return expired
+
+    def seconds_until_turn(self, running: Collection[list[Entry]], now: float) -> float:
+        """Return for how long rule 6 holds back the next batch. It only does if all waiting calls take turns."""
+        left_s = max((batch[0].sent_at + LIMITS.patience_s - now for batch in running), default=0.0)
+        if left_s <= 0:
+            return 0.0
+        with_call = [entry for entry in self._entries if entry.function is not None]
+        return left_s if with_call and all(map(self._takes_turns, with_call)) else 0.0
+
+    def _takes_turns(self, entry: Entry) -> bool:
+        """Single events, and batches that the user has limited, cannot make up for lost concurrency by growing.
+
+        A short try is there to get past many blocked events quickly.
+        """
+        can_grow = 1 < self._full_batch(entry) < self._batch_size
+        return self._sizer.only_queues(entry.event) and can_grow and not entry.short_try
+
+    def has_enough_for_batch(self) -> bool:
+        first = self._entries[0]
+        if len(self._entries) >= min(first.largest_batch, self._full_batch(first), LIMITS.enough):
+            return True
+        # The size counts twice, as in `take_batch`.
+        return 2 * sum(len(entry.event.text) for entry in self._entries) >= LIMITS.enough_bytes
+
+    def _full_batch(self, entry: Entry) -> int:
+        """Return how many entries like this one fill a batch. In a mixed batch, each takes its share."""
+        if entry.function is None:  # it locks none of the user's rows
+            return self._batch_size
+        return self._sizer.largest_batch(entry.event)
+
+    def take_batch(self, running: Collection[list[Entry]], now: float) -> list[Entry]:
+        """Take the oldest entry that can begin, and the next ones that can go with it."""
+        # No entry may begin while an earlier one has the same task or the same event.
+        busy_ids: set[str] = set()
+        for running_batch in running:
+            for entry in running_batch:
+                busy_ids.update((entry.event.task_id, entry.event.event_id))
+        low_priority_running = sum(running_batch[0].low_priority for running_batch in running)
+        is_low_priority_full = low_priority_running >= max(1, self._transactions // 2)
+
+        batch: list[Entry] = []
+        skipped: list[Entry] = []
+        max_entries, size_bytes, shares = self._batch_size, 0, 0.0
+        while self._entries and len(batch) < max_entries:
+            entry = self._entries.popleft()
+            if entry.caller.has_left:
+                continue
+            ids = entry.event.task_id, entry.event.event_id
+            if batch:
+                priority_fits = entry.low_priority == batch[0].low_priority
+            else:
+                priority_fits = not (entry.low_priority and is_low_priority_full)
+            if priority_fits and entry.not_before <= now and busy_ids.isdisjoint(ids):
+                # The size counts twice, because the result is written to the inbox and to the task's row in the views.
+                size_bytes += 2 * len(entry.event.text.encode())
+                shares += 1 / self._full_batch(entry)
+                if batch and (shares > _FULL or size_bytes > LIMITS.size_bytes or len(batch) >= entry.largest_batch):
+                    skipped.append(entry)
+                    break
+                max_entries = min(max_entries, entry.largest_batch)
+                entry.sent, entry.sent_at = True, now
+                batch.append(entry)
+            else:
+                skipped.append(entry)
+                if self._in_order:
+                    break
+            busy_ids.update(ids)  # also if it was skipped, so that later events of its task stay behind it
+        self._entries.extendleft(reversed(skipped))
+        return batch

@@ -1,0 +1,43 @@
+"""The SQL of `receiver_failures`: the handler's latest exception for a row of the quarantine, under the same key.
+
+Older releases change and delete rows of the quarantine without knowing this table. So a row here repeats the `detail`
+that it explains, and only counts while the quarantine still has that. Pruning deletes the *orphans*, whose row in the
+quarantine is gone.
+
+A transaction locks the quarantine's row first.
+"""
+# ruff: noqa: S608 - only constants are formatted
+
+from typing import Final
+
+from receiver.core.records.access import sql
+from receiver.core.records.quarantine import DETAIL_WITHOUT_NOTE
+
+_WHERE_DELIVERY: Final = "WHERE $scope AND delivery_id = $delivery_id"
+_QUARANTINED: Final = (
+    "SELECT 1 FROM receiver_quarantine AS q"
+    " WHERE q.consumer_name = f.consumer_name AND q.queue_id = f.queue_id AND q.delivery_id = f.delivery_id"
+)
+
+WRITE: Final = sql(
+    "INSERT INTO receiver_failures (consumer_name, queue_id, delivery_id, detail, message, traceback, failed_at)"
+    " VALUES ($consumer_name, $queue_id, $delivery_id, $detail, $message, $traceback, UTC_TIMESTAMP(6)) AS new"
+    " ON DUPLICATE KEY UPDATE"
+    " detail = new.detail, message = new.message, traceback = new.traceback, failed_at = new.failed_at"
+)
+REUSE: Final = sql(
+    "UPDATE IGNORE receiver_failures SET delivery_id = $new_id, detail = '', message = '', traceback = ''"
+    f" {_WHERE_DELIVERY}"
+)
+"""Empty a row, and let it follow the quarantine's row to `$new_id`. So this table stays as small, without DELETE."""
+READ: Final = sql(
+    f"SELECT message, traceback FROM receiver_failures AS f {_WHERE_DELIVERY}"
+    f" AND EXISTS ({_QUARANTINED} AND {DETAIL_WITHOUT_NOTE.format('q.')} = {DETAIL_WITHOUT_NOTE.format('f.')})"
+)
+PAGE: Final = sql(
+    f"SELECT delivery_id, failed_at, IF(EXISTS ({_QUARANTINED}), NULL, LENGTH(message) + LENGTH(traceback))"
+    " FROM receiver_failures AS f WHERE $scope AND delivery_id > $after ORDER BY delivery_id LIMIT $most"
+)
+"""Only orphans have a size."""
+DELETE: Final = sql(f"DELETE FROM receiver_failures {_WHERE_DELIVERY} AND failed_at = $failed_at")
+"""The time spares a row whose event has failed again since PAGE."""

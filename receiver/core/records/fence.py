@@ -1,0 +1,112 @@
+"""The SQL of `0_receiver_fence`, the table by which a receiver notices that its database was restored from a backup.
+
+The *fence* is one row for each receiver. Running receivers keep moving its time, `raised_at`, forward. So that time
+only goes back if the database does. The table's name sorts first, so a dump replaces it before any other table. A
+receiver that notices a restore pauses until an operator says that the restore is over.
+
+    no row ──RESUME──▶ running ──PAUSE──▶ paused ──RESUME──▶ running
+
+The operator says that by starting a receiver or running a replay, both of which run RESUME.
+
+A transaction that stores events reads the row without a lock. The one that runs RESUME locks this row first, and then
+its row in the table `receiver_state`.
+"""
+# ruff: noqa: S608 - only constants are formatted
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from orbit.mysql.connection.session import SERVER_ID
+from receiver.core.records.access import RowReader, if_migrated, sql
+from receiver.core.records.state import CALL_TIMEOUT_S
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.statement import Statement
+
+# The fence's next time. This release only needs it to grow, so adding a microsecond would be enough. It also jumps to
+# the current time for the sake of receivers of 0.4.0: after a restore, these only go on once the fence is later than
+# every time that they have seen in it.
+_NEXT_TIME: Final = "GREATEST(raised_at + INTERVAL 1 MICROSECOND, UTC_TIMESTAMP(6))"
+_SEEN: Final = "CAST($seen AS DATETIME(6))"
+"""The highest time that this process has seen in the row."""
+_CLUSTER: Final = "OceanBase"
+
+
+def _select_with_server(rest: str) -> Statement:
+    """Return a SELECT of the server's id and an increasing number, followed by the SQL `rest`.
+
+    With MySQL, the number is UUID_SHORT(); see `server_run_id`. With OceanBase, any server may answer, each with its
+    own UUID_SHORT(). But no restart or new leader undoes a commit there. So the cluster counts as one run of one
+    server, and its commit number, CURRENT_SCN(), orders the readings.
+    """
+    for_oceanbase = sql(f"SELECT '{_CLUSTER}', CURRENT_SCN(){rest}")
+    return replace(sql(f"SELECT {SERVER_ID}, UUID_SHORT(){rest}"), oceanbase_text=for_oceanbase.text)
+
+
+READ: Final = _select_with_server(", MAX(raised_at), MAX(paused) FROM 0_receiver_fence WHERE $scope")
+"""With MAX, the query returns the server's columns even if the fence has no row."""
+READ_SERVER: Final = _select_with_server("")
+CHECK_TABLES: Final = sql("SELECT 1 FROM 0_receiver_fence, receiver_inbox, receiver_task_views LIMIT 0")
+RAISE: Final = sql(
+    f"UPDATE 0_receiver_fence SET raised_at = GREATEST({_NEXT_TIME}, {_SEEN})"
+    " WHERE $scope AND raised_at >= $least AND NOT paused"
+)
+"""A time below `$least` means that a dump has replaced the row, and raising it would hide that restore."""
+PAUSE: Final = sql(
+    f"UPDATE 0_receiver_fence SET paused = 1, raised_at = GREATEST(raised_at, {_SEEN})"
+    " WHERE $scope AND raised_at = $found"
+)
+"""PAUSE also undoes what the dump did to the time, by setting it back up to `$seen`. The next RESUME then raises it
+above the time in any dump, even if the server's clock has gone back.
+"""
+RESUME: Final = sql(
+    "INSERT INTO 0_receiver_fence (consumer_name, queue_id, raised_at, paused)"
+    " VALUES ($consumer_name, $queue_id, UTC_TIMESTAMP(6), 0)"
+    f" ON DUPLICATE KEY UPDATE raised_at = {_NEXT_TIME}, paused = 0"
+)
+
+
+class FenceReading(msgspec.Struct, frozen=True):
+    """The fence's row at one moment.
+
+    `server_run` identifies the MySQL server and its current run, from one start to the next. `number` comes from a
+    counter in that server's memory, so it orders the readings of one run, and neither a dump nor a clock can set it
+    back.
+    """
+
+    server_run: str
+    number: int
+    raised_at: datetime
+    paused: bool
+
+
+def parse_reading(rows: list[tuple[Any, ...]]) -> FenceReading | None:
+    ((server, number, raised_at, paused),) = rows
+    return None if raised_at is None else FenceReading(server_run_id(server, number), number, raised_at, bool(paused))
+
+
+def server_run_id(server: str, number: int) -> str:
+    """Return an id that changes when the server restarts.
+
+    The upper bits of UUID_SHORT() are the time at which the server started, and the others count the calls. See the
+    MySQL manual, "Miscellaneous Functions".
+    """
+    return server if server == _CLUSTER else f"{server}/{number >> 24}"
+
+
+async def is_paused(lane: Lane | LanePool, scope: Mapping[str, str]) -> bool | None:
+    """Return whether the receiver waits for the end of a restore, or None without the table. Raises NotCommitted."""
+    rows = await if_migrated(RowReader(lane, scope, CALL_TIMEOUT_S).fetch(READ))
+    if rows is None:
+        return None
+    _server, _number, _raised_at, paused = rows[0]
+    return bool(paused)

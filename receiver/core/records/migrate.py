@@ -1,0 +1,186 @@
+"""Schema migration: bring the receiver's tables from the version that they have to the version of this program.
+
+Version 1 consists of the two tables of `schema.sql`. Each later step is one statement that also writes its version into
+the comment of its table, so a step that adds a table needs only the privilege CREATE. MySQL runs such a statement
+completely or not at all (manual, "Atomic Data Definition Statement Support"). So after a crash at any moment, the
+highest version in a comment is correct, and the next run continues from there.
+
+A named lock keeps the migrations and each `init` of one database apart. It belongs to the lane's session, so a process
+that dies releases it. On OceanBase, that takes up to a minute.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from importlib import resources
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from sqlalchemy.schema import CreateIndex
+
+from orbit.mysql.checks.server import read_version
+from orbit.mysql.checks.tables import VIEW, judge_shape, read_tables
+from orbit.mysql.errors import DatabaseError
+from orbit.mysql.lane import Lane
+from orbit.mysql.statement import Statement
+from orbit.mysql.times import LaneTimes
+from receiver.core.records.access import sql
+from receiver.core.records.dialect import ddl_for
+from receiver.core.records.schema import SHAPES, metadata, receiver_quarantine, shapes_of, statements_in
+
+if TYPE_CHECKING:
+    from orbit.mysql.checks.tables import TableShape
+    from orbit.mysql.dsn import DSN
+    from orbit.mysql.transaction import Transaction
+
+LOCK_TIMEOUT_S: Final = 50
+"""Long enough for a slow server to create all tables, and below the limit of the statement that waits."""
+CALL_TIMEOUT_S: Final = 60.0
+
+SCHEMA_TIMES: Final = LaneTimes(statement_s=CALL_TIMEOUT_S)
+_LOCK: Final = sql("SELECT GET_LOCK(CONCAT('receiver-migrate-', LEFT(SHA2(DATABASE(), 256), 32)), $seconds)")
+_READ_COMMENT: Final = sql(
+    "SELECT TABLE_COMMENT FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = $table"
+)
+_VERSION_COMMENT: Final = re.compile(r"Result Inbox, version (\d{1,4})")
+
+
+class MigrationRefused(Exception):
+    """The tables cannot be migrated as they are. This run has changed nothing since its last step."""
+
+
+class MigrationStep(NamedTuple):
+    """The change from the previous version to `version`.
+
+    `shapes` are the tables that it creates or changes, as they are afterwards.
+    """
+
+    version: int
+    effect: str
+    statement: Statement
+    shapes: Mapping[str, TableShape]
+
+
+def _read_steps() -> Iterator[MigrationStep]:
+    for file in resources.files("receiver.core.records").joinpath("migrations").iterdir():
+        if match := re.fullmatch(r"(\d+)-[\w-]+\.sql", file.name):
+            (text,) = statements_in(file.read_text(encoding="utf-8"))
+            table = metadata.tables[table_created_by(text)]
+            statement = Statement(text.removesuffix(";").replace("%", "%%"))
+            yield MigrationStep(int(match[1]), f"create the table {table.name}", statement, shapes_of(table))
+
+
+def table_created_by(text: str) -> str:
+    created = re.match(r"CREATE TABLE (\w+) \(", text)
+    assert created is not None, "the statement must create a table"
+    return created[1]
+
+
+STEPS: Final = tuple(sorted(_read_steps(), key=lambda step: step.version))
+"""Each step only adds. Never change one that was released."""
+
+
+async def migrate(dsn: DSN, *, check: bool = False, steps: Sequence[MigrationStep] = STEPS) -> Sequence[MigrationStep]:
+    """Run the missing steps and return them. With `check`, change nothing, and return what is missing.
+
+    The account needs SELECT, and the privileges of the steps (CREATE). Raises MigrationRefused if an operator has to
+    act first, and NotCommitted or CommitUnconfirmed if a statement failed or got no answer. Safe to cancel and repeat.
+    """
+    async with Lane(dsn, SCHEMA_TIMES, name="receiver-migrate") as lane:
+        applied: list[MigrationStep] = []
+        while True:
+            version = await lane.read(
+                lambda tx: _check_and_read_version(tx, steps, lock=not check), budget_s=CALL_TIMEOUT_S
+            )
+            missing = [step for step in steps if step.version > version]
+            if check:
+                return missing
+            if not missing:
+                # Release the migration's lock first, by closing the connection in an orderly way. If the server refuses
+                # an index, the connection is dropped, and OceanBase would keep its lock for a while.
+                await lane.hang_up()
+                await _add_indexes(lane)
+                return applied
+            # Without this check, a step that has not set its version would run for ever.
+            if applied and missing[0] is applied[-1]:
+                raise MigrationRefused(f"the step to version {missing[0].version} has not set the version; report this")
+            await execute_ddl(lane, missing[0].statement, budget_s=CALL_TIMEOUT_S)
+            applied.append(missing[0])
+
+
+async def _add_indexes(lane: Lane) -> None:
+    """Add the indexes that an older quarantine table lacks.
+
+    They only save time, so errors are ignored, and an account without the privilege INDEX can migrate too.
+    """
+    for index in receiver_quarantine.indexes:
+        with suppress(DatabaseError):  # the index exists, or the account may not create it
+            await lane.define(Statement(str(CreateIndex(index))), budget_s=CALL_TIMEOUT_S)
+
+
+async def execute_ddl(lane: Lane, statement: Statement, *, budget_s: float) -> None:
+    text = ddl_for(statement.text, await lane.read(read_version, budget_s=budget_s))
+    await lane.define(statement if text == statement.text else Statement(text), budget_s=budget_s)
+
+
+def conversion_ddl(table: str, collation: str) -> str:
+    """Return the statement with which an operator gives all text columns of a table this collation."""
+    return f"ALTER TABLE `{table}` CONVERT TO CHARACTER SET utf8mb4 COLLATE {collation};"
+
+
+async def lock_schema(transaction: Transaction) -> None:
+    """Wait until no other process creates or migrates the tables. The lane needs SCHEMA_TIMES.
+
+    A connection that has the lock gets it again. Raises MigrationRefused after LOCK_TIMEOUT_S.
+    """
+    ((locked,),) = await transaction.fetch(_LOCK, {"seconds": LOCK_TIMEOUT_S})
+    if not locked:
+        raise MigrationRefused("another migration of this database is still running; wait until it has ended")
+
+
+async def _check_and_read_version(transaction: Transaction, steps: Sequence[MigrationStep], *, lock: bool) -> int:
+    if lock:
+        await lock_schema(transaction)
+    version = await _read_version(transaction)
+    expected = dict(SHAPES)
+    for step in steps:
+        if step.version <= version:
+            expected |= step.shapes
+    actual = await read_tables(transaction, expected)
+    if not actual.keys() & SHAPES.keys():  # neither table of version 1 exists, and no step creates those
+        raise MigrationRefused(
+            "the database does not have the receiver's tables; run `receiver init --embedded`, or with a separate"
+            " Orbit or none: receiver init"
+        )
+    # A table seems to have no columns if the account may not read it. `VIEW` stands for an SQL view of that name.
+    if hidden := [name for name, shape in actual.items() if not shape.columns and shape is not VIEW]:
+        raise MigrationRefused(f"the account cannot see the columns of {hidden[0]}; it also needs the privilege SELECT")
+    differences = judge_shape(expected, actual)
+    # `breaking` differences would make the receiver store something wrongly. `unwelcome` ones, which are unknown
+    # foreign keys, only count if this program knows the tables' version. A later step may have added them.
+    unwelcome = () if version > steps[-1].version else differences.unwelcome
+    if wrong := [*differences.breaking, *unwelcome]:
+        raise MigrationRefused(
+            f"somebody has changed the tables of version {version}: {'; '.join(map(str, wrong))}. Nothing was changed;"
+            " undo this first"
+        )
+    return version
+
+
+async def _read_version(transaction: Transaction) -> int:
+    """Return the highest version in a comment. If a step's table was dropped, return the version before that step."""
+    version = 1
+    for step in STEPS:
+        for table in sorted(step.shapes.keys() - SHAPES.keys()):
+            row = await transaction.fetch_one(_READ_COMMENT, {"table": table})
+            if row is None:
+                return min(version, step.version - 1)
+            match = _VERSION_COMMENT.fullmatch(row[0])
+            if match is None:
+                raise MigrationRefused(
+                    f"the comment of {table} does not say which version the tables have, such as"
+                    f" 'Result Inbox, version {step.version}'; set it back"
+                )
+            version = max(version, int(match[1]))
+    return version

@@ -1,0 +1,428 @@
+"""Replay: read past events from Orbit, and store those that the inbox lacks as if they had just arrived.
+
+Orbit first lists ids, so stored results never cross the network. Skipping stored events only saves work: the store
+still recognises a duplicate, also if a receiver stores the event at the same moment. No position is kept; the next run
+finds the rest.
+
+Orbit lists events in the order in which it made their deliveries. A handler can depend on that order, as when one
+result creates the row that the next one changes. So with a handler, there is one transaction at a time.
+
+The handler has already seen an acknowledged event, even if a restore has undone its writes. A replay can also ask for
+*earlier* events (`ReplaySource.EARLIER`), from before the subscription was created, which have no delivery.
+
+`Replay.run` is a pipeline of two coroutines, so that the next events are downloaded while the last ones are stored.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict, deque
+from contextlib import aclosing, asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from itertools import groupby, zip_longest
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import UNSET
+
+from orbit.mysql.connection.hosts import Hosts
+from orbit.mysql.errors import NotCommitted
+from orbit.mysql.pool import LanePool
+from orbit.protocol.errors import ErrorCode, InvalidJSON, InvalidValue
+from orbit.protocol.events.event import Event
+from orbit.protocol.http.replay import READ_MAX, ReplaySource
+from orbit.protocol.json.values import parse_time
+from orbit.runtime import lease_clock
+from orbit.runtime.logs import get_logger
+from orbit.sdk import DeliveryState, HTTPError
+from orbit.sdk.http.waiting import patiently
+from receiver.core.handler.call import Handler
+from receiver.core.handler.origin import REPLAYED_TASK
+from receiver.core.inbox.decision import Acknowledge, QueueTimeout
+from receiver.core.inbox.entry import Entry
+from receiver.core.inbox.outcome import EventRefused, Outcome
+from receiver.core.inbox.queue import InboxQueue
+from receiver.core.inbox.store import Store
+from receiver.core.quarantine.refusal import RefusedEvent, UnparsedEvent
+from receiver.core.quarantine.rows import Quarantine, QuarantineFull
+from receiver.core.records.state import why_unusable
+from receiver.core.restore.deliveries import filter_by_state
+from receiver.core.restore.exemptions import read_exemptions
+from receiver.core.setup.binding import none_if_unsupported
+from receiver.flows.derived_tasks import compare_derived_tasks
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
+    from datetime import datetime
+
+    from orbit.mysql.transaction import Transaction
+    from orbit.protocol.http.replay import ReplayEntry, ReplayPage
+    from orbit.sdk import OrbitClient
+    from receiver.core.handler.mistakes import Mistakes
+    from receiver.core.handler.scope import CallScope
+    from receiver.core.handler.transaction import OnResult
+    from receiver.core.settings import ConsumeSettings
+    from receiver.core.setup.admission import Admission
+
+FIRST_READ_SIZE: Final = 64
+RETRY_FOR_S: Final = 30.0
+"""How long a request to Orbit, or the storing of an event, is retried."""
+
+_log: Final = get_logger("receiver.restore.replay")  # users' filters know this name
+
+
+class ReplaySelection(NamedTuple):
+    source: ReplaySource = ReplaySource.ACKNOWLEDGED
+    since: datetime | None = None
+    task_id: str | None = None
+
+
+@dataclass(slots=True)
+class ReplayCounts:
+    """What a replay has found and done. `missing` counts the events that were to be stored.
+
+    - `pruned` events were deleted from the inbox on purpose, and `discarded` ones were given up in the quarantine.
+    - `gone` counts those that Orbit deleted or discarded during the replay. Orbit's retention has deleted tasks that
+      finished up to `removed_until`.
+    - Of the tasks that the handler has submitted again, `held_tasks` wait for an operator, and `changed_tasks` had
+      other arguments than those in Orbit.
+    """
+
+    listed: int = 0
+    missing: int = 0
+    applied: int = 0
+    stale: int = 0
+    duplicate: int = 0
+    pruned: int = 0
+    discarded: int = 0
+    refused: int = 0
+    gone: int = 0
+    removed_until: datetime | None = None
+    held_tasks: int = 0
+    changed_tasks: int = 0
+
+
+class _ListedEvent(NamedTuple):
+    entry: ReplayEntry
+    event: Event
+
+
+class ReplayRefused(Exception):
+    """A replay cannot go on. The message says why."""
+
+
+class ReplayHandler(Handler):
+    """Calls the handler in the order of the events that were last passed to `expect`."""
+
+    def __init__(self, handler: OnResult, mistakes: Mistakes, reader: str) -> None:
+        super().__init__(handler, mistakes, reader)
+        self._positions: dict[str, int] = {}
+        self._acknowledged: Collection[str] = ()
+
+    def expect(self, events: Sequence[Event], acknowledged: Collection[str]) -> None:
+        """Take the next events, in the order of their calls, and the ids of those that were acknowledged."""
+        self._acknowledged = acknowledged
+        self._positions = {event.event_id: position for position, event in enumerate(events)}
+
+    def split(self, events: Sequence[Event]) -> list[list[Event]]:
+        """Divide a transaction's events into calls, in the expected order. The store has sorted them by their keys.
+
+        A batch function only gets events together that follow each other: if function A is for events 1 and 3, and B
+        for event 2, then one call of A would let event 3 overtake event 2.
+
+        Acknowledged events never share a call with others, because `invoke` treats a whole call as one or the other.
+        """
+        ordered = sorted(events, key=lambda event: self._positions[event.event_id])
+        calls = []
+        for _, run in groupby(ordered, lambda event: (self.function_for(event), event.event_id in self._acknowledged)):
+            calls += super().split(list(run))
+        return calls
+
+    def _is_replay_of(self, events: Sequence[Event]) -> bool:
+        return any(event.event_id in self._acknowledged for event in events)
+
+    async def invoke(
+        self, transaction: Transaction, events: Sequence[Event], waiting: list[CallScope], *, undoable: bool = False
+    ) -> None:
+        """Call the function. If it has had this result before, the tasks that it submits without a key are held back.
+
+        Their keys are derived from the event, and Orbit may have run the same work already. A task with an explicit key
+        is sent as usual.
+        """
+        token = REPLAYED_TASK.set(events[0].task_id if events[0].event_id in self._acknowledged else None)
+        try:
+            await super().invoke(transaction, events, waiting, undoable=undoable)
+        finally:
+            REPLAYED_TASK.reset(token)
+
+
+@asynccontextmanager
+async def open_replay(client: OrbitClient, settings: ConsumeSettings, admission: Admission) -> AsyncIterator[Replay]:
+    """Yield a Replay with its own connections, so that a receiver's deliveries do not wait behind it."""
+    hosts = Hosts(settings.dsn.hosts, admit=admission.admit_connection)
+    pool = partial(LanePool, settings.dsn, hosts=hosts, allowance=settings.allowance)
+    handler = None
+    if settings.handler is not None:
+        handler = ReplayHandler(settings.handler, settings.mistakes, settings.subscription_id)
+    for_store = admission.for_store | {"on_result": handler}
+    async with (
+        pool(settings.transactions, name="receiver-replay") as lanes,
+        pool(1, name="receiver-replay-aside") as side_lanes,  # a slow handler can occupy all of `lanes`
+        InboxQueue(
+            Store(lanes, **for_store),
+            settings.transactions,
+            batch_size=settings.batch_size,
+            in_order=handler is not None,
+        ) as queue,
+    ):
+        yield Replay(client, settings, queue, side_lanes, admission.earlier_names, handler=handler)
+
+
+class Replay:
+    """Replays events of one subscription. A refused event goes into the quarantine, and the replay goes on.
+
+    The methods raise ReplayRefused, OrbitError, NotCommitted and CommitUnconfirmed. Safe to cancel and to repeat.
+    """
+
+    def __init__(
+        self,
+        client: OrbitClient,
+        settings: ConsumeSettings,
+        queue: InboxQueue,
+        side_lanes: LanePool,
+        earlier_names: Sequence[str],
+        *,
+        handler: ReplayHandler | None,
+    ) -> None:
+        self._handler = handler
+        self._client = client
+        self._subscription_id = settings.subscription_id
+        self._queue = queue
+        self._side_lanes = side_lanes
+        self._read_exemptions = partial(read_exemptions, side_lanes, settings.scope, earlier_names)
+        self._quarantine = Quarantine(side_lanes, **settings.scope)
+        self._read_size = FIRST_READ_SIZE
+        self.counts = ReplayCounts()
+
+    async def page(self, selection: ReplaySelection, after: str | None = None) -> ReplayPage:
+        list_replay = partial(self._client.list_replay, self._subscription_id, **selection._asdict(), after=after)
+        try:
+            page = await patiently(list_replay, RETRY_FOR_S)
+        except HTTPError as error:
+            if error.code != ErrorCode.NOT_FOUND:
+                raise
+            await self._client.get_subscription(self._subscription_id)  # raises if that is what does not exist
+            raise ReplayRefused("the node at ORBIT_URL is too old for a replay; upgrade it") from None
+        if page.removed_until is not UNSET:
+            self.counts.removed_until = parse_time(page.removed_until, "removed_until")
+        return page
+
+    async def run(
+        self,
+        selection: ReplaySelection,
+        first: ReplayPage,
+        *,
+        dry_run: bool,
+        progress: Callable[[int], None] = lambda _: None,
+    ) -> None:
+        """Replay from the `first` page on. The numbers passed to `progress` add up to about `first.total`."""
+        if (
+            not dry_run
+            and selection.source is ReplaySource.EARLIER
+            and await why_unusable(self._side_lanes) is not None
+        ):
+            # `receiver prune --tasks` records in `receiver_state` how far it has deleted. It spares events that Orbit
+            # can still deliver, but earlier events have no delivery, so it may delete them while Orbit still has them.
+            # Without that record, the next replay would store them again.
+            raise ReplayRefused(
+                "results from before the subscription need the table receiver_state: run `receiver migrate`, and let"
+                " the account use it. `receiver replay --missing` works without it"
+            )
+        prefetched: asyncio.Queue[list[tuple[ReplayEntry, str | None]] | None] = asyncio.Queue(1)
+
+        async def fetch() -> None:
+            page = first
+            while True:
+                missing = await self._find_missing(page.entries)
+                progress(page.examined if dry_run else max(0, page.examined - len(missing)))
+                while missing and not dry_run:  # an answer of Orbit may only have room for the first few
+                    texts = await self._fetch_texts(missing)
+                    await prefetched.put(list(zip(missing, texts, strict=False)))
+                    missing = missing[len(texts) :]
+                if page.next is UNSET:
+                    break
+                page = await self.page(selection, page.next)
+            await prefetched.put(None)
+
+        async def store() -> None:
+            while (batch := await prefetched.get()) is not None:
+                await self._store_batch(batch, selection.source)
+                progress(len(batch))
+
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(fetch())
+                group.create_task(store())
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None  # the first error has ended the other task
+        if not dry_run:
+            held, changed = await compare_derived_tasks(self._client, self._side_lanes)
+            self.counts.held_tasks += held
+            self.counts.changed_tasks += changed
+            if held:
+                _log.error("replayed tasks wait for a person", count=held, command="receiver status")
+
+    async def note_earlier(self, selection: ReplaySelection) -> bool:
+        """Have Orbit record the stored events from before the subscription as acknowledged.
+
+        The check for lost events only knows acknowledged ones, so it would otherwise not notice if a restore lost
+        these. Call this after the replay, because Orbit then lists these events as the subscription's own, and no
+        longer as earlier ones. Return false if Orbit is too old for this.
+        """
+        after = None
+        while True:
+            page = await self.page(selection, after)
+            stored = (await self._read_exemptions([entry.event_id for entry in page.entries])).stored
+            event_ids = [entry.event_id for entry in page.entries if entry.event_id in stored]
+            for start in range(0, len(event_ids), READ_MAX):
+                note = partial(self._client.note_replayed, self._subscription_id, event_ids[start : start + READ_MAX])
+                if await none_if_unsupported(patiently(note, RETRY_FOR_S)) is None:
+                    return False
+            if page.next is UNSET:
+                return True
+            after = page.next
+
+    async def _find_missing(self, entries: list[ReplayEntry]) -> list[ReplayEntry]:
+        exemptions = await self._read_exemptions([entry.event_id for entry in entries])
+        missing = []
+        for entry in entries:
+            if reason := exemptions.reason_for(entry.event_id, parse_time(entry.occurred_at, "occurred_at")):
+                # Each reason is also the name of a counter.
+                setattr(self.counts, reason, getattr(self.counts, reason) + 1)
+            else:
+                missing.append(entry)
+        self.counts.listed += len(entries)
+        self.counts.missing += len(missing)
+        return missing
+
+    async def _fetch_texts(self, entries: list[ReplayEntry]) -> list[str | None]:
+        """Return the texts of as many of the first entries as fit into one answer.
+
+        An event that Orbit has deleted or discarded meanwhile has None.
+        """
+        ids = [entry.event_id for entry in entries[: self._read_size]]
+        answer = await patiently(partial(self._client.read_events, self._subscription_id, ids), RETRY_FOR_S)
+        # Orbit reads the size of every event that it is asked for, even of those that do not fit into its answer. So
+        # the next request asks for about twice as many as have fitted.
+        received = len(answer.texts)
+        was_cut_short = received < len(ids)
+        next_size = 2 * received if was_cut_short else max(self._read_size, 2 * received)
+        self._read_size = min(READ_MAX, next_size)
+        return answer.texts
+
+    async def _store_batch(self, batch: list[tuple[ReplayEntry, str | None]], source: ReplaySource) -> None:
+        events = []
+        for entry, text in batch:
+            if text is None:
+                self.counts.gone += 1
+                continue
+            try:
+                events.append(_ListedEvent(entry, Event.parse(text.encode())))
+            except (InvalidJSON, InvalidValue) as error:
+                await self._refuse(entry, UnparsedEvent(text), Outcome.INVALID, error)
+        if self._handler is None:
+            # Unrelated tasks can be stored in parallel, in *waves* that follow each other.
+            groups = _group_by_original_task(events)
+            waves = [[listed for listed in wave if listed is not None] for wave in zip_longest(*groups)]
+        else:
+            ordered = _order_versions(events)
+            acknowledged = await self._find_acknowledged([listed.entry for listed in events], source)
+            self._handler.expect([listed.event for listed in ordered], acknowledged)
+            waves = [ordered]
+        for wave in waves:
+            remaining = wave
+            while remaining:
+                remaining = await self._store_events(remaining)
+
+    async def _find_acknowledged(self, entries: list[ReplayEntry], source: ReplaySource) -> set[str]:
+        if source is ReplaySource.ACKNOWLEDGED:
+            return {entry.event_id for entry in entries}
+        event_of_delivery = {entry.delivery_id: entry.event_id for entry in entries if entry.delivery_id is not UNSET}
+        find_acked = partial(
+            filter_by_state, self._client, self._subscription_id, DeliveryState.ACKED, event_of_delivery
+        )
+        return {event_of_delivery[delivery_id] for delivery_id in await patiently(find_acked, RETRY_FOR_S)}
+
+    async def _store_events(self, events: list[_ListedEvent]) -> list[_ListedEvent]:
+        """Store or refuse events. Return the events that timed out in the queue, which must be tried again."""
+        deadline = lease_clock.now() + RETRY_FOR_S
+        timed_out: list[int] = []
+        entries = [
+            Entry(event=event, position=position, deadline=deadline) for position, (_, event) in enumerate(events)
+        ]
+        async with aclosing(self._queue.put(entries)) as decisions:
+            async for decision, decided in decisions:
+                decided_events = [events[entry.position] for entry in decided]
+                if isinstance(decision, Acknowledge):
+                    outcome = decision.applied.outcome
+                    self.counts.duplicate += len(decided_events) * (outcome is Outcome.DUPLICATE)
+                    self.counts.applied += len(decided_events) * (outcome is Outcome.APPLIED)
+                    self.counts.stale += len(decided_events) * (outcome is Outcome.STALE)
+                elif isinstance(decision.error, QueueTimeout):
+                    timed_out += (entry.position for entry in decided)
+                elif isinstance(decision.error, EventRefused) or decision.outcome is Outcome.INVALID:
+                    for listed in decided_events:
+                        await self._refuse(listed.entry, listed.event, decision.outcome, decision.error)
+                else:
+                    raise decision.error  # not the event's fault, as in an outage, so the replay ends
+        return [events[position] for position in sorted(timed_out)]
+
+    async def _refuse(
+        self, entry: ReplayEntry, event: Event | UnparsedEvent, outcome: Outcome, error: Exception
+    ) -> None:
+        refused = RefusedEvent.from_error(
+            entry.event_id if entry.delivery_id is UNSET else entry.delivery_id, event, outcome, error
+        )
+        self.counts.refused += 1
+        kept = True
+        try:
+            await self._quarantine.keep(refused)
+        except (QuarantineFull, NotCommitted):
+            kept = False  # Orbit still has it, and the next replay finds it
+        _log.error(
+            "replayed event refused",
+            outcome=str(outcome),
+            event_id=entry.event_id,
+            task_id=refused.task_id,
+            reason=refused.detail,
+            quarantined=kept,
+        )
+
+
+def _order_versions(events: list[_ListedEvent]) -> list[_ListedEvent]:
+    """Keep the order of the list, but let the events of one task take their places in the order of their versions.
+
+    Orbit can list a task's version 2 before its version 1, if version 1 occurred before the subscription was created
+    and was only recorded later; see `Replay.note_earlier`.
+    """
+    of_task: defaultdict[str, deque[_ListedEvent]] = defaultdict(deque)
+    for listed in sorted(events, key=lambda listed: listed.event.task_version):
+        of_task[listed.event.task_id].append(listed)
+    return [of_task[listed.event.task_id].popleft() for listed in events]
+
+
+def _group_by_original_task(events: list[_ListedEvent]) -> Iterator[list[_ListedEvent]]:
+    """Group what must be stored in order: the events of one task and of its manual retries."""
+    task_order: dict[str, int] = {}
+    for _, event in events:
+        task_order.setdefault(event.task_id, len(task_order))
+    # Orbit's list need not be in the order of versions; see `_order_versions`.
+    ordered = sorted(events, key=lambda listed: (task_order[listed.event.task_id], listed.event.task_version))
+    first_task_of: dict[str, str] = {}
+    groups: dict[str, list[_ListedEvent]] = {}
+    for listed in ordered:
+        # A retry of a retry joins the group of the first task.
+        original = listed.event.retry_of or listed.event.task_id
+        first_task = first_task_of.setdefault(listed.event.task_id, first_task_of.get(original, original))
+        groups.setdefault(first_task, []).append(listed)
+    return iter(groups.values())

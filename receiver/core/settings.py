@@ -1,0 +1,478 @@
+"""Read and validate the receiver's settings, before any connection is opened.
+
+The settings are environment variables, which docs/reference/receiver.md lists. Each loader takes them as the mapping
+`variables`, so that a caller can add values from Django or Celery first.
+
+The functions raise SettingsError, InvalidDSN or InvalidConfiguration. The messages name the variable, but not its
+value.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final, Literal
+
+from orbit.mysql.allowance import Allowance
+from orbit.mysql.dsn import DSN, InvalidDSN, SSLMode, is_socket
+from orbit.network.loopback import is_loopback
+from orbit.protocol.embedded import CONNECTIONS as NODE_CONNECTIONS
+from orbit.protocol.errors import InvalidValue
+from orbit.protocol.json.typed import typed_id
+from orbit.protocol.json.values import parse_name
+from orbit.runtime.logs import get_logger
+from orbit.runtime.settings import Environment, SettingsError
+from orbit.sdk import Credentials, InvalidConfiguration
+from orbit.sdk.http.endpoint import Endpoint
+from orbit.sdk.usercode.exceptions import wants_details
+from receiver.core.config import names
+from receiver.core.config.logins import load_dsn as load_dsn  # noqa: PLC0414 - exported
+from receiver.core.config.names import DSN_VARIABLE as DSN_VARIABLE  # noqa: PLC0414 - exported
+from receiver.core.config.retention import (
+    EMBEDDED_RETENTION,
+    MESSAGES_VARIABLE,
+    RETENTION_VARIABLE,
+    Retention,
+    default_message_retention,
+    parse_message_retention,
+    parse_retention,
+)
+from receiver.core.handler.adapters import as_handler
+from receiver.core.handler.call import HANDLER_VARIABLE, Handler, OnResult, load_handler, why_not_a_handler
+from receiver.core.handler.function import is_handler_named
+from receiver.core.handler.mistakes import ACCEPT_VARIABLE, Mistakes
+from receiver.core.handler.router import Router
+from receiver.core.records.schema import CONSUMER_NAME_LENGTH
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from datetime import timedelta
+
+PRUNE_DSN_VARIABLE: Final = "ORBIT_RECEIVER_PRUNE_DSN"
+URL_VARIABLE: Final = "ORBIT_URL"
+SEPARATE_ORBIT_VARIABLES: Final = (
+    *(URL_VARIABLE, "ORBIT_CREDENTIALS_FILE", "ORBIT_TOKEN", "ORBIT_TOKEN_FILE", "ORBIT_QUEUE_ID"),
+    *("ORBIT_CLIENT_CERT_FILE", "ORBIT_CLIENT_KEY_FILE"),
+)
+"""The variables that only a separate Orbit needs."""
+CONNECTIONS_VARIABLE: Final = "RECEIVER_MAX_CONNECTIONS"
+EMBEDDED_VARIABLE: Final = "_RECEIVER_EMBEDDED"
+"""An internal marker, not a user's setting. `receiver.embedded.access` adds it when Orbit is embedded."""
+
+DEFAULT_NAME: Final = names.DEFAULT_NAME
+UNNAMED_HANDLER: Final = "the start of your Receiver"
+"""Replaces the name of a handler that was passed to `Receiver` and cannot be imported by any name. Messages then send
+the user to the place in the program that starts the `Receiver`."""
+
+MAX_TRANSACTIONS: Final = 4
+"""How many transactions run at once, if there are enough connections."""
+DEFAULT_EMBEDDED_CONNECTIONS: Final = 9 + NODE_CONNECTIONS
+"""The default connection limit with an embedded Orbit: nine for the receiver, and the rest for the node.
+
+The relay uses a spare connection to wait for the application's commits. With fewer than nine, there would be none to
+spare.
+"""
+MIN_CONNECTIONS: Final = 2
+"""A receiver needs one connection to write and one to read, and so does an embedded node."""
+_VALID_CONNECTION_LIMITS: Final = range(MIN_CONNECTIONS, 1001)
+
+SETTINGS_ERRORS: Final = (SettingsError, InvalidDSN, InvalidConfiguration)
+"""The exceptions that mean a wrong setting. When one is raised, the command has not changed anything yet."""
+
+_log: Final = get_logger("receiver.settings")  # users' filters know this name
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Settings:
+    """The settings that lead to the database and to Orbit. The repr contains no password and no token."""
+
+    dsn: DSN
+    consumer_name: str
+    """RECEIVER_NAME, under which the results are stored."""
+    url: str
+    credentials: Credentials
+    embedded: bool = False
+
+    @property
+    def scope(self) -> dict[str, str]:
+        """The column values that select this receiver's rows in the tables."""
+        return {"consumer_name": self.consumer_name, "queue_id": self.credentials.queue_id}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConsumeSettings(Settings):
+    """The settings of a receiver that stores results, as `receiver consume` and `receiver work` do."""
+
+    subscription_id: str
+    """If this is not configured, it is empty until `subscribe.with_subscription` has asked Orbit."""
+    handler: OnResult | None = None
+    handler_name: str = ""
+    """`package.module:name` of the handler, or UNNAMED_HANDLER. It is empty without a handler."""
+    auto_replay: bool | None = None
+    """RECEIVER_AUTO_REPLAY, or None if it is not set."""
+    batch_size: int | None = None
+    """The most results in a transaction, or None if the user has set no limit."""
+    chosen_retention: Retention | Literal["off"] | None = None
+    """What the user has set, or None."""
+    chosen_message_retention: timedelta | Literal["off"] | None = None
+    """What the user has set, or None."""
+    max_concurrent_calls: int | None = None
+    """The most calls of the handler at once. It is the App's concurrency if that has `exactly_once` tasks, because the
+    function of such a task runs as a call of the handler."""
+    slots: int = 0
+    """How many tasks this process runs at once. Each may open a connection. Only `receiver work` sets this."""
+    mistakes: Mistakes = field(default_factory=Mistakes, compare=False, repr=False)
+    allowance: Allowance = field(default_factory=Allowance, compare=False, repr=False)
+    """The connection limit that a running receiver shares between storing events, its web page and replays.
+    `allowance.most` is the number, which excludes the connections of an embedded node."""
+    max_connections: int | None = None
+    """The limit that the user has chosen. It includes the connections of an embedded node."""
+
+    @property
+    def node_connections(self) -> int:
+        """The connection limit of this process's embedded node, or 0 without one."""
+        return count_node_connections(self.max_connections) if self.embedded else 0
+
+    @property
+    def transactions(self) -> int:
+        """How many transactions run at once: MAX_TRANSACTIONS, but at most half of the allowed connections.
+
+        Each also needs a connection for reading. With fewer, readers and writers would keep closing each other's.
+        """
+        return min(MAX_TRANSACTIONS, self.allowance.most // 2)
+
+    @property
+    def store_arguments(self) -> dict[str, Any]:
+        """The keyword arguments for an inbox `Store`. Every Store gets the handler, because any may commit an event."""
+        # The keys of the tasks that the handler submits are derived from the subscription's id, and must be the same in
+        # a replay. Unlike the receiver's name, that id survives a rename and a lost database.
+        handler = None if self.handler is None else Handler(self.handler, self.mistakes, self.subscription_id)
+        return {**self.scope, "on_result": handler}
+
+    @property
+    def retention(self) -> Retention | None:
+        """How long `receiver work` keeps tasks, or None if it removes nothing."""
+        if self.chosen_retention is None:
+            return EMBEDDED_RETENTION if self.embedded else None
+        return None if self.chosen_retention == "off" else self.chosen_retention
+
+    @property
+    def message_retention(self) -> timedelta | None:
+        """How long `receiver work` keeps the messages of `first_time`, or None if it removes none."""
+        if self.chosen_message_retention is None:
+            return default_message_retention(self.retention)
+        return None if self.chosen_message_retention == "off" else self.chosen_message_retention
+
+    @property
+    def replays_automatically(self) -> bool:
+        """Whether the receiver replays lost events by itself.
+
+        With a handler, the default is no: the handler's tables may still have the rows, which a replay would double.
+        """
+        return self.handler is None if self.auto_replay is None else self.auto_replay
+
+
+def load_prune_dsn(variables: Mapping[str, str]) -> DSN | None:
+    """Read the DSN of the account that may delete rows, or return None if there is none."""
+    name, environment = PRUNE_DSN_VARIABLE, Environment(variables)
+    text = environment.optional_secret(name)
+    return None if text is None else DSN.parse(text, source=name, again=environment.again(name))
+
+
+def check_orbit_is_named(variables: Mapping[str, str]) -> None:
+    """Raise SettingsError, with the next step to take, if there is neither an embedded nor a separate Orbit."""
+    environment = Environment(variables)
+    if not any(map(environment.optional, SEPARATE_ORBIT_VARIABLES)):
+        load_dsn(variables)  # a missing or wrong DSN is reported first
+        raise SettingsError(
+            URL_VARIABLE,
+            "is not set, and the database has no embedded Orbit; to create one, run: receiver init --embedded",
+        )
+
+
+def load_settings(variables: Mapping[str, str]) -> Settings:
+    """Read the settings that lead to the database and to Orbit."""
+    check_orbit_is_named(variables)
+    return Settings(
+        url=_load_url(variables),
+        dsn=load_dsn(variables),
+        consumer_name=_load_consumer_name(variables),
+        credentials=Credentials.from_environment(variables),
+        embedded=EMBEDDED_VARIABLE in variables,
+    )
+
+
+def load_consume_settings(variables: Mapping[str, str]) -> ConsumeSettings:
+    """Read all settings of a receiver that stores results. This imports the handler."""
+    settings = load_settings(variables)
+    wants_details(variables)  # only validates the variable that switches tracebacks on
+    return ConsumeSettings(
+        dsn=settings.dsn,
+        consumer_name=settings.consumer_name,
+        url=settings.url,
+        credentials=settings.credentials,
+        embedded=settings.embedded,
+        subscription_id=_load_subscription_id(variables),
+        handler=(handler := _load_handler(variables)),
+        handler_name=_find_handler_name(handler, variables),
+        auto_replay=_load_auto_replay(variables),
+        batch_size=load_batch_size(variables),
+        mistakes=load_mistakes(variables),
+        max_connections=(limit := load_max_connections(variables)),
+        allowance=_make_allowance(limit, embedded=settings.embedded),
+        chosen_retention=_load_retention(variables),
+        chosen_message_retention=_load_message_retention(variables),
+    )
+
+
+def load_mistakes(variables: Mapping[str, str]) -> Mistakes:
+    """Return a new collector of the handler's mistakes, configured by RECEIVER_ACCEPT_OUTSIDE_WRITES."""
+    return Mistakes(accept_outside_writes=bool(_load_flag(variables, ACCEPT_VARIABLE)))
+
+
+def settings_from_arguments(
+    variables: Mapping[str, str],
+    handler: OnResult | None,
+    credentials: Credentials | None,
+    *,
+    dsn: str | None,
+    url: str | None,
+    subscription_id: str | None,
+    name: str | None,
+    max_connections: int | None,
+) -> ConsumeSettings:
+    """Check the arguments of a `Receiver`, and read the variables of those that are None.
+
+    Raises only InvalidConfiguration, which names the argument or the variable.
+    """
+    for argument, value in {"dsn": dsn, "url": url, "subscription_id": subscription_id, "name": name}.items():
+        _check_type(argument, value, str)
+    _check_type("credentials", credentials, Credentials)
+    wants_details()  # only validates the variable that switches tracebacks on
+    try:
+        if url is not None:
+            Endpoint.parse(url, source="url")
+        handler = _load_handler(variables) if handler is None else check_handler(handler)
+        return ConsumeSettings(
+            handler=handler,
+            handler_name=_find_handler_name(handler, variables),
+            auto_replay=_load_auto_replay(variables),
+            batch_size=load_batch_size(variables),
+            mistakes=load_mistakes(variables),
+            max_connections=(
+                limit := load_max_connections(variables)
+                if max_connections is None
+                else _check_connection_limit(max_connections, "max_connections")
+            ),
+            allowance=Allowance(limit),
+            dsn=load_dsn(variables) if dsn is None else DSN.parse(dsn, source="dsn"),
+            url=_load_url(variables) if url is None else url,
+            credentials=credentials or Credentials.from_environment(variables),
+            subscription_id=(
+                _load_subscription_id(variables)
+                if subscription_id is None
+                else typed_id(subscription_id, "subscription_id")
+            ),
+            consumer_name=(
+                _load_consumer_name(variables)
+                if name is None
+                else parse_name(name, "name", max_length=CONSUMER_NAME_LENGTH)
+            ),
+        )
+    except (SettingsError, InvalidDSN, InvalidValue) as error:
+        raise InvalidConfiguration(str(error)) from None
+
+
+def check_handler(handler: OnResult) -> OnResult:
+    """Return a handler that was given as an argument. Raises InvalidConfiguration if it cannot be a handler."""
+    if problem := why_not_a_handler(handler := as_handler(handler)):
+        raise InvalidConfiguration(f"handler: {problem}")
+    if isinstance(handler, Router):
+        handler.discover()  # an App imports the modules that define its tasks
+    return handler
+
+
+def _check_type(argument: str, value: object, expected_type: type) -> None:
+    if value is not None and not isinstance(value, expected_type):
+        raise InvalidConfiguration(f"{argument}: must be a {expected_type.__name__}, not a {type(value).__name__}")
+
+
+def find_wrong_settings(variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the error message of each wrong setting, mapped to advice. `receiver doctor` lists them all at once."""
+    advice_by_loader = {
+        load_dsn: "set it to mysql://user:password@host:port/database",
+        _load_url: (
+            "set it to the address of Orbit, such as https://orbit.example.com; or run: receiver init --embedded"
+        ),
+        Credentials.from_environment: "set it to what the operator of Orbit gave you; see docs/credentials.md",
+        _load_subscription_id: "run: receiver init --subscribe",
+    }
+    advice_by_message = {}
+    other_loaders = (
+        _load_consumer_name,
+        _load_handler,
+        wants_details,
+        _load_auto_replay,
+        load_batch_size,
+        load_mistakes,
+        load_max_connections,
+        _load_retention,
+        _load_message_retention,
+    )
+    for loader in (*advice_by_loader, *other_loaders):
+        try:
+            loader(variables)
+        except SETTINGS_ERRORS as error:
+            advice_by_message[str(error)] = advice_by_loader.get(
+                loader, "correct it; docs/reference/receiver.md lists all variables"
+            )
+    return advice_by_message
+
+
+def check_optional_settings(variables: Mapping[str, str]) -> None:
+    """Validate all settings except the handler and those that lead to the database and to Orbit."""
+    for loader in (
+        _load_consumer_name,
+        _load_subscription_id,
+        wants_details,
+        _load_auto_replay,
+        load_batch_size,
+        load_mistakes,
+        load_max_connections,
+        _load_retention,
+        _load_message_retention,
+    ):
+        loader(variables)
+
+
+def describe_weak_tls(dsn: DSN, variable: str = DSN_VARIABLE) -> str | None:
+    """Return a warning if the connection to the database is not protected by verified TLS, or None. No I/O.
+
+    `variable` is where the DSN comes from.
+
+    This is not an error, because the network may be private. Production systems need verified TLS.
+    """
+    if all(is_socket(host) or is_loopback(host) for host, _ in dsn.hosts):
+        return None
+    # If the DSN was made from Celery's `receiver_database_url`, the warning must name that setting instead.
+    if variable == DSN_VARIABLE and dsn.render() in names.dsns_from_celery:
+        variable = names.URL_SETTING
+    if dsn.ssl.mode is SSLMode.DISABLED:
+        return f"{variable}: events and results are sent over the network unencrypted; set ssl_ca or ssl_mode"
+    if dsn.ssl.mode is SSLMode.REQUIRED:
+        return f"{variable}: the identity of the server is not verified; set ssl_ca, or ssl_mode to VERIFY_CA"
+    return None
+
+
+def warn_of_weak_tls(dsn: DSN, variable: str = DSN_VARIABLE) -> None:
+    """Log a warning if the connection to the database is not protected."""
+    reason = describe_weak_tls(dsn, variable)
+    if reason is not None:
+        _log.warning("database connection exposed", reason=reason)
+
+
+def _load_url(variables: Mapping[str, str]) -> str:
+    url = Environment(variables).text(URL_VARIABLE)
+    Endpoint.parse(url, source=URL_VARIABLE)
+    return url
+
+
+def _load_handler(variables: Mapping[str, str]) -> OnResult | None:
+    name = Environment(variables).optional(HANDLER_VARIABLE)
+    return None if name is None else load_handler(name)
+
+
+def _find_handler_name(handler: OnResult | None, variables: Mapping[str, str]) -> str:
+    """Return the handler's `module:name`, UNNAMED_HANDLER if no name resolves to it, or "" without a handler.
+
+    `__qualname__` alone is not enough, because functions with the same decorator can all have the name of its wrapper.
+    """
+    configured_name = Environment(variables).optional(HANDLER_VARIABLE)
+    if handler is None:
+        return ""
+    qualified_name = f"{getattr(handler, '__module__', '')}:{getattr(handler, '__qualname__', '')}"
+    # Without its prefix, the name of a function in the main script resolves to nothing, so that handler is unnamed.
+    for name in (configured_name, qualified_name.removeprefix("__main__")):
+        if name and is_handler_named(handler, name):
+            return name
+    return UNNAMED_HANDLER
+
+
+def _load_auto_replay(variables: Mapping[str, str]) -> bool | None:
+    return _load_flag(variables, "RECEIVER_AUTO_REPLAY")
+
+
+def load_batch_size(variables: Mapping[str, str]) -> int | None:
+    """Read RECEIVER_BATCH_SIZE, or return None if it is not set."""
+    name = "RECEIVER_BATCH_SIZE"
+    text = Environment(variables).optional(name)
+    if text is None:
+        return None
+    if not text.isdecimal() or len(text) > 6 or int(text) == 0:
+        raise SettingsError(name, "must be a whole number from 1 to 999999")
+    return int(text)
+
+
+def _load_retention(variables: Mapping[str, str]) -> Retention | Literal["off"] | None:
+    text = Environment(variables).optional(RETENTION_VARIABLE)
+    return None if text is None else parse_retention(text)
+
+
+def _load_message_retention(variables: Mapping[str, str]) -> timedelta | Literal["off"] | None:
+    text = Environment(variables).optional(MESSAGES_VARIABLE)
+    return None if text is None else parse_message_retention(text)
+
+
+def _load_flag(variables: Mapping[str, str], name: str) -> bool | None:
+    value = Environment(variables).optional(name)
+    if value not in {None, "0", "1"}:
+        raise SettingsError(name, "must be 0 or 1")
+    return None if value is None else value == "1"
+
+
+def _load_consumer_name(variables: Mapping[str, str]) -> str:
+    name = Environment(variables).text("RECEIVER_NAME", DEFAULT_NAME)
+    try:
+        return parse_name(name, "name", max_length=CONSUMER_NAME_LENGTH)
+    except InvalidValue as error:
+        raise SettingsError("RECEIVER_NAME", error.reason) from None
+
+
+def load_max_connections(variables: Mapping[str, str]) -> int | None:
+    """Read RECEIVER_MAX_CONNECTIONS, or return None if it is not set."""
+    text = Environment(variables).optional(CONNECTIONS_VARIABLE)
+    if text is None:
+        return None
+    # The length is checked because `int` refuses a huge number of digits. None gets the usual error message.
+    return _check_connection_limit(int(text) if text.isdecimal() and len(text) < 9 else None, CONNECTIONS_VARIABLE)
+
+
+def count_node_connections(limit: int | None) -> int:
+    """Return how many connections an embedded node gets of the worker's `limit`, which is None by default. No I/O.
+
+    The receiver gets the larger half, because the application's code runs in its transactions. The node never gets
+    more than it can use (NODE_CONNECTIONS). So of 10 connections it gets 4, and of 100 it gets 7.
+    """
+    return max(MIN_CONNECTIONS, min(NODE_CONNECTIONS, ((limit or DEFAULT_EMBEDDED_CONNECTIONS) - 1) // 2))
+
+
+def _make_allowance(limit: int | None, *, embedded: bool) -> Allowance:
+    """Return the receiver's own connection limit, which is what an embedded node leaves of `limit`."""
+    if not embedded:
+        return Allowance(limit)
+    return Allowance(max(MIN_CONNECTIONS, (limit or DEFAULT_EMBEDDED_CONNECTIONS) - count_node_connections(limit)))
+
+
+def _check_connection_limit(connections: object, source: str) -> int:
+    if not isinstance(connections, int) or connections not in _VALID_CONNECTION_LIMITS:
+        raise SettingsError(
+            source, f"must be a whole number from {_VALID_CONNECTION_LIMITS[0]} to {_VALID_CONNECTION_LIMITS[-1]}"
+        )
+    return connections
+
+
+def _load_subscription_id(variables: Mapping[str, str]) -> str:
+    text = Environment(variables).optional("ORBIT_SUBSCRIPTION_ID")
+    try:
+        return "" if text is None else typed_id(text, "id")
+    except InvalidValue as error:
+        raise SettingsError("ORBIT_SUBSCRIPTION_ID", error.reason) from None

@@ -1,0 +1,168 @@
+"""Check, on each new connection and in each transaction that stores events, that this receiver may still store them.
+
+While a receiver runs, the DSN can start to point to another database, a backup can be restored, the receiver can be
+renamed or get a handler, and old tasks can be pruned.
+
+An instance or a command that changes the name or the handler, or prunes tasks, first commits a *note* about this, which
+is a named value in `receiver_state`. A storing transaction reads the notes after it has written the inbox and the
+views, and before it calls the handler. So it sees every note that is older than its events' delivery, and the note of
+any pruning that has made room for its rows. A receiver with a name from a later note waits for the locks on those
+views. OceanBase does not wait for a row that is not committed yet, so there the notes are read again before COMMIT.
+
+A refusal pauses the receiver, which then repeats the check until it passes.
+"""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from orbit.mysql.errors import Kind, NotCommitted, Stage
+from orbit.protocol.json.values import parse_time
+from receiver.core.inbox.outcome import InvalidEvent
+from receiver.core.records import state
+from receiver.core.records.state import SHARED_OWNER
+from receiver.core.setup import names
+from receiver.core.setup.binding import HANDLER_NOTE, identify_database
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterator, Sequence
+    from datetime import datetime
+    from typing import TypeAlias
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.transaction import Answer, BoundStatement, Transaction
+    from orbit.protocol.events.event import Event
+    from orbit.sdk import Binding, Subscription
+    from receiver.core.settings import ConsumeSettings
+
+    Check: TypeAlias = Callable[[Transaction], Awaitable[None]]
+
+_PRUNED_REASON: Final = (
+    "is no newer than the events that `receiver prune --tasks` has removed, so your handler has probably had it;"
+    " discard it, or store it with `receiver quarantine retry`"
+)
+
+
+class Refusal(NotCommitted):
+    """The database works, but this receiver must not store anything in it. `reason` says what to do."""
+
+    def __init__(self, reason: str) -> None:
+        # A refusal can come at the very end of a transaction. It still has Stage.OPENING, which stands for one that
+        # never began, so that it does not count as a failed attempt of the transaction's events.
+        super().__init__(errno=None, kind=Kind.CONFIGURATION, stage=Stage.OPENING, reason=reason)
+        self.args = (reason,)  # `copy` and `pickle` pass these to this constructor
+
+
+class Admission:
+    """The checks of one process. Until `prepare`, they admit everything, so that the start can test the database."""
+
+    def __init__(
+        self, settings: ConsumeSettings, require_fence: Callable[[Transaction], None], check_server: Check | None = None
+    ) -> None:
+        """Take the fence's checks for a restore: one for each storing transaction, and one for each new connection."""
+        self._settings = settings
+        self._require_fence = require_fence
+        self._check_server = check_server
+        self._has_state = False
+        """Whether the table `receiver_state` can be used."""
+        self._binding: Binding | None = None
+        self._requested: set[str | None] = set()
+        self.earlier_names: Sequence[str] = ()
+
+    @property
+    def for_store(self) -> dict[str, Any]:
+        """The keyword arguments for a `Store` that makes these checks."""
+        return self._settings.store_arguments | {
+            "admit": self,
+            "earlier_names": lambda: self.earlier_names,
+        }
+
+    async def prepare(self, lane: Lane, subscription: Subscription, binding: Binding | None) -> None:
+        """Read what does not change without a restart. Raises NotCommitted. Safe to cancel."""
+        self._binding = binding
+        self._has_state = await state.why_unusable(lane) is None
+        self.earlier_names = (await names.read_names(lane, self._settings.scope, subscription)).others
+
+    async def admit_connection(self, transaction: Transaction) -> None:
+        """Raise Refusal if the DSN now leads to another database. A lane can reconnect without a noticeable outage.
+
+        The database is recognised by an id that is stored in it. Unlike `setup.binding.bind` at the start, this does
+        not write a missing id, because a restore may be about to insert that row.
+        """
+        is_bound_database, has_id = True, False
+        if self._binding is not None:
+            database = await identify_database(transaction, self._settings)
+            is_bound_database, has_id = database.matches(self._binding), database.database_id is not None
+        # `check_server` notices a server that has come back without our tables. Run it also for a database that has no
+        # id: this may be our own, which is empty until a backup is loaded.
+        if self._check_server is not None and (is_bound_database or not has_id):
+            await self._check_server(transaction)
+        if not is_bound_database:
+            raise Refusal("this is not the database to which the subscription is bound")
+
+    @contextmanager
+    def requested(self, event_id: str | None) -> Iterator[None]:
+        """While the context is open, admit this event however old it is, because an operator has asked for it."""
+        self._requested.add(event_id)
+        try:
+            yield
+        finally:
+            self._requested.discard(event_id)
+
+    async def check(self, transaction: Transaction) -> None:
+        """Raise Refusal if this receiver must not store anything now."""
+        self._judge_notes(await transaction.together(*self.begin(transaction)))
+
+    def begin(self, transaction: Transaction) -> list[BoundStatement]:
+        """Have the fence checked before COMMIT, and return the queries for `judge`."""
+        self._require_fence(transaction)
+        if transaction.is_oceanbase and self._settings.handler is not None:
+            transaction.check_last(partial(self.check_notes, transaction))
+        return self._queries_for_notes()
+
+    def judge(self, answers: Sequence[Answer], events: Sequence[Event]) -> dict[str, Exception]:
+        """Raise Refusal like `check`, or return the errors of events that are too old."""
+        pruned_until = self._judge_notes(answers)
+        if pruned_until is None or self._settings.handler is None:
+            return {}
+        # Pruning has deleted the inbox rows of events this old, so the inbox cannot recognise such an event as a
+        # duplicate, and the handler would get it twice. Only an Orbit that was restored from a backup delivers one.
+        too_old = {event.event_id for event in events if event.occurred_at <= pruned_until}
+        return {event_id: InvalidEvent(_PRUNED_REASON) for event_id in too_old - self._requested}
+
+    async def check_notes(self, transaction: Transaction) -> None:
+        """Raise Refusal if the subscription was bound to another name, or only another instance has a handler."""
+        self._judge_notes(await transaction.together(*self._queries_for_notes()))
+
+    @property
+    def _names_note(self) -> str:
+        return names.NOTE_PREFIX + self._settings.subscription_id
+
+    def _queries_for_notes(self) -> list[BoundStatement]:
+        parameters = {
+            "owners": [self._settings.consumer_name, SHARED_OWNER, *self.earlier_names],
+            "queue_id": self._settings.scope["queue_id"],
+            "names": [HANDLER_NOTE, state.TASKS_PRUNED_UNTIL, self._names_note],
+        }
+        return [(state.OF_OWNERS, parameters)] if self._has_state else []
+
+    def _judge_notes(self, answers: Sequence[Answer]) -> datetime | None:
+        """Return the time up to which `receiver prune --tasks` has removed events, or None. Raises Refusal."""
+        settings, name = self._settings, self._settings.consumer_name
+        rows = [row for answer in answers for row in answer.rows]
+        notes = {(owner, note): value for owner, note, value in rows}
+        if settings.handler is None and notes.get((name, HANDLER_NOTE)) == "true":
+            raise Refusal("another instance has a handler, so your rows would not be written: set RECEIVER_HANDLER")
+        if text := notes.get((SHARED_OWNER, self._names_note)):
+            # An earlier name that this process does not know shows a rename since its start, even if the name was then
+            # changed back. The store would not look under that name for events that the handler has already had.
+            recorded_names = msgspec.json.decode(text, type=names.ReceiverNames)
+            knows_all_earlier_names = set(recorded_names.others) <= set(self.earlier_names)
+            if recorded_names.current != name or not knows_all_earlier_names:
+                raise Refusal("the subscription was bound to another name meanwhile: restart the receiver")
+        pruned = (parse_time(value, note) for _, note, value in rows if note == state.TASKS_PRUNED_UNTIL)
+        return max(pruned, default=None)

@@ -1,0 +1,72 @@
+"""The advice that `receiver doctor` prints for problems with the database, the subscription and privileges. No I/O."""
+
+from __future__ import annotations
+
+import re
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final
+
+from orbit.protocol.errors import ErrorCode
+from orbit.runtime import advice
+from orbit.sdk import HTTPError, TransportError
+from receiver.core.records.schema import metadata
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from orbit.mysql.checks.server import Problem
+
+_CREDENTIAL_ADVICE: Final = {
+    ErrorCode.UNAUTHENTICATED: "ask the operator of Orbit for a new credential, and put it in place of the old one;"
+    " see docs/credentials.md",
+    ErrorCode.PERMISSION_DENIED: "ask the operator of Orbit for a credential for this queue with the permissions"
+    " events:read and events:consume; see docs/credentials.md",
+}
+
+UNNEEDED_PRIVILEGES: Final = ("DELETE", "DROP", "ALTER", "CREATE", "INDEX", "REFERENCES", "TRIGGER")
+"""Privileges that a running receiver does not need, and that can damage its tables."""
+
+_GRANT: Final = re.compile(
+    r"GRANT (?P<privileges>[A-Z, ]+) ON (?:TABLE )?(?P<database>\*|`(?:[^`]|``)+`)\.(?P<table>\S+) TO "
+)
+
+
+def for_problem(problem: Problem) -> str:
+    return problem.advice or "change the table back; schema.sql has its definition"
+
+
+def for_subscription(error: Exception) -> str:
+    # An embedded Orbit's node is a child process. So the advice below, about an operator, a credential or a URL, would
+    # not apply.
+    if advice.embedded and isinstance(error, HTTPError | TransportError):
+        return "unset ORBIT_SUBSCRIPTION_ID if it is set; otherwise check the database, and the node's log on stderr"
+    if isinstance(error, HTTPError) and error.code in _CREDENTIAL_ADVICE:
+        return _CREDENTIAL_ADVICE[ErrorCode(error.code)]
+    if isinstance(error, TransportError):
+        return "check that Orbit runs, ORBIT_URL, and the proxies in front of Orbit"
+    if isinstance(error, HTTPError) and error.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+        return "ask the operator of Orbit to read the node's log, and to check its database and the proxies"
+    return "correct what the message names; `receiver init --subscribe` prints the right subscription"
+
+
+def excess_privileges(grants: Iterable[str], database: str) -> list[str]:
+    """Return the UNNEEDED_PRIVILEGES that these lines of SHOW GRANTS give for the receiver's tables."""
+    excess: set[str] = set()
+    for line in grants:
+        grant = _GRANT.match(line)
+        if grant is None or not _matches_database(grant["database"], database):
+            continue
+        if grant["table"] == "*" or grant["table"].strip("`") in metadata.tables:
+            granted = {privilege.strip() for privilege in grant["privileges"].split(",")}
+            excess |= set(UNNEEDED_PRIVILEGES) if "ALL PRIVILEGES" in granted else granted & {*UNNEEDED_PRIVILEGES}
+    return [privilege for privilege in UNNEEDED_PRIVILEGES if privilege in excess]
+
+
+def _matches_database(granted: str, database: str) -> bool:
+    """Return whether the name in a grant, which can have the wildcards of LIKE, matches the database."""
+    if granted == "*":
+        return True
+    # A backslash and the character after it are one token, which is never a wildcard.
+    tokens = re.findall(r"\\.|[^\\]", granted[1:-1].replace("``", "`"), re.DOTALL)
+    pattern = "".join({"_": ".", "%": ".*"}.get(token, re.escape(token[-1])) for token in tokens)
+    return re.fullmatch(pattern, database, re.DOTALL) is not None

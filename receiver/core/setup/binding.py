@@ -1,0 +1,296 @@
+"""Bind a subscription in Orbit to one receiver, so that a misconfigured process cannot take its events.
+
+Orbit delivers each event of a subscription to only one process. A process with the wrong database or without the
+handler would acknowledge events that then never reach the user's rows. The binding, which Orbit stores, prevents that.
+It has the receiver's name, the identity of its database, and whether it uses a handler. The first start creates it,
+later starts check it, and `receiver bind` replaces it.
+
+A database is identified by a random id in `receiver_state`, which replicas and dumps take with them. A dump from before
+the first start has no id. It is identified by its location instead: the same server and database name as at the last
+start. Orbit also remembers whether there is a handler, because such a dump does not say so.
+
+Everything here is safe to cancel and to repeat. The id is committed before it is sent to Orbit, and on both sides the
+first writer wins.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+
+from msgspec import UNSET
+
+from orbit.mysql.errors import LOCK_WAIT_TIMEOUT, NotCommitted
+from orbit.mysql.statement import Statement
+from orbit.protocol.json.values import new_id
+from orbit.runtime.logs import get_logger
+from orbit.sdk import Binding, BindSubscription, HTTPError
+from receiver.core.records import state
+from receiver.core.records.access import if_migrated, retry_transient
+from receiver.core.setup import names, senders
+from receiver.core.setup.startup import MIGRATE_ADVICE
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.mysql.transaction import Transaction
+    from orbit.sdk import OrbitClient, Subscription
+    from receiver.core.settings import ConsumeSettings, Settings
+
+HANDLER_NOTE: Final = "handler"
+REBIND_ADVICE: Final = (
+    "a further receiver needs `receiver init --subscribe`; if the change is intended, run: receiver bind"
+)
+SET_HANDLER_ADVICE: Final = (
+    "set RECEIVER_HANDLER=module:function, also if your program passes the handler to a Receiver. With Django, use"
+    " manage.py, or set DJANGO_SETTINGS_MODULE. Only if you have removed the handler for good, run: receiver bind"
+)
+NODE_CANNOT_BIND: Final = "this version of Orbit cannot bind subscriptions"
+NO_BINDING_EFFECT: Final = "a wrong name or database, or one that went back, can go unnoticed"
+
+# With the port, because servers that were copied from one data directory share their UUID.
+_LOCATION: Final = Statement("SELECT LEFT(SHA2(CONCAT_WS('/', @@server_uuid, @@port, DATABASE()), 256), 32)")
+
+T = TypeVar("T")
+
+_log: Final = get_logger("receiver.setup.binding")  # users' filters know this name
+
+
+class BindingRefused(Exception):
+    """The name, the database or the handler is not that of the subscription's receiver. No event was taken.
+
+    `reason` says what differs, and `todo` what to do about it. The message has both.
+    """
+
+    def __init__(self, reason: str = "", todo: str = "") -> None:
+        super().__init__(f"{reason}; {todo}" if todo else reason)
+        self.reason = reason
+        self.todo = todo
+
+
+class DatabaseIdentity(NamedTuple):
+    """The identity of a receiver's database, and whether it has recorded that the receiver uses a handler.
+
+    `unusable` is the reason why `receiver_state` cannot be used, or None.
+    """
+
+    location: str
+    database_id: str | None = None
+    handler: bool = False
+    unusable: str | None = None
+    embedded: bool = False
+
+    def matches(self, bound: Binding) -> bool:
+        return self.location == bound.location if self.database_id is None else self.database_id == bound.database_id
+
+
+def find_mismatch(
+    bound: Binding | None, database: DatabaseIdentity, *, name: str, handler: bool
+) -> BindingRefused | None:
+    """Return why this receiver must not store the subscription's events, or None. No I/O."""
+    if bound is not None and bound.name != name:
+        reason = f"the subscription is bound to the receiver {bound.name}, but RECEIVER_NAME is {name}"
+        return BindingRefused(reason, REBIND_ADVICE)
+    if bound is not None and not database.matches(bound):
+        unknown = "" if database.unusable is None else f", which cannot identify itself: {database.unusable}"
+        reason = f"the subscription is bound to another database than the one in ORBIT_RECEIVER_DSN{unknown}"
+        return BindingRefused(reason, REBIND_ADVICE)
+    if not handler and (database.handler or (bound is not None and bound.handler)):
+        reason = (
+            f"the receiver {name} uses a handler, but RECEIVER_HANDLER is not set, so your rows would not be written"
+        )
+        return BindingRefused(reason, SET_HANDLER_ADVICE)
+    return None
+
+
+async def identify_database(transaction: Transaction, settings: Settings) -> DatabaseIdentity:
+    ((location,),) = await transaction.fetch(_LOCATION)
+    if unusable := await state.find_obstacle(transaction):
+        return DatabaseIdentity(location, unusable=unusable)
+    database_id = await state.read(transaction, settings.scope, state.DATABASE_ID)
+    handler = await state.read(transaction, settings.scope, HANDLER_NOTE) == "true"
+    return DatabaseIdentity(
+        location, database_id, handler, embedded=await state.read_embedded_queue(transaction) is not None
+    )
+
+
+async def read_database_identity(lane: Lane | LanePool, settings: Settings) -> DatabaseIdentity:
+    """Call `identify_database` in a transaction of its own. Raises NotCommitted."""
+    return await lane.read(lambda tx: identify_database(tx, settings), budget_s=state.CALL_TIMEOUT_S)
+
+
+async def check_binding(
+    client: OrbitClient | None, lane: Lane | LanePool, settings: ConsumeSettings
+) -> DatabaseIdentity:
+    """Raise BindingRefused unless these settings may store the subscription's events. Changes nothing.
+
+    Without `client`, only the database is asked. Also raises OrbitError and NotCommitted.
+    """
+    bound = None if client is None else _binding_of(await client.get_subscription(settings.subscription_id))
+    database = await read_database_identity(lane, settings)
+    _require_match(bound, database, settings)
+    await _require_own_name(lane, settings)
+    return database
+
+
+async def bind(
+    client: OrbitClient, lane: Lane, settings: ConsumeSettings, subscription: Subscription
+) -> Binding | None:
+    """Check as `check_binding` does, and bind the subscription if it is not bound yet.
+
+    Return the binding that the database must match from now on. If `receiver_state` cannot be used, this only compares
+    the existing binding, with a warning.
+    """
+    bound, database = _binding_of(subscription), await read_database_identity(lane, settings)
+    _require_match(bound, database, settings)
+    if database.unusable is not None:
+        _log.warning(
+            "no binding", reason=database.unusable, effect=NO_BINDING_EFFECT, todo=f"{MIGRATE_ADVICE}, and restart"
+        )
+        return bound
+    await _require_own_name(lane, settings)
+    handler, database_id = settings.handler is not None, database.database_id
+    await senders.register(client, lane, settings, partial(_commit_when_unlocked, lane), is_new=database_id is None)
+    if database_id is None or handler != database.handler:
+        # A database without an id that matches a binding is a restored early dump, so it gets its old id back.
+        proposed = new_id() if bound is None else bound.database_id
+        # Record a handler, but never its absence: an instance with a handler can be starting at the same moment, and
+        # its record must stay. So False becomes None, which leaves the record alone. Only `rebind` removes it.
+        database_id = await _store_identity(lane, settings, proposed, handler=handler or None)
+    request = _bind_request(settings, database_id, database.location)
+    if request.binding() != bound:
+        bound = _binding_of(await none_if_unsupported(client.bind_subscription(settings.subscription_id, request)))
+        # Orbit answers with the binding that it now has, which is another receiver's if that was quicker.
+        _require_match(bound, database._replace(database_id=database_id), settings)
+        if bound is None:
+            _log.warning("no binding", reason=NODE_CANNOT_BIND, effect=NO_BINDING_EFFECT, todo="upgrade Orbit")
+    await _store_names(lane, settings, subscription)
+    return request.binding()
+
+
+async def rebind(
+    client: OrbitClient, lane: Lane, settings: ConsumeSettings, before: Subscription
+) -> Subscription | None:
+    """Replace the subscription's binding with these settings, and return the changed subscription.
+
+    If Orbit is too old to have bindings, only update the records in the database, and return None.
+    """
+    database = await read_database_identity(lane, settings)
+    if database.unusable is not None:
+        raise BindingRefused(database.unusable, MIGRATE_ADVICE)
+    await _require_own_name(lane, settings)
+    register = partial(
+        senders.register, client, lane, settings, partial(_commit_when_unlocked, lane), is_new=not database.database_id
+    )
+    await register()  # without force, because Orbit may still refuse the command
+    database_id = database.database_id or await _store_identity(lane, settings, new_id(), handler=None)
+    request = _bind_request(settings, database_id, database.location)
+    after = await none_if_unsupported(client.rebind_subscription(settings.subscription_id, request))
+    # Only record whether there is a handler now that Orbit has not refused. Otherwise, a user whose credential may not
+    # rebind could still make the database forget its handler.
+    await _store_identity(lane, settings, database_id, handler=request.handler)
+    await register(force=True)
+    old_binding = _binding_of(before)
+    # Orbit adds the old name to the subscription's earlier names, but a node of release 0.2.0 does not. So it is added
+    # here, if a handler has processed results under it.
+    extra_names = (
+        [old_binding.name] if old_binding and old_binding.handler and old_binding.name != settings.consumer_name else []
+    )
+    await _store_names(lane, settings, after or before, extra_names)
+    return after
+
+
+async def _store_names(
+    lane: Lane, settings: ConsumeSettings, subscription: Subscription, also: Sequence[str] = ()
+) -> None:
+    """Store the receiver's earlier names, and move their quarantined events to the current name.
+
+    Instances that still run under an earlier name pause once it is stored.
+    """
+    queue_id = settings.scope["queue_id"]
+    all_names = await names.read_names(lane, settings.scope, subscription, also)
+    if all_names.earlier:
+        recorded = await names.read_recorded_names(lane, queue_id)
+        if all_names != recorded.get(settings.subscription_id):
+            work = partial(
+                names.record_names, queue_id=queue_id, subscription_id=settings.subscription_id, names=all_names
+            )
+            await _commit(lane, work)
+    if all_names.others:
+        await if_migrated(_commit(lane, partial(names.take_over_refused, queue_id=queue_id, names=all_names)))
+
+
+async def _commit(lane: Lane, work: Callable[[Transaction], Awaitable[T]]) -> T:
+    """Commit `work`, which must be idempotent, with a few retries."""
+    return await retry_transient(
+        lambda: lane.run(work, budget_s=state.CALL_TIMEOUT_S), tries=4, pause_s=0.1, idempotent=True
+    )
+
+
+async def _require_own_name(lane: Lane | LanePool, settings: ConsumeSettings) -> None:
+    """Raise BindingRefused if this receiver's name is an earlier name of another receiver."""
+    for subscription_id, other in (await names.read_recorded_names(lane, settings.scope["queue_id"])).items():
+        if subscription_id != settings.subscription_id and settings.consumer_name in other.others:
+            raise BindingRefused(
+                f"{settings.consumer_name} is an earlier name of the receiver {other.current}, which would skip the"
+                " results that are stored under it",
+                "choose another RECEIVER_NAME",
+            )
+
+
+async def _store_identity(lane: Lane, settings: Settings, proposed_id: str, *, handler: bool | None) -> str:
+    async def work(transaction: Transaction) -> str:
+        stored = await state.setdefault(transaction, settings.scope, state.DATABASE_ID, proposed_id)
+        if handler is not None:
+            await state.write(transaction, settings.scope, HANDLER_NOTE, "true" if handler else "false")
+        return stored
+
+    return await _commit_when_unlocked(lane, work)
+
+
+async def _commit_when_unlocked(lane: Lane, work: Callable[[Transaction], Awaitable[T]]) -> T:
+    while True:
+        try:
+            return await _commit(lane, work)
+        except NotCommitted as error:
+            if error.errno != LOCK_WAIT_TIMEOUT:
+                raise
+            # Another session has locked the row. What is stored is only known when that session has ended.
+            reason = "another start has not finished its COMMIT in receiver_state"
+            _log.warning("database still unavailable", errno=error.errno, kind=str(error.kind), reason=reason)
+
+
+async def none_if_unsupported(call: Awaitable[T]) -> T | None:
+    """Return Orbit's answer, or None if the node is too old to have the route (HTTP 404 or 405).
+
+    If the call is about a subscription, the caller must also read that subscription. Subscriptions are never deleted,
+    so a 404 can then only mean that the route is missing.
+    """
+    try:
+        return await call
+    except HTTPError as error:
+        if error.status not in {404, 405}:
+            raise
+        return None
+
+
+def _require_match(bound: Binding | None, database: DatabaseIdentity, settings: ConsumeSettings) -> None:
+    if database.embedded and not settings.embedded:
+        raise BindingRefused(
+            "the database has an embedded Orbit, but ORBIT_URL names another one, and two cannot share an outbox",
+            "unset ORBIT_URL and its credentials; to leave the embedded one instead, run: receiver init --separate",
+        )
+    if refused := find_mismatch(bound, database, name=settings.consumer_name, handler=settings.handler is not None):
+        raise refused
+
+
+def _bind_request(settings: ConsumeSettings, database_id: str, location: str) -> BindSubscription:
+    return BindSubscription(
+        name=settings.consumer_name, database_id=database_id, location=location, handler=settings.handler is not None
+    )
+
+
+def _binding_of(subscription: Subscription | None) -> Binding | None:
+    return None if subscription is None or subscription.binding is UNSET else subscription.binding

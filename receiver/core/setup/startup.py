@@ -1,0 +1,162 @@
+"""Check that the MySQL server does not lose confirmed commits, and that the receiver's tables are as expected.
+
+`check_at_start` refuses everything that is not as intended. `check_essentials`, which runs after an outage and before
+maintenance commands, only refuses what would store events wrongly or not at all. Both accept columns, indexes and
+triggers that somebody has added.
+
+Triggers are only visible with the TRIGGER privilege, which the receiver's account does not have. This is no problem,
+because the code that stores events does not rely on any value that a trigger can change.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from orbit.mysql.checks.server import Problem, Requirements, check_settings, explain
+from orbit.mysql.checks.tables import Differences, judge_shape, read_tables
+from orbit.mysql.connection.session import COLLATION
+from orbit.mysql.errors import StatementFailed
+from orbit.mysql.statement import Statement
+from orbit.runtime.logs import get_logger
+from receiver.core.records.privileges import breaking_differences
+from receiver.core.records.schema import SHAPES, receiver_quarantine
+from receiver.core.records.state import CALL_TIMEOUT_S
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.transaction import Transaction
+
+MIGRATE_ADVICE: Final = "run: receiver migrate"
+
+USE_INNODB: Final = "if your function writes to them, run: ALTER TABLE ... ENGINE = InnoDB"
+
+# An account only sees the tables on which it has a privilege.
+_NO_ROLLBACK: Final = Statement(
+    "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE'"
+    " AND TABLE_SCHEMA NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys')"
+    " AND ENGINE NOT IN (SELECT ENGINE FROM information_schema.ENGINES WHERE TRANSACTIONS = 'YES')"
+    " ORDER BY TABLE_SCHEMA, TABLE_NAME LIMIT 10"
+)
+
+# The zone is also compared half a year from now, because some zones only equal UTC in winter.
+_SERVER_ZONE: Final = Statement(
+    "SELECT @@GLOBAL.time_zone, MAX(CONVERT_TZ(moment, '+00:00', @@GLOBAL.time_zone) <> moment)"
+    " FROM (SELECT UTC_TIMESTAMP() AS moment UNION ALL SELECT UTC_TIMESTAMP() + INTERVAL 6 MONTH) AS moments"
+)
+_DEFAULT_UTF8MB3: Final = frozenset({"collation_connection=utf8mb3_general_ci", "collation_connection=utf8_general_ci"})
+"""Django before 5.2 connects like this by default, and utf8mb4 has all its characters. Older servers call it utf8."""
+_UNKNOWN_ZONE: Final = 1298
+
+_log: Final = get_logger("receiver.setup.startup")  # users' filters know this name
+
+
+class DatabaseRefused(Exception):
+    """The server or the tables cannot be used. The message lists each wrong setting and column."""
+
+    def __init__(self, problems: Sequence[Problem]) -> None:
+        super().__init__(problems)
+        self.problems = problems
+
+    def __str__(self) -> str:
+        if any(map(is_other_collation, self.problems)):
+            return f"{explain(self.problems)}; for the statements that repair a collation, run: receiver doctor"
+        return explain(self.problems)
+
+
+def is_other_collation(problem: Problem) -> bool:
+    """Whether a column still has text, but compares it in another way."""
+    return problem.needed == COLLATION and problem.found != "none"
+
+
+async def check_at_start(lane: Lane) -> None:
+    """Raise DatabaseRefused if the server or the tables are not as intended, or NotCommitted if it does not answer."""
+    # Only this check advises `init`, because a table that goes missing later may be about to come back from a dump.
+    settings, tables = await lane.read(lambda tx: check_database(tx, "run: receiver init"), budget_s=CALL_TIMEOUT_S)
+    # A `breaking` difference would store events wrongly. An `unwelcome` one, an added foreign key, would not,
+    # but should be corrected.
+    if refused := [*settings, *tables.breaking, *tables.unwelcome]:
+        raise DatabaseRefused(refused)
+    if missing := await lane.read(check_quarantine, budget_s=CALL_TIMEOUT_S):
+        _log.warning("no quarantine", reason=missing, effect="refused events are only logged", todo=MIGRATE_ADVICE)
+    if tables.harmless:
+        _log.warning("tables were changed", found="; ".join(tables.harmless), effect="none")
+
+
+async def tables_without_rollback(transaction: Transaction) -> str:
+    """Return the names of tables whose changes no transaction undoes, or an empty text.
+
+    A handler must not write to them: each transaction that is rolled back and repeated would change them once more.
+    """
+    return ", ".join(name for (name,) in await transaction.fetch(_NO_ROLLBACK))
+
+
+async def find_time_zone_mismatch(transaction: Transaction) -> tuple[str, str] | None:
+    """If NOW() differs between a handler and the server's other sessions, return how, and what to do.
+
+    Raises DatabaseRefused if the server does not know the zone of the DSN.
+    """
+    try:
+        # Running any statement like a handler's makes the session switch to the DSN's time zone.
+        await transaction.run_as_application(b"DO 0")
+    except StatementFailed as error:
+        if error.errno != _UNKNOWN_ZONE:
+            raise
+        needed = "an offset such as +08:00, or a name in the server's time zone tables"
+        raise DatabaseRefused([Problem("time_zone in the DSN", str(transaction.dsn.time_zone), needed)]) from None
+    # A zone in the DSN is the user's own choice. Without one, the handler's session is in UTC.
+    if transaction.dsn.time_zone is not None:
+        return None
+    ((zone, differs),) = await transaction.fetch(_SERVER_ZONE)
+    if not differs:
+        return None
+    return (
+        f"NOW() is in UTC in your handler, but the server's time_zone ({zone}) is another one",
+        f"add time_zone={zone} to the DSN, or time_zone=+00:00 if your application uses UTC",
+    )
+
+
+async def find_settings_left_out(transaction: Transaction) -> tuple[str, str] | None:
+    """If the application's sessions have settings that a handler does not get, return which, and what to do."""
+    application = await transaction.application()
+    if left_out := [setting for setting in application.left_out if setting not in _DEFAULT_UTF8MB3]:
+        todo = (
+            "check that its code does not depend on that; a handler always has READ COMMITTED and utf8mb4,"
+            " and the server's explicit_defaults_for_timestamp"
+        )
+        return f"your application's connections have {', '.join(left_out)}, but your handler does not", todo
+    return None
+
+
+async def check_handler_tables(lane: Lane) -> None:
+    """Warn of tables without rollback, and of other session settings. Raises NotCommitted and DatabaseRefused."""
+    if mismatch := await lane.read(find_time_zone_mismatch, budget_s=CALL_TIMEOUT_S):
+        reason, todo = mismatch
+        _log.warning("time zones differ", reason=reason, todo=todo)
+    if left_out := await lane.read(find_settings_left_out, budget_s=CALL_TIMEOUT_S):
+        reason, todo = left_out
+        _log.warning("session settings left out", reason=reason, todo=todo)
+    if tables := await lane.read(tables_without_rollback, budget_s=CALL_TIMEOUT_S):
+        _log.warning("tables without rollback", tables=tables, todo=USE_INNODB)
+
+
+async def check_essentials(lane: Lane) -> None:
+    """Raise DatabaseRefused if events could be lost or stored wrongly, or NotCommitted without an answer."""
+    settings, tables = await lane.read(check_database, budget_s=CALL_TIMEOUT_S)
+    if refused := [*settings, *tables.breaking]:
+        raise DatabaseRefused(refused)
+
+
+async def check_database(transaction: Transaction, to_create: str = "") -> tuple[list[Problem], Differences]:
+    """Return the wrong settings of the server, and the differences of the tables.
+
+    `to_create` is the advice for a table that is missing.
+    """
+    settings = await check_settings(transaction, Requirements())
+    return settings, judge_shape(SHAPES, await read_tables(transaction, SHAPES), to_create)
+
+
+async def check_quarantine(transaction: Transaction) -> str | None:
+    """Return why refused events cannot be kept, or None. A receiver works without this table."""
+    return await breaking_differences(transaction, receiver_quarantine)

@@ -1,0 +1,154 @@
+"""Create the subscription through which Orbit delivers a queue's results to a receiver, and find it again.
+
+All processes with one name share one subscription, and a receiver with another name gets its own copy of the results.
+
+Until its first start has made a binding, a receiver's name is only known from the idempotency key with which the
+subscription was created. Closing a subscription frees that key, so the name can subscribe again.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import TYPE_CHECKING, Final
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from orbit.sdk import (
+    RESULT_EVENT_TYPES,
+    CreateSubscription,
+    EventType,
+    HTTPError,
+    InvalidConfiguration,
+    Limits,
+    OrbitClient,
+    SubscriptionPage,
+)
+
+if TYPE_CHECKING:
+    from orbit.sdk import Subscription
+    from receiver.core.settings import ConsumeSettings, Settings
+
+_LEGACY_WINDOW: Final = 64
+"""The window with which release 0.1.0 created its subscriptions."""
+_KEY_PREFIX: Final = "receiver."
+
+
+async def subscribe(settings: Settings) -> Subscription:
+    """Create the receiver's subscription, or return the one that an earlier call created.
+
+    Safe to repeat, also after a cancellation. Raises OrbitError.
+    """
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        return await _subscribe(settings, client)
+
+
+async def _subscribe(settings: Settings, client: OrbitClient) -> Subscription:
+    queue_id = settings.credentials.queue_id
+    # If a subscription was already created with this idempotency key, Orbit returns it instead of creating another. So
+    # the key's form must never change. If an operator has changed the window since, that causes no conflict, and the
+    # window stays as it is.
+    key = f"{_KEY_PREFIX}{settings.consumer_name}.{queue_id}"
+    types = [event_type for event_type in EventType if event_type.value in RESULT_EVENT_TYPES]
+    request = CreateSubscription(queue_id=queue_id, event_types=types)
+    for subscription in _open(await _list_visible_subscriptions(client)):
+        # If the receiver was renamed to this name, its subscription was created with the old name's key. The new key
+        # would create a second subscription, without the results that wait in the first.
+        if subscription.earlier_names and subscription.binding and subscription.binding.name == settings.consumer_name:
+            return subscription
+    try:
+        return await client.create_subscription(key, request)
+    except HTTPError as error:
+        if error.code != "IDEMPOTENCY_CONFLICT":
+            raise
+    # The subscription may have been created with the old default window. An older Orbit server then takes our request
+    # for a different one, so repeat it with that window.
+    return await client.create_subscription(key, replace(request, window=_LEGACY_WINDOW))
+
+
+async def list_other_receivers(settings: Settings) -> list[str]:
+    """Return the names of the queue's other receivers, as far as the credential may see them. Raises OrbitError."""
+    async with OrbitClient(settings.url, settings.credentials) as client:
+        names = _receiver_names(await _list_visible_subscriptions(client), settings.credentials.queue_id)
+    return sorted(set(names.values()) - {settings.consumer_name})
+
+
+async def _list_visible_subscriptions(client: OrbitClient) -> SubscriptionPage:
+    """Subscribing does not need the permission events:read, so it must not fail for lack of it."""
+    try:
+        return await client.list_subscriptions()
+    except HTTPError as error:
+        if error.code != "PERMISSION_DENIED":
+            raise
+        return SubscriptionPage(subscriptions=[])
+
+
+async def with_subscription(settings: ConsumeSettings, client: OrbitClient | None = None) -> ConsumeSettings:
+    """Return the settings with their subscription. If ORBIT_SUBSCRIPTION_ID is not set, look it up in Orbit.
+
+    Exactly one open subscription of the queue must belong to the receiver's name, or this raises InvalidConfiguration.
+    But a name that only has closed ones gets the newest of them, so that a retired receiver can still be inspected.
+
+    It also raises OrbitError. With a separate Orbit, it only needs the permission events:read, and changes nothing.
+    Safe to cancel.
+    """
+    if settings.subscription_id:
+        return settings
+    if client is None:
+        async with OrbitClient(settings.url, settings.credentials) as own_client:
+            return await with_subscription(settings, own_client)
+    page = await client.list_subscriptions()
+    # An embedded Orbit gets its subscription from the first worker. Create it now, so that `status` and `doctor` also
+    # work before that.
+    if settings.embedded and not page.subscriptions:
+        return dataclasses.replace(settings, subscription_id=(await _subscribe(settings, client)).subscription_id)
+    name, names = settings.consumer_name, _receiver_names(page, settings.credentials.queue_id)
+    matching = [subscription_id for subscription_id, receiver in names.items() if receiver == name]
+    if len(matching) == 1:
+        return dataclasses.replace(settings, subscription_id=matching[0])
+    bound = [found for found in page.subscriptions if found.binding and found.binding.name == name]
+    if not matching and (closed := [found.subscription_id for found in bound if found.closed]):
+        return dataclasses.replace(settings, subscription_id=closed[-1])
+    if matching:
+        reason = f"the receiver {name} has several subscriptions; set it to one of {', '.join(matching)}"
+    # An older Orbit does not send the subscriptions' idempotency keys.
+    elif _open(page) and page.keys is UNSET:
+        reason = f"this version of Orbit does not tell which subscription was made for {name}; see `orbit sub list`"
+    else:
+        others = f"check RECEIVER_NAME (there are {', '.join(sorted(set(names.values())))}), or " if names else ""
+        reason = f"the queue has no subscription of the receiver {name}; {others}run: receiver init --subscribe"
+        if not page.subscriptions:
+            reason += "; for an App, `receiver work` does that at its first start"
+        if names:
+            ids = ", ".join(f"{receiver} has {subscription_id}" for subscription_id, receiver in sorted(names.items()))
+            reason += (
+                ". That adds a receiver. To rename an existing one instead, set ORBIT_SUBSCRIPTION_ID to its id and"
+                f" run `receiver bind` ({ids})"
+            )
+    raise InvalidConfiguration(f"ORBIT_SUBSCRIPTION_ID: is not set, and {reason}")
+
+
+def _open(page: SubscriptionPage) -> list[Subscription]:
+    return [subscription for subscription in page.subscriptions if not subscription.closed]
+
+
+def _receiver_names(page: SubscriptionPage, queue_id: str) -> dict[str, str]:
+    names = {}
+    for subscription in _open(page):
+        key = (page.keys or {}).get(subscription.subscription_id, "")
+        if subscription.binding and subscription.queue_id == queue_id:
+            names[subscription.subscription_id] = subscription.binding.name
+        elif key.startswith(_KEY_PREFIX) and key.endswith(f".{queue_id}"):
+            names[subscription.subscription_id] = key.removeprefix(_KEY_PREFIX).removesuffix(f".{queue_id}")
+    return names
+
+
+def window_advice(subscription: Subscription) -> str | None:
+    """Return advice if the window is smaller than the three batches of deliveries that a receiver handles at once."""
+    limits = Limits()
+    if subscription.window >= 3 * limits.delivery_batch:
+        return None
+    return (
+        f"the subscription's window of {subscription.window} slows down a backlog; to widen it, run:"
+        f" orbit sub window {subscription.subscription_id} {limits.window_default}"
+    )
