@@ -40,7 +40,7 @@ class _ReceiverAccess:
         is_complete = os.environ.get("ORBIT_URL") and any(map(os.environ.get, _CREDENTIALS))
         if is_complete or not self._is_configured():
             return os.environ
-        read_variables = load("receiver.core.command.run:orbit_command_variables")
+        read_variables = load("receiver.cli.commands.prepare:orbit_command_variables")
         variables: Mapping[str, str] = read_variables(starts_node=starts_node)
         return variables
 

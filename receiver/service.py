@@ -25,14 +25,13 @@ from orbit.runtime.records import enable_loggers
 from orbit.runtime.shutdown import Shutdown
 from orbit.sdk import InvalidConfiguration
 from orbit.sdk.greenlets import separate_loops
+from receiver import features
 from receiver.core.consume.run import consume
 from receiver.core.consume.subscription import resolve_subscription
 from receiver.core.fatal_errors import describe_fatal_error, log_fatal_error
 from receiver.core.ignored_settings import warn_of_ignored_settings
 from receiver.core.settings import SETTINGS_ERRORS, settings_from_arguments, warn_of_weak_tls
 from receiver.core.setup.patches import check_patches
-from receiver.django.config import from_running_django
-from receiver.django.missing_app import warn_of_missing_app
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -65,7 +64,10 @@ class Receiver:
     ) -> None:
         """Read what is left out from `variables`, as `receiver consume` does. Raises InvalidConfiguration."""
         try:
-            variables = {**variables, **from_running_django(variables, dsn, needs_handler=handler is None)}
+            variables = {
+                **variables,
+                **features.variables(variables, dsn, stores_results=handler is None, sets_up=False),
+            }
         except SETTINGS_ERRORS as error:
             raise InvalidConfiguration(str(error)) from None
         self._settings = settings_from_arguments(
@@ -124,7 +126,7 @@ class Receiver:
         separate_loops()
         enable_loggers()  # by default, the program's `dictConfig` disables all loggers that exist before it
         warn_of_weak_tls(self._settings.dsn)
-        warn_of_missing_app(self._settings.handler, self._settings.dsn, self._settings.mistakes)
+        features.warn_of_handler(self._settings.handler, self._settings.dsn, self._settings.mistakes)
         check_patches()
         warn_of_ignored_settings(self._settings.handler)
         self._shutdown, self._monitor, self._is_outcome_unreported = Shutdown(), None, True

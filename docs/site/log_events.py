@@ -24,7 +24,9 @@ EXPLAINED_IN = {
     "receiver.embedded": "[an embedded Orbit](receiver.md#an-embedded-orbit)",
     "receiver.exactly_once": "[a failing body](exactly-once.md#when-a-body-fails)",
     "receiver.core.handler": "[listeners](handlers.md#listeners-and-plugins)",
-    "receiver.core.inbox": "[the lost COMMIT](../inbox.md#the-lost-commit), [outages](../operations.md#receivercannotstore)",
+    "receiver.core.inbox": (
+        "[the lost COMMIT](../inbox.md#the-lost-commit), [outages](../operations.md#receivercannotstore)"
+    ),
     "receiver.core.observe": "[a process hangs](../operations.md#a-process-hangs)",
     "receiver.outbox": "[the outbox](outbox.md), [outages](celery.md#during-an-outage)",
     "receiver.core.records.outbox": "[replays](../replay.md#tasks-with-other-arguments)",

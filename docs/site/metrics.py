@@ -8,7 +8,15 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-SOURCES = {"Receiver": "receiver/core/observe/monitor.py", "Orbit": "orbit/server/run/monitor.py"}
+SOURCES = {
+    "Receiver": [
+        "receiver/core/observe/monitor.py",
+        "receiver/outbox/metrics.py",
+        "receiver/app/metrics.py",
+        "receiver/celery/beat/status.py",
+    ],
+    "Orbit": ["orbit/server/run/monitor.py"],
+}
 
 
 class Metric(NamedTuple):
@@ -39,9 +47,9 @@ def declared(source: str) -> Iterator[Metric]:
 def render() -> str:
     """Return Markdown with a table for the receiver and one for Orbit."""
     lines = []
-    for title, source in SOURCES.items():
+    for title, sources in SOURCES.items():
         lines += ["", f"## {title}", "", "| metric | type | meaning |", "| --- | --- | --- |"]
-        for metric in sorted(declared(source)):
+        for metric in sorted(metric for source in sources for metric in declared(source)):
             labels = f"{{{', '.join(metric.labels)}}}" if metric.labels else ""
             values = f" Label values: {', '.join(metric.label_values)}." if metric.label_values else ""
             lines.append(f"| `{metric.name}{labels}` | {metric.kind} | {metric.help}{values} |")

@@ -44,6 +44,11 @@ def page(metrics: Iterable[Metric], *, of_process: bool = True) -> Page:
     return Page(HTTPStatus.OK, CONTENT_TYPE_LATEST, generate_latest(registry))
 
 
+def text(metrics: Iterable[Metric]) -> bytes:
+    """Return these metrics as a part of a page."""
+    return page(metrics, of_process=False).body
+
+
 def counter(name: str, text: str, values: Values, *labels: str) -> Metric:
     """Return a counter. `name` ends with `_total`."""
     return _filled(CounterMetricFamily(name, text, labels=labels), values)

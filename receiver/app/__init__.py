@@ -4,7 +4,6 @@ This package only combines other parts: the outbox that submits tasks, the runne
 passes their results to functions, and Orbit's schedules.
 
   definition       `App`
-  detection        whether a handler is an App
   task             one of its tasks
   options          a task's default options and its schedule
   queues           the queue names by which a process chooses its tasks
@@ -13,10 +12,12 @@ passes their results to functions, and Orbit's schedules.
   exactly_once     a task whose function runs in the transaction that stores its result
   once             recognises a task whose whole function is inside `once`
   encrypted        encrypts the payload and the result of a task
-  extension        how Celery and `django.tasks` add their tasks
   gate             the worker's hooks around each task, which keep a revoked task from running
-  misspelt         finds settings and task options that have no effect
+  revoked          lets a worker query whether a task is revoked
   tables           checks the tables of a feature at startup
   start            sets up the subscription and the schedules when `receiver work` starts
   worker           runs the worker in a thread beside the receiver
+  commands/        `receiver work`, and the option --app
+  metrics          counts the tasks that wait in each queue
+  hooks            its part in the core's work
 """

@@ -20,8 +20,8 @@ from orbit.protocol.worker.frames import CAPABILITIES_MAX
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import WorkerRunner, renew_worker
+from receiver import features
 from receiver.app import encrypted, exactly_once, once
-from receiver.app.extension import EXTENSIONS
 from receiver.app.options import TaskDefaults, TaskOptions, parse_app_defaults
 from receiver.app.queues import DEFAULT_QUEUE, check_queues_exist, parse_queue_names
 from receiver.app.task import Task
@@ -159,8 +159,8 @@ class App(Router, WorkerRunner):
     def discover(self) -> None:
         """Add the tasks of other frameworks, and the handlers for encrypted calls. Raises SettingsError."""
         if not self._registry.in_use:  # no handler can be added once the worker has started
-            for extension in EXTENSIONS:
-                extension.add_tasks(self)
+            for feature in features.in_use():
+                feature.add_tasks(self)
             self._per_key_handlers.add_missing()
 
     def _serves_capability(self, capability: Capability) -> bool:

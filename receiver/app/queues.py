@@ -16,6 +16,8 @@ from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.usercode.standins import plain
 
 DEFAULT_QUEUE: Final = "default"
+UNKNOWN_QUEUE: Final = "(unknown)"
+"""The queue name for tasks that this app does not define. Starting more of its workers would not help those."""
 
 
 def parse_queue_name(value: object) -> str:

@@ -11,7 +11,6 @@ from orbit.protocol.http.permissions import Permission, with_option
 from orbit.runtime.logs import get_logger
 from orbit.sdk import HTTPError, InvalidConfiguration, InvalidRequest, OrbitClient
 from orbit.terminal.lines import printable
-from receiver.app.extension import EXTENSIONS
 from receiver.core.setup.binding import none_if_unsupported
 from receiver.core.setup.subscribe import subscribe, with_subscription
 
@@ -44,8 +43,10 @@ async def ensure_subscription(app: App, settings: ConsumeSettings) -> ConsumeSet
     needed: list[Permission] = list(_REQUIRED_PERMISSIONS)
     if needs_subscription:
         needed.append(Permission.EVENTS_MANAGE)
-    for extension in EXTENSIONS:
-        needed += extension.permissions(app)
+    if app.celery is not None:
+        # After `retry()`, a new task goes on with the work, and the worker ends the old one as CANCELLED. Orbit only
+        # accepts that after a request to cancel it.
+        needed.append(Permission.TASKS_CANCEL)
     if any(task.schedule for task in app.tasks):
         needed.append(Permission.SCHEDULES_MANAGE)
     if missing := [with_option(permission) for permission in needed if permission not in granted]:

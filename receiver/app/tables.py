@@ -9,9 +9,9 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from orbit.mysql.errors import COLUMN_DENIED, NO_SUCH_TABLE, TABLE_DENIED, NotCommitted
-from receiver.app.extension import StartRefused
 from receiver.core.records.privileges import write_nothing
 from receiver.core.records.state import CALL_TIMEOUT_S
+from receiver.core.setup import StartRefused
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -32,7 +32,8 @@ The modules share these terms:
 
 The modules are:
 
-extension         plugs Celery into an App
+hooks             its part in the core's work
+retention/        deletes expired results, and the rows that tasks leave behind
 worker/           replaces Celery's worker: its settings, signals and bootsteps, revocations and rate limits
 transport         the kombu transport, which takes the messages that Celery publishes
 beat/             runs Celery's scheduler in one of the workers
@@ -46,6 +47,8 @@ tracer/           calls Celery's own request and tracer
 sending/          finds the transaction for a message, and writes it
 apps              finds Celery's app, and the App that runs its tasks
 database          reads the database's URL from Celery's settings
+database_url      translates that URL into a DSN
+records/          the SQL of beat and of remote control
 failures          converts a task's exception into its stored forms
 messages/         converts a message into a task of Orbit, and back
 
@@ -56,10 +59,6 @@ pickled `AsyncResult` and stored exceptions name them.
 from typing import TYPE_CHECKING
 
 from orbit.runtime.exports import lazy_exports
-from receiver.celery.running import eager_hook as _eager_hook
-
-# Patch Celery's `Task.apply` for eager calls; `running.eager_hook` says why this must happen at import.
-_eager_hook.install()
 
 __all__ = ["Backend", "Transport", "app_of", "joining", "on_failure", "on_success"]
 

@@ -2,7 +2,7 @@
 
 Help, completion and wrong options must be quick, so only `commands/` imports a database driver or the SDK.
 
-commands/            what each command does
+commands/            what the core's commands do
 lazy                 imports a command's implementation only after its arguments were accepted
 sections             lists the commands under headings in the help
 options              the options that several commands have

@@ -30,10 +30,11 @@ class LazyCommand(click.Command):
     def invoke(self, ctx: click.Context) -> Any:
         """Import the implementation, prepare the process, and call it. Raises MissingExtra."""
         implementation = load(self.work, "receiver")
-        from receiver.core.command.run import prepare_process
+        from receiver.cli.commands.prepare import prepare_process
 
-        module = implementation.__module__.rpartition(".")[2]
-        prepare_process(module, implementation.__name__, ctx.params.get("log_level"))
+        group = ctx.parent.command if ctx.parent is not None and ctx.parent.parent is not None else None
+        command, subcommand = (self.name, "") if group is None else (group.name, self.name)
+        prepare_process(str(command), str(subcommand), ctx.params.get("log_level"))
         with self._parse_again(ctx) as fresh_context:
             # The command `receiver work` loads Django's settings later than the others, so it must parse a third time.
             fresh_context.obj = lambda: self._parse_again(ctx).params

@@ -124,7 +124,7 @@ def show() -> None:
     """Show what is stored about a task, event or message."""
 
 
-@show.command("task", cls=LazyCommand, work="receiver.cli.commands.show:show_task")
+@show.command("task", cls=LazyCommand, work="receiver.tracking.commands.show:show_task")
 @click.argument("task_id", type=TaskIdArgument(), required=False)
 @click.option(
     "--key", callback=_parse_key_option, help="Instead of TASK_ID: the task with this operation key, or its last retry."

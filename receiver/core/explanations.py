@@ -13,9 +13,9 @@ from orbit.protocol.errors import ErrorCode
 from orbit.runtime import advice
 from orbit.sdk import HTTPError, InvalidResponse, SessionRefused, SubscriptionClosed, TransportError
 from orbit.terminal.lines import printable
+from receiver import features
 from receiver.core.config.names import URL_SETTING, dsns_from_celery
 from receiver.core.settings import DSN_VARIABLE
-from receiver.django.installed import database_alias, is_django_app_ready
 
 _SETTINGS_TO_CHECK: Final[dict[str, str]] = {
     ErrorCode.UNAUTHENTICATED: "ORBIT_CREDENTIALS_FILE and ORBIT_TOKEN; the credential may have been revoked",
@@ -31,8 +31,8 @@ def explain_error(error: Exception, variable: str = DSN_VARIABLE) -> str:
     Celery's settings, the message names that setting instead.
     """
     if isinstance(error, DatabaseError):
-        if variable == DSN_VARIABLE and is_django_app_ready():  # a Django project usually does not set the variable
-            variable = f"DATABASES[{database_alias()!r}]"
+        if variable == DSN_VARIABLE and (project := features.project()):  # that usually does not set the variable
+            variable = project.database_setting
         # We may have filled the variable ourselves, from a URL in Celery's settings. The user only knows that setting.
         elif variable == DSN_VARIABLE and os.environ.get(variable) in dsns_from_celery:
             variable = URL_SETTING

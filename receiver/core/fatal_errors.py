@@ -15,20 +15,18 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import CannotListen
 from orbit.runtime.settings import SettingsError
 from orbit.sdk import OrbitError
-from receiver.app.extension import StartRefused
 from receiver.core.explanations import explain_error as explain_error  # noqa: PLC0414 - exported
 from receiver.core.records.migrate import MigrationRefused
 from receiver.core.records.queries import TooLarge
 from receiver.core.repair import RepairRefused
+from receiver.core.setup import StartRefused
 from receiver.core.setup.binding import BindingRefused
 from receiver.core.setup.install import InstallRefused
 from receiver.core.setup.startup import DatabaseRefused
-from receiver.embedded.child import EmbeddedFailed
 
 _EXPECTED_ERRORS: Final = (
     DatabaseError,
     OrbitError,
-    EmbeddedFailed,
     InstallRefused,
     MigrationRefused,
     RepairRefused,

@@ -8,22 +8,26 @@ from typing import TYPE_CHECKING, Final
 from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import Environment
 from orbit.terminal.durations import doubt_about, spelled_out
-from receiver.app.misspelt import find_ignored
-from receiver.core.config.retention import RETENTION_VARIABLE, split_durations
-from receiver.django.installed import django_settings, is_django_app_ready
+from receiver import features
+from receiver.core.config.retention import MESSAGES_VARIABLE, RETENTION_VARIABLE, split_durations
+from receiver.core.setup.misspelt import IgnoredSetting, find_ignored
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from receiver.app.extension import IgnoredSetting
     from receiver.core.config.retention import Retention
+    from receiver.core.settings import ConsumeSettings
 
 _log: Final = get_logger("receiver.commands.ignored")  # users' filters know this name
 
 
 def find_ignored_settings(handler: object) -> list[IgnoredSetting]:
     """Return what has no effect in the environment, in Django's settings, and in `handler`, which may be None."""
-    return find_ignored(os.environ, django_settings() if is_django_app_ready() else None, handler)
+    return find_ignored(os.environ, _project_settings(), handler)
+
+
+def _project_settings() -> object:
+    return None if (project := features.project()) is None else project.settings
 
 
 def warn_of_ignored_settings(handler: object) -> None:
@@ -45,9 +49,21 @@ def describe_ambiguous_retention(variables: Mapping[str, str], retention: Retent
                 return f"{RETENTION_VARIABLE}: {ambiguity}, so {effect}. {examples}"
         return None
     # In other settings of Django, None often means "for ever".
-    if is_django_app_ready() and hasattr(django_settings(), RETENTION_VARIABLE):
+    if hasattr(_project_settings(), RETENTION_VARIABLE):
         return (
             f"{RETENTION_VARIABLE}: None or an empty text means the default, so {effect}."
             ' To keep all tasks, set it to "off"; to keep the default, remove the setting'
         )
     return None
+
+
+def describe_ambiguous_period(settings: ConsumeSettings) -> str | None:
+    """Return a warning if messages are removed although Django's setting is None, which often means "for ever"."""
+    if settings.chosen_message_retention is not None or (period := settings.message_retention) is None:
+        return None
+    if not hasattr(_project_settings(), MESSAGES_VARIABLE):
+        return None
+    return (
+        f"{MESSAGES_VARIABLE}: None or an empty text means the default, so the keys of first_time are removed after"
+        f' {spelled_out(period)}. To keep all keys, set it to "off"; to keep the default, remove the setting'
+    )

@@ -36,12 +36,12 @@ from receiver.core.config.retention import (
     parse_message_retention,
     parse_retention,
 )
-from receiver.core.handler.adapters import as_handler
 from receiver.core.handler.call import HANDLER_VARIABLE, Handler, OnResult, load_handler, why_not_a_handler
 from receiver.core.handler.function import is_handler_named
 from receiver.core.handler.mistakes import ACCEPT_VARIABLE, Mistakes
 from receiver.core.handler.router import Router
 from receiver.core.records.schema import CONSUMER_NAME_LENGTH
+from receiver.features import as_handler
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -20,6 +20,7 @@ frame       the static files, and the HTML layout around a page
 Only our own servers import these:
 
 worker      serves the pages inside a running receiver
+commands/   start those servers
 standalone  serves them for `receiver dashboard`
 served      translates the requests and responses of both
 results     the pages with the stored events, and a running receiver's figures

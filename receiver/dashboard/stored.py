@@ -6,12 +6,12 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 from orbit.sdk.task_ids import as_orbit_id
-from receiver.core.observe.find import EventSummary, add_flow_progress, find_events_by_key, summarize_event
+from receiver.core.observe.find import EventSummary, find_events_by_key, summarize_event
 from receiver.core.quarantine.rows import Quarantine
 from receiver.core.records.body import classify_body
 from receiver.core.records.outbox.rows import Outbox
 from receiver.core.records.queries import Queries, TooLarge
-from receiver.flows.problems import describe_progress
+from receiver.flows.problems import add_flow_progress, describe_progress
 from receiver.flows.reading import FlowReader
 from receiver.tracking.history import is_ref, key_of
 from receiver.tracking.reader import QUERY_TIMEOUT_S

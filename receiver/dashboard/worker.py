@@ -24,6 +24,7 @@ from receiver.dashboard.decisions import see_other
 from receiver.dashboard.request import Connections, PageRequest, Unavailable
 from receiver.dashboard.served import READ_TIMEOUT_S, to_page_request, to_response
 from receiver.dashboard.snapshots import PageData
+from receiver.embedded.node_client import EmbeddedNodeClient
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -34,7 +35,6 @@ if TYPE_CHECKING:
     from orbit.runtime.monitor import Address, Request
     from receiver.core.observe.monitor import Monitor
     from receiver.core.settings import ConsumeSettings
-    from receiver.embedded.node_client import EmbeddedNodeClient
 
 MAX_CONCURRENT_REQUESTS: Final = 2
 """Further requests wait. All share one budget of time, so with many at once, none would finish in time."""
@@ -55,7 +55,7 @@ async def serve_pages(
     connections, share = Connections(settings, client, lanes, instance={}), TimeShare()
     async with lanes, aclosing(PageData(connections, monitor)) as data:
         views = Dashboard(access, connections, monitor, data, share).views()
-        pages = Site("receiver.dashboard", views, share, embedded=monitor.node is not None)
+        pages = Site("receiver.dashboard", views, share, embedded=settings.embedded)
         # Asyncio tasks that a page starts also count against the page's `TimeShare`.
         with following_tasks():
             async with pages.served(access) as bound:
@@ -87,7 +87,7 @@ class Dashboard:
         self._connections, self._monitor = connections, monitor
         self._access, self._data, self._share = access, data, share
         self._links = {"results": "The results that this receiver stores"}
-        if monitor.node is not None:
+        if connections.settings.embedded:
             self._links["tasks/orbit"] = "Inside Orbit"
         self._semaphore = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
 
@@ -95,7 +95,8 @@ class Dashboard:
         """Return the function for each path."""
         views: dict[str, View] = {f"/{path}": self._send_page for path in site.PATHS}
         views |= {f"/{path}": self._send_own_page for path in results.VIEWS}
-        if (node := self._monitor.node) is not None:
+        if self._connections.settings.embedded:
+            node = EmbeddedNodeClient(self._connections.settings)
             views |= {
                 "/tasks": partial(_redirect, "./"),
                 "/tasks/": partial(_redirect, "../"),

@@ -3,7 +3,8 @@
 It connects the receiver to a Django project: the receiver takes its settings from Django's, `migrate` creates its
 tables, and tasks commit with Django's transactions.
 
-apps          installs the hooks and checks when Django starts
+apps          installs the patches and checks when Django starts
+hooks         its part in the core's work
 lending       makes Django's ORM use the event's transaction inside a handler
 cursor        the cursor that Django gets there
 session_settings  reads the session variables of the project's connections, for a handler
@@ -22,7 +23,6 @@ own_pool      chooses between the connections of `sending` and those of a DSN
 tasks         names the backend for `django.tasks`, and can be imported with any version of Django
 backend       enqueues and runs the tasks of `django.tasks`
 task_results  their payloads and results, and `get_result`
-task_extension  lets the App find their backend
 task_apis     tells `django.tasks` from its backport
 checks        the system check for misspelt settings and task options
 migrations/   the versions of the receiver's tables

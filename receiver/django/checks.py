@@ -9,7 +9,7 @@ from contextlib import suppress
 from django.conf import settings
 from django.core import checks
 
-from receiver.app.misspelt import find_ignored
+from receiver.core.setup.misspelt import find_ignored
 from receiver.django.project import app
 
 

@@ -6,13 +6,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from django.apps import apps
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import module_has_submodule
 
 from orbit.runtime.logs import get_logger
 from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.django import MODULE_VARIABLE
 from orbit.sdk.usercode.named import NotFound, load_named
-from receiver.app.extension import EXTENSIONS
+from receiver import features
+from receiver.django.task_apis import default_api
 
 if TYPE_CHECKING:
     from receiver.app.definition import App
@@ -24,14 +27,30 @@ def discover(project: App) -> None:
     """Import each tasks.py. Raises SettingsError."""
     if not apps.ready:
         raise SettingsError(MODULE_VARIABLE, "must be set, so that the project's tasks can be found")
-    for extension in EXTENSIONS:
-        extension.before_discovery(project)
+    if hasattr(settings, "TASKS"):
+        _create_task_backends()
     for config in apps.get_app_configs():
         # Our own app has a tasks.py too, but that is the backend for `django.tasks`.
         if config.name != "receiver.django" and module_has_submodule(config.module, "tasks"):
             _import_tasks(f"{config.name}.tasks", is_library="site-packages" in Path(config.path).parts)
-    for extension in EXTENSIONS:
-        extension.after_discovery(project)
+    for feature in features.in_use():
+        feature.after_discovery(project)
+    if project.celery is None and "receiver.celery" in str(getattr(settings, "CELERY_BROKER_TRANSPORT", "")):
+        raise SettingsError(
+            "CELERY_BROKER_TRANSPORT",
+            "is set, but no imported Celery app has it; name the app, as in RECEIVER_HANDLER = 'shop.celery:app',"
+            " and let it read Django's settings with namespace='CELERY'",
+        )
+
+
+def _create_task_backends() -> None:
+    """Our backend for `django.tasks` registers its tasks with the App when it is created."""
+    try:
+        default_api().task_backends.all()
+    except (ImportError, ImproperlyConfigured) as error:
+        # Without Django 6 or a recent backport, a setting that does not name our backend is no concern of ours.
+        if isinstance(error, ImproperlyConfigured) or "receiver.django.tasks.Backend" in str(settings.TASKS):
+            raise SettingsError("TASKS", f"cannot be used: {error}") from None
 
 
 def _import_tasks(module: str, *, is_library: bool) -> None:

@@ -11,7 +11,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit.runtime.logs import get_logger
-from receiver.app.detection import is_app
+from receiver.app.definition import App
 from receiver.core.handler.mistakes import ACCEPT_VARIABLE
 from receiver.core.handler.router import Router, has_functions
 from receiver.django.config import get_database_name
@@ -59,7 +59,7 @@ def describe_missing_app(handler: object, dsn: DSN, mistakes: Mistakes) -> tuple
 
 def _has_user_code(handler: object) -> bool:
     """Whether the handler is known to run the user's code in a result's transaction. An ordinary task runs outside."""
-    if is_app(handler):
+    if isinstance(handler, App):
         # With Celery, each task has result functions of our own, so their presence says nothing.
         return handler.has_bodies or (handler.celery is None and has_functions(handler))
     return has_functions(handler) if isinstance(handler, Router) else handler is not None

@@ -13,6 +13,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DatabaseError, IntegrityError, connections
 from django.db.transaction import TransactionManagementError
 
+from receiver.core.records.outbox.advice import outbox_advice
 from receiver.django.installed import (
     ALIAS_SETTING,
     configured_database_name,
@@ -22,7 +23,7 @@ from receiver.django.installed import (
 )
 from receiver.outbox import after, tenants
 from receiver.outbox.poll_timer import note_write
-from receiver.outbox.records.inserts import insert_for, outbox_advice, query_for_keys
+from receiver.outbox.records.inserts import insert_for, query_for_keys
 from receiver.outbox.records.progress import progress_parameters
 from receiver.outbox.request import QUEUE_VARIABLE, build_row
 

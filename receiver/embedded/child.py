@@ -21,6 +21,7 @@ import msgspec
 from orbit.protocol.embedded import MODULE, Answer, CurrentDSN, Failed, Serve
 from orbit.runtime.process.pairs import private_pair
 from receiver.core.config.logins import has_login_backend, load_dsn
+from receiver.core.setup import StartRefused
 from receiver.encryption.keys import KEYS_VARIABLES
 
 if TYPE_CHECKING:
@@ -37,12 +38,8 @@ _PARENT_ONLY_VARIABLES: Final = ("NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC
 _sockets_to_close_in_forks: Final[WeakSet[socket.socket]] = WeakSet()
 
 
-class EmbeddedFailed(Exception):
-    """The embedded Orbit cannot be installed or started. `wrong_setting` says that another try will fail too."""
-
-    def __init__(self, reason: str, *, wrong_setting: bool = False) -> None:
-        super().__init__(reason)
-        self.wrong_setting = wrong_setting
+class EmbeddedFailed(StartRefused):
+    """The embedded Orbit cannot be installed or started."""
 
 
 class GivenUp(Exception):

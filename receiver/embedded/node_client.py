@@ -14,6 +14,7 @@ import h11
 
 from orbit.protocol.embedded import METRICS_PATH, PAGE_PATH
 from orbit.runtime.monitor import EXCHANGE_S, Page
+from receiver.core.observe.service import Service
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -29,8 +30,8 @@ The receiver's web server drops a request that it has not answered within EXCHAN
 _CHUNK_BYTES: Final = 64 * 1024
 
 
-class EmbeddedNodeClient:
-    """Sends GET requests with the node's token. The methods return None if it does not answer, and are safe to cancel.
+class EmbeddedNodeClient(Service):
+    """Sends GET requests with the node's token. Without an answer, the methods return nothing. Safe to cancel.
 
     While the node restarts, a request waits for it, because this process keeps the node's listening socket open.
     """
@@ -43,10 +44,10 @@ class EmbeddedNodeClient:
         """Return a web page. `path` has no slash at its beginning."""
         return await self._get(f"{PAGE_PATH}{path}?{urlencode(query)}", within_s or TIMEOUT_S)
 
-    async def metrics(self) -> bytes | None:
+    async def metrics(self, database_answers: object) -> bytes:
         """Return the node's metrics as text, without the generic process metrics, which the receiver has too."""
         response = await self._get(METRICS_PATH, TIMEOUT_S)
-        return response.body if response is not None and response.status is HTTPStatus.OK else None
+        return response.body if response is not None and response.status is HTTPStatus.OK else b""
 
     async def _get(self, target: str, within_s: float) -> Page | None:
         headers = {"Host": self._url.netloc, "Authorization": f"Bearer {self._token.reveal()}", "Connection": "close"}

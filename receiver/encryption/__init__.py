@@ -5,4 +5,5 @@
 keys      reads the settings
 cipher    encrypts, decrypts, and makes the digests by which two encrypted tasks are compared
 messages  decrypts a stored message of Celery, even where Celery is not installed
+hooks     its part in the core's work
 """

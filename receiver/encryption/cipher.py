@@ -18,7 +18,6 @@ from receiver.core.inbox.cause import HasSubject
 from receiver.encryption.keys import HOW_TO_MAKE, KEYS_SETTING, Key, configured_keys
 from receiver.outbox.records.inserts import DIGEST_LENGTH
 
-RESTORE_KEY_ADVICE: Final = f"Put that key back into {KEYS_SETTING}, and restart the workers."
 _MAX_DIGESTS: Final = 7
 """`argument_digests` is stored in one label (a short text) of the task, and this many digests fit into it."""
 _NONCE_BYTES: Final = 16

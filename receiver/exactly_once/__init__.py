@@ -3,7 +3,7 @@
 A worker does not run such a task, but *hands back* its payload as the result. The task's function, its *body*, then
 runs in the transaction that stores this result.
 
-hooks          what `receiver.core.consume.run` plugs into the event's path
+hooks          its part in the core's work
 back_pressure  keeps a backlog of bodies in Orbit's queue
 own_retries    retries a failed body or gives it up, as its Celery task has decided
 giving_up      discards a body's event, together with its notice

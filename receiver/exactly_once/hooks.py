@@ -1,29 +1,50 @@
-"""The two hooks that `exactly_once` has on the event's path: the queue's observer, and the rules for retries."""
+"""The part of `exactly_once` in the core's work: two hooks on the event's path, and the notice of a discard."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from contextlib import asynccontextmanager, suppress
+from typing import TYPE_CHECKING, Any
 
-from receiver.app.detection import is_app
-from receiver.exactly_once.own_retries import OwnRetries
+from receiver import features
+from receiver.core.feature import Feature
 
 if TYPE_CHECKING:
-    from receiver.core.handler.transaction import OnResult
-    from receiver.exactly_once.back_pressure import BackPressure
+    from collections.abc import AsyncIterator, Sequence
 
-__all__ = ["OwnRetries", "install_back_pressure"]
+    from orbit.sdk import OrbitClient
+    from receiver.core.consume.deliveries import RetryRules
+    from receiver.core.consume.reporting import ExceptionFields
+    from receiver.core.inbox.queue import Observer
+    from receiver.core.quarantine.rows import Quarantine
 
 
-def install_back_pressure(handler: OnResult | None, transactions: int) -> BackPressure | None:
-    """Slow this process's worker down while too many bodies wait to run. Return the observer that the queue must tell.
+class Hooks(Feature):
+    def queue_observer(self, handler: object, transactions: int) -> Observer | None:
+        """Slow this process's worker down while too many bodies wait to run.
 
-    A worker only hands such a task back, so it can take them faster than the inbox runs them.
-    """
-    if not is_app(handler) or not handler.has_bodies:
-        return None
-    # A process with a plain handler need not load these.
-    from receiver.app.gate import gate_of
-    from receiver.exactly_once.back_pressure import BackPressure
+        A worker only hands such a task back, so it can take them faster than the inbox runs them.
+        """
+        app: Any = features.app_for(handler)
+        if app is None or not app.has_bodies:
+            return None
+        from receiver.app.gate import gate_of
+        from receiver.exactly_once.back_pressure import BackPressure
 
-    gate_of(handler).back_pressure = back_pressure = BackPressure(transactions)
-    return back_pressure
+        gate_of(app).back_pressure = back_pressure = BackPressure(transactions)
+        return back_pressure
+
+    def retry_rules(self, client: OrbitClient, quarantine: Quarantine, fields: ExceptionFields) -> RetryRules:
+        from receiver.exactly_once.own_retries import OwnRetries
+
+        return OwnRetries(client, quarantine, fields)
+
+    @asynccontextmanager
+    async def discarding(self, quarantine: Quarantine, delivery_ids: Sequence[str]) -> AsyncIterator[None]:
+        """Discard the bodies first, because each may need a notice to Celery in the transaction that discards it."""
+        from orbit.protocol.errors import InvalidJSON, InvalidValue
+        from receiver.exactly_once.giving_up import give_up
+
+        async for delivery_id, event in quarantine.open_hand_backs(delivery_ids):
+            with suppress(InvalidJSON, InvalidValue):  # a malformed message gets no notice
+                await give_up(quarantine, delivery_id, event)
+        yield

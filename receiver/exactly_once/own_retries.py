@@ -18,6 +18,7 @@ from orbit.runtime.retry import retry
 from orbit.sdk import HTTPError, OrbitError, new_operation_key
 from orbit.sdk.events.handling import NeverAtOnce
 from orbit.sdk.usercode.exceptions import class_name, line_of
+from receiver.core.consume.deliveries import RetryRules
 from receiver.core.handler.hand_backs import CELERY_BODIES, handed_back_versions
 from receiver.core.inbox.attempts import RETRYING, GivingUp, Retrying
 from receiver.core.inbox.decision import Pause, Release, retry_delay
@@ -37,8 +38,8 @@ _DISCARD_BACKOFF_S: Final = (0.05, 0.25, 1, 2)
 _log: Final = get_logger("receiver.consume.own_retries")  # users' filters know this name
 
 
-class OwnRetries:
-    """The `RetryRules` for one batch of deliveries.
+class OwnRetries(RetryRules):
+    """The rules for one batch of deliveries.
 
     The methods are safe to cancel and raise nothing. What they leave undone shows in the next delivery or in `status`.
     """

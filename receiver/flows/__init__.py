@@ -12,4 +12,11 @@ joins        records the members' states, and releases tasks
 checks       creates the join for a new row with `after`, and polls for the members that were not counted
 reading      for the dashboard and commands: each task that waits, with its progress and what holds it
 repairs      an operator's actions: start a task now, discard it or its result, or dismiss a lost chord
+derived_tasks  keeps the tasks that a handler submits during a replay from running twice
+stalls/      finds flows that can never finish
+problems     describes flows to an operator
+survey       collects those problems for `status` and the dashboard
+retention/   deletes old joins
+records/     the SQL
+hooks        its part in the core's work
 """

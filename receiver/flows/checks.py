@@ -29,11 +29,10 @@ from receiver.core.records.join_states import (
     after_join_id,
 )
 from receiver.core.records.outbox import successors, transitions
-from receiver.core.records.outbox.states import NO_QUEUE
+from receiver.core.records.outbox.states import NO_QUEUE, decode_after
 from receiver.flows import joins
 from receiver.flows.records import blocked
 from receiver.flows.records.joins import changes, lookups
-from receiver.outbox import after
 from receiver.outbox.outcome import DAMAGED
 from receiver.outbox.poll_timer import note_write
 from receiver.outbox.records.progress import Progress
@@ -54,7 +53,8 @@ _TYPICAL_KEY_BYTES: Final = 35
 class JoinChecker:
     """Checks the blocked rows of one queue. Any number of processes can do so at once.
 
-    `compare` looks up in Orbit the released rows that a replay has written; see `receiver.core.records.outbox.replayed`.
+    `compare` looks up in Orbit the released rows that a replay has written; see
+    `receiver.core.records.outbox.replayed`.
     """
 
     def __init__(
@@ -174,7 +174,7 @@ async def _initialize_join(tx: Transaction, join: Join, row: blocked.DueRow) -> 
     row_id = {"key": row.key, "queue_id": row.queue_id}
     locked_rows = await tx.fetch(blocked.TRY_LOCK_KEYS, row_id)
     try:
-        after_option = after.decode_after(locked_rows[0][0]) if locked_rows else None
+        after_option = decode_after(locked_rows[0][0]) if locked_rows else None
     except msgspec.MsgspecError:
         await tx.execute(transitions.REFUSE_BLOCKED, {**row_id, "reason": DAMAGED.reason})
         after_option = None

@@ -1,4 +1,4 @@
-"""Describe flows to an operator: their progress, their problems, and the commands that help. No I/O.
+"""Describe flows to an operator: their progress, their problems, and the commands that help.
 
 A flow is *held* if a member keeps it from starting until an operator acts, for example by having failed.
 """
@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit.page.problem import Problem
 from orbit.page.words import span
 from receiver.core.records.join_states import FAILED, MISSING
-from receiver.core.records.outbox.rows import MAX_NAMED, MAX_ROWS
+from receiver.core.records.outbox.rows import MAX_NAMED, MAX_ROWS, OutboxEntry
+from receiver.core.records.outbox.states import RowState
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from receiver.flows.reading import Flow, FlowMember, FlowOverview
+    from receiver.flows.reading import Flow, FlowMember, FlowOverview, FlowReader
 
 HELD: Final = "held"
 """The cause under which the task lists show a held task."""
@@ -184,6 +185,21 @@ def describe_progress(flow: Flow) -> str:
     callback = f" with the callback {flow.name} ({flow.callback_id})" if flow.callback_id else ""
     state = "has failed" if flow.state == "failed" else f"is {flow.state}"
     return f"{subject}{callback} {state}: {'; '.join(parts)}"
+
+
+async def add_flow_progress(
+    flows: FlowReader, entries: Sequence[OutboxEntry], *, members: bool = False
+) -> list[OutboxEntry]:
+    """Return the outbox entries, with the progress of each blocked one as its `reason`.
+
+    With `members`, the text also names some of the tasks that it waits for. Raises NotCommitted. Safe to cancel.
+    """
+    blocked_flows = await flows.of_keys([entry.key for entry in entries if entry.state == RowState.BLOCKED])
+    reasons = {
+        (flow.join.key, flow.join.queue_id): describe_progress(await flows.with_members(flow) if members else flow)
+        for flow in blocked_flows
+    }
+    return [entry._replace(reason=reasons.get((entry.key, entry.queue_id), entry.reason)) for entry in entries]
 
 
 def flow_status_fields(flow: Flow) -> dict[str, Any]:

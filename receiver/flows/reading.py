@@ -33,12 +33,11 @@ from receiver.core.records.join_states import (
     chord_join_id,
 )
 from receiver.core.records.outbox.rows import CALL_TIMEOUT_S, MAX_NAMED, MAX_ROWS, STATES_AND_QUEUES
-from receiver.core.records.outbox.states import NO_QUEUE, RowState
+from receiver.core.records.outbox.states import NO_QUEUE, RowState, decode_after
 from receiver.flows.records import blocked
 from receiver.flows.records.joins import lookups
 from receiver.flows.records.results.rows import stored_id
 from receiver.flows.records.results.statements import FAILED_STEPS
-from receiver.outbox import after
 from receiver.outbox.records.revocations import REVOKED
 
 if TYPE_CHECKING:
@@ -220,7 +219,7 @@ class FlowReader:
         # The join does not exist yet, so the keys of the members are still in the blocked row.
         for (text,) in await self._fetch(blocked.READ_AFTER_KEYS, key=join.key, queue_id=join.queue_id):
             with suppress(msgspec.MsgspecError):  # a worker has just made the join, or will refuse the damaged row
-                keys = after.decode_after(text).keys
+                keys = decode_after(text).keys
                 pending = tuple(FlowMember(key, PENDING) for key in keys[: lookups.MEMBERS_NAMED])
                 return flow._replace(join=join._replace(size=len(keys)), pending=pending)
         return flow

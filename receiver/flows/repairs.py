@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit.mysql.transaction import Transaction
+from receiver.core.quarantine.rows import CALL_S, Quarantine
 from receiver.core.records.access import if_migrated
 from receiver.core.records.join_states import CHORD_PREFIX, Join, JoinState
 from receiver.core.records.outbox import transitions
@@ -122,3 +123,16 @@ async def dismiss_chords(lane: Lane | LanePool, chords: Sequence[Join], state: J
             partial(Transaction.execute, statement=changes.DISMISS, parameters=values), budget_s=CALL_TIMEOUT_S
         )
     return [join.id.removeprefix(CHORD_PREFIX) for join in chords]
+
+
+async def notify_of_discards(quarantine: Quarantine, delivery_ids: Sequence[str]) -> None:
+    """Mark these results as discarded, and have the tasks that wait for their keys checked soon.
+
+    Each of the two has its own transaction, because the database or the account may lack its tables.
+    """
+    lane, queue_id = quarantine.lane, quarantine.queue_id
+    for entry in await quarantine.find_unstored(delivery_ids):
+        if entry.key and entry.task_id:
+            mark = partial(note_discarded_result, key=entry.key, task_id=entry.task_id, queue_id=queue_id)
+            await if_migrated(lane.run(mark, budget_s=CALL_S))
+            await if_migrated(lane.run(partial(make_checks_due, key=entry.key, queue_id=queue_id), budget_s=CALL_S))

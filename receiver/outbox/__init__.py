@@ -25,9 +25,20 @@ The *relay* is a loop in every receiver, which submits the committed rows to Orb
   sending, outcome   submit rows, and turn Orbit's answer into each row's next state
   poll_timer         decides when to poll next
   commits            waits for the server's next COMMIT, so that an idle relay need not poll
-  revoked            lets a worker query whether a task is revoked
+  service            runs the relay in a receiver
 
-The SQL is in `receiver.core.records.outbox`, whose docstring lists the states of a row and who changes them.
+For operators:
+
+  commands, doctor   `receiver outbox`, and the checks of `receiver doctor`
+  survey, problems   what `receiver status` and the dashboard report
+  metrics            what Prometheus gets
+
+The rest:
+
+  records/           the SQL
+  hooks              its part in the core's work
+
+`receiver.core.records.outbox` lists the states of a row, and who changes them.
 """
 
 from typing import TYPE_CHECKING

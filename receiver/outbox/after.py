@@ -1,13 +1,12 @@
 """The task option `after=[key, ...]`, which holds a task back until other tasks have finished. No I/O.
 
-`receiver.core.records.outbox.states` says where the keys are stored. Rows of earlier releases have the format of `After`, so
-fields may only be added to it.
+`receiver.core.records.outbox.states` says how the keys are stored.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Annotated, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -16,24 +15,12 @@ from orbit.protocol.json.values import parse_key
 from orbit.sdk.errors import InvalidRequest
 from orbit.sdk.usercode.standins import plain
 from receiver.core.handler.origin import REPLAYED_TASK
-from receiver.core.records.outbox.states import RowState
+from receiver.core.records.outbox.states import After, RowState, decode_after
 
 MAX_KEYS: Final = 10_000
 OPTIONS: Final = ("after", "after_any_end")
 
 _MAX_KEYS_IN_ERROR: Final = 5
-_Key = Annotated[str, msgspec.Meta(pattern=r"\A[!-~]{1,128}\Z")]
-
-
-class After(msgspec.Struct, frozen=True, omit_defaults=True):
-    """With `any_end`, any outcome of the awaited tasks counts, and not only a success."""
-
-    keys: Annotated[tuple[_Key, ...], msgspec.Meta(min_length=1)]
-    any_end: bool = False
-
-
-decode_after: Final = msgspec.json.Decoder(After).decode
-"""Decodes the JSON that follows a request. Raises msgspec.MsgspecError if somebody has damaged it."""
 
 
 def parse_after(key: str, option: object, any_end: object) -> After | None:

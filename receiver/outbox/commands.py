@@ -19,11 +19,11 @@ from orbit.terminal.lines import printable, word
 from orbit.terminal.printer import Printer
 from orbit.terminal.shell import option
 from receiver.core.command.run import EXIT_FAILURE, fail, print_stderr, with_settings
-from receiver.core.observe.find import add_flow_progress
 from receiver.core.records.outbox.rows import Outbox
 from receiver.core.records.outbox.states import RowState
 from receiver.core.settings import load_settings
 from receiver.flows import repairs
+from receiver.flows.problems import add_flow_progress
 from receiver.flows.reading import Flow, FlowReader
 
 if TYPE_CHECKING:

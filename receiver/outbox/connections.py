@@ -17,8 +17,9 @@ from queue import Empty, Full, LifoQueue
 from threading import Semaphore
 from typing import Any, Final, TypeVar
 
+from receiver.core.records.outbox.advice import outbox_advice
 from receiver.outbox.outages import NoPrimary, waits_out_outages
-from receiver.outbox.records.inserts import CompanionWrite, outbox_advice
+from receiver.outbox.records.inserts import CompanionWrite
 
 T = TypeVar("T")
 

@@ -15,9 +15,10 @@ from orbit.runtime.settings import Environment
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.greenlets import separate_loops
 from receiver.core.config.names import DSN_VARIABLE
+from receiver.core.records.outbox.advice import outbox_advice
 from receiver.outbox.connections import ANSWER_TIMEOUT_S, LOCK_TIMEOUT_S, OwnConnections
 from receiver.outbox.poll_timer import note_write
-from receiver.outbox.records.inserts import CompanionWrite, insert_for, outbox_advice
+from receiver.outbox.records.inserts import CompanionWrite, insert_for
 
 
 class DSNConnections(OwnConnections):

@@ -9,27 +9,18 @@ payload would differ in the replay.
 from __future__ import annotations
 
 import hashlib
-import re
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from orbit.protocol.celery_names import DJANGO_TASK_HANDLER
 from orbit.protocol.encrypted import ENCRYPTED
 from orbit.protocol.json import strict
 from orbit.protocol.json.values import new_id
 from receiver.core.handler.origin import ORIGIN, NotDerivable
+from receiver.core.records.outbox.states import DERIVED_PREFIX
 from receiver.outbox.records.inserts import DIGEST_LABEL
 
 if TYPE_CHECKING:
     from orbit.protocol.http.tasks import SubmitTask, Task
-
-DERIVED_PREFIX: Final = "de71bed0"
-"""Marks a key as derived, even after it was stored in the outbox.
-
-If Orbit already has such a key with another payload, the row counts as submitted, and not as a conflict. The prefix has
-only hexadecimal digits, so that the key still has the format of an id. `django.tasks` hands it out as the id of the
-task's result.
-"""
-_DERIVED_KEY: Final = re.compile(DERIVED_PREFIX + "[0-9a-f]{24}")
 
 
 class DerivedKey(str):
@@ -60,11 +51,6 @@ def generate_key(name: str) -> str:
 
 def derive_key(text: str) -> DerivedKey:
     return DerivedKey(DERIVED_PREFIX + hashlib.sha256(text.encode()).hexdigest()[:24])
-
-
-def is_derived(key: str) -> bool:
-    """Whether a stored key comes from `derive_key`, which also makes the keys of Celery's retries and next steps."""
-    return _DERIVED_KEY.fullmatch(key) is not None
 
 
 def share_digest(digests: str | None, other_digests: str | None) -> bool:

@@ -91,12 +91,8 @@ def _replay_problems(outbox: OutboxSummary) -> Iterator[Problem]:
         )
 
 
-def outbox_problems(
-    outbox: OutboxSummary | None, *, late_s: float, other_senders: Sequence[str] = ()
-) -> Iterator[Problem]:
+def outbox_problems(outbox: OutboxSummary, *, late_s: float, other_senders: Sequence[str] = ()) -> Iterator[Problem]:
     """Yield the problems of tasks that were set aside, or are still not submitted after `late_s`."""
-    if outbox is None:
-        return
     yield from _replay_problems(outbox)
     # `outbox.refused` counts all rows that are set aside. That includes a replay's, which were reported above.
     if refused := outbox.refused - outbox.unchecked - len(outbox.held.keys):

@@ -64,9 +64,9 @@ _log: Final = get_logger(__name__)
 
 
 class Relay:
-    """Submits the tasks of the client's queue. Any number of relays can share a table.
+    """Submits the tasks of the client's queue. Any number of relays can share a table. An App sets these two:
 
-    - `check_blocked` checks the blocked rows that are due, and returns their number. Only an App's receiver has it.
+    - `check_blocked` checks the blocked rows that are due, and returns their number.
     - `is_awaited` gets a task's handler name, and says whether its row must be marked as submitted at once, because the
       application may soon look up the result by the task id in that row.
 
@@ -79,15 +79,12 @@ class Relay:
         lanes: LanePool,
         removed_until: Callable[[], Awaitable[str | None]],
         draining: asyncio.Event,
-        check_blocked: Callable[[], Awaitable[int]] | None = None,
-        *,
-        is_awaited: Callable[[str], bool] = lambda _: False,
     ) -> None:
         self._sender = Sender(client, removed_until)
         self._lanes = lanes
         self._draining = draining
-        self._check_blocked = check_blocked
-        self._is_awaited = is_awaited
+        self.check_blocked: Callable[[], Awaitable[int]] | None = None
+        self.is_awaited: Callable[[str], bool] = lambda _: False
         self._check_task: asyncio.Task[None] | None = None
         self._next_check_at = 0.0
         self._queue_id = client.credentials.queue_id
@@ -289,11 +286,11 @@ class Relay:
             self._check_task.result()
             self._check_task = None
         # `_next_check_at` is 0 until the first call, so this warns only once.
-        if self._check_blocked is None and not self._next_check_at:
+        if self.check_blocked is None and not self._next_check_at:
             _log.warning("tasks wait in the outbox", reason="only the receiver of an App releases tasks with `after`")
         self._next_check_at = time.monotonic() + BLOCKED_CHECK_INTERVAL_S
-        if self._check_task is None and self._check_blocked is not None:
-            self._check_task = asyncio.create_task(self._run_blocked_checks(self._check_blocked), name="receiver-joins")
+        if self._check_task is None and self.check_blocked is not None:
+            self._check_task = asyncio.create_task(self._run_blocked_checks(self.check_blocked), name="receiver-joins")
 
     @watched("joins")
     async def _run_blocked_checks(self, check_blocked: Callable[[], Awaitable[int]]) -> None:
@@ -340,7 +337,7 @@ class Relay:
         """A failure is recorded at once, because its row may have to be sent again."""
         outcomes = await self._submit(rows, is_ambiguous=False)
         self._unclaimed.add(queue_id, outcomes)
-        is_awaited = any(self._is_awaited(row.handler.decode(errors="replace")) for row in rows)
+        is_awaited = any(self.is_awaited(row.handler.decode(errors="replace")) for row in rows)
         if is_awaited or any(outcome.state is not RowState.SUBMITTED for outcome in outcomes.values()):
             await self._unclaimed.flush()
 

@@ -21,8 +21,7 @@ from orbit.protocol.errors import InvalidJSON
 from orbit.protocol.json.values import parse_time
 from orbit.protocol.trace import TraceContext
 from orbit.sdk import OrbitError
-from receiver.core.records.outbox.states import RowState
-from receiver.outbox.keys import is_derived
+from receiver.core.records.outbox.states import RowState, is_derived
 from receiver.outbox.outcome import AMBIGUOUS_QUEUE, DAMAGED, OLDER_THAN_RETENTION, classify_answer
 from receiver.outbox.records.claims import SendResult
 from receiver.outbox.records.inserts import DIGEST_LABEL

@@ -24,10 +24,11 @@ from orbit.runtime.logs import get_logger
 from orbit.sdk import InvalidRequest
 from receiver.core.handler.current import BEFORE_SUBMIT_CHECKS, CURRENT_CALL
 from receiver.core.handler.guard import NotAllowed
+from receiver.core.records.outbox.advice import outbox_advice
 from receiver.outbox import after
 from receiver.outbox.autocommit import has_autocommit
 from receiver.outbox.poll_timer import note_write
-from receiver.outbox.records.inserts import outbox_advice, query_for_keys
+from receiver.outbox.records.inserts import query_for_keys
 from receiver.outbox.records.progress import progress_query
 from receiver.outbox.records.sqlalchemy_insert import TaskInsert, build_core_insert, to_named_style
 from receiver.outbox.request import build_row

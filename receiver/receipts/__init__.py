@@ -34,4 +34,9 @@ lost_value       stands in for a return value that cannot come back
 comparison       no I/O: whether a stored value comes back as it was
 unset            no I/O: which fields of a stored Pydantic model were never set
 eager            warns in an eager Celery task, which has no receipt, about what would go wrong in a worker
+message_search   looks up the messages of `first_time`, in all databases of a project
+retention/       deletes old receipts and messages
+commands/        shows and prunes messages, and has the checks of `receiver doctor`
+records/         the SQL
+hooks            its part in the core's work
 """

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from django.db import Error, connections, transaction
 
-from receiver.app.extension import EXTENSIONS
+from receiver import features
 from receiver.django.installed import configured_database_name, database_alias, has_transaction
 from receiver.django.routing import warn_of_routed_writes
 from receiver.outbox import outages
@@ -118,7 +118,7 @@ class AtomicTransaction:
         for savepoints, callback, robust in hooks:
             # An error of a `robust` callback must not fail the transaction, so such a callback always waits for the
             # COMMIT.
-            if not robust and any(extension.only_sends_task(callback) for extension in EXTENSIONS):
+            if not robust and any(feature.only_sends_task(callback) for feature in features.in_use()):
                 callback()
             else:
                 self._hooks.append((savepoints, callback, robust))

@@ -1,24 +1,17 @@
 """Test an application on a real MySQL, without Orbit.
 
-tasks      `run_tasks` runs the tasks that the application has committed to the outbox, and stores their results
-results    `make_event` makes up a task's result, `apply` stores it and calls the application's result handler for it,
-           and `submitted` lists the tasks in the outbox
+tasks      `run_tasks` runs the tasks that the application has committed to the outbox, and stores their results,
+           and `submitted` lists them
+results    `make_event` makes up a task's result, and `apply` stores it and calls the application's handler for it
 
 The functions that end in `_sync` are for tests that are not async. `QUEUE_ID` is a made-up id for Orbit's queue.
 """
 
+from typing import TYPE_CHECKING
+
+from orbit.runtime.exports import lazy_exports
 from receiver.core.inbox.outcome import Outcome
-from receiver.testing.results import (
-    QUEUE_ID,
-    HandlerWarning,
-    Submitted,
-    apply,
-    apply_sync,
-    make_event,
-    submitted,
-    submitted_sync,
-)
-from receiver.testing.tasks import TaskFailed, run_tasks, run_tasks_sync
+from receiver.testing.results import QUEUE_ID, HandlerWarning, apply, apply_sync, make_event
 
 __all__ = [
     "QUEUE_ID",
@@ -34,3 +27,11 @@ __all__ = [
     "submitted",
     "submitted_sync",
 ]
+
+if TYPE_CHECKING:
+    from receiver.testing.tasks import Submitted, TaskFailed, run_tasks, run_tasks_sync, submitted, submitted_sync
+else:
+    # A handler's tests need no optional feature.
+    __getattr__, __dir__ = lazy_exports(
+        __name__, {"receiver.testing.tasks": "Submitted TaskFailed run_tasks run_tasks_sync submitted submitted_sync"}
+    )

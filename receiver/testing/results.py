@@ -7,50 +7,29 @@ import os
 import warnings
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from orbit.mysql.dsn import DSN
 from orbit.mysql.lane import Lane
 from orbit.mysql.times import DEFAULT_TIMES, LaneTimes
-from orbit.protocol.celery import PAYLOAD_VERSION as CELERY_PAYLOAD_VERSION
 from orbit.protocol.events.event import RESULT_EVENT_TYPES, RULES, Event, Presence
 from orbit.protocol.json.values import new_id
 from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.usercode.results import Unfit, payload_of
-from receiver.app.encrypted import decrypt_payload
 from receiver.core.handler.call import Handler
 from receiver.core.inbox.outcome import HandlerFailed, Outcome
 from receiver.core.inbox.store import STORE_TIMEOUT_S, Store
-from receiver.core.records.access import RowReader, sql
 from receiver.core.settings import DEFAULT_NAME, check_handler, load_mistakes
 from receiver.core.setup.install import AlreadyInstalled, init
-from receiver.django.config import get_test_dsn, get_test_dsn_async, query_test_database
-from receiver.encryption.messages import decrypt_message
-from receiver.outbox.records.testing import WRITTEN
-from receiver.outbox.request import decode_request
 
 if TYPE_CHECKING:
-    from orbit.sdk import SubmitTask
     from receiver.core.handler.call import OnResult
 
 QUEUE_ID: Final = "1" * 32
 
 _EVENT_TYPE_BY_STATE: Final = {RULES[name].state: name for name in sorted(RESULT_EVENT_TYPES)}
-
-
-class Submitted(NamedTuple):
-    """A task in the outbox.
-
-    `key` is its idempotency key, and `handler` is the task's name, not a result handler. `payload` is decrypted. `task`
-    is the whole request as it is stored, with its options.
-    """
-
-    key: str
-    handler: str
-    payload: Any
-    task: SubmitTask
 
 
 class HandlerWarning(UserWarning):
@@ -111,6 +90,8 @@ async def apply(
     handler = check_handler(handler)
     separate_loops()
     if dsn is None:
+        from receiver.django.config import get_test_dsn_async
+
         dsn = await get_test_dsn_async()
     database, mistakes = DSN.parse(dsn, source="dsn"), load_mistakes(os.environ)
     with suppress(AlreadyInstalled):
@@ -142,29 +123,8 @@ def apply_sync(
     timeout_s: float = STORE_TIMEOUT_S,
 ) -> Outcome:
     """`apply` for a test that is not async."""
-    dsn = get_test_dsn() if dsn is None else dsn
-    return asyncio.run(apply(handler, event, dsn=dsn, name=name, timeout_s=timeout_s))
-
-
-async def submitted(*, dsn: str | None = None) -> list[Submitted]:
-    """Return the tasks that handlers and your application have committed into the outbox, oldest first.
-
-    The only default of `dsn` is Django's test database. Safe to cancel.
-    """
-    async with Lane(DSN.parse(dsn or await get_test_dsn_async(), source="dsn"), name="receiver-testing") as lane:
-        return [_submitted_from_row(*row) for row in await RowReader(lane, {}, STORE_TIMEOUT_S).fetch(sql(WRITTEN))]
-
-
-def submitted_sync(*, dsn: str | None = None) -> list[Submitted]:
-    """`submitted` for a test that is not async. With Django, it also sees the tasks in a TestCase's transaction."""
     if dsn is None:
-        return [_submitted_from_row(*row) for row in query_test_database(WRITTEN)]
-    return asyncio.run(submitted(dsn=dsn))
+        from receiver.django.config import get_test_dsn
 
-
-def _submitted_from_row(key: str, request: str, queue_id: str) -> Submitted:
-    task = decode_request(request, queue_id)
-    payload = bytes(task.payload)
-    if task.payload_version == CELERY_PAYLOAD_VERSION:
-        return Submitted(key, task.handler, decrypt_message(msgspec.json.decode(payload)), task)
-    return Submitted(key, task.handler, msgspec.json.decode(decrypt_payload(task.handler_version, payload)), task)
+        dsn = get_test_dsn()
+    return asyncio.run(apply(handler, event, dsn=dsn, name=name, timeout_s=timeout_s))

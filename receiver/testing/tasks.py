@@ -12,39 +12,42 @@ from __future__ import annotations
 import asyncio
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
 from orbit.mysql.dsn import DSN
 from orbit.mysql.lane import Lane
 from orbit.mysql.transaction import Transaction
+from orbit.protocol.celery import PAYLOAD_VERSION as CELERY_PAYLOAD_VERSION
 from orbit.protocol.http.tasks import RecoverySafety
 from orbit.protocol.json import strict
 from orbit.protocol.json.values import new_id
 from orbit.protocol.limits import Limits
 from orbit.protocol.worker.attempt import Outcome
 from orbit.protocol.worker.frames import Capability
-from orbit.sdk import TaskContext
+from orbit.sdk import SubmitTask, TaskContext
 from orbit.sdk.greenlets import separate_loops
 from orbit.sdk.runner.call import Call
 from orbit.sdk.runner.current import RunningAttempt
 from orbit.sdk.runner.outcome import Withdrew, judge
 from orbit.sdk.runner.threads import Threads
+from receiver.app.encrypted import decrypt_payload
 from receiver.app.gate import gate_of
 from receiver.app.retries import DeclaredFailure
 from receiver.app.revoked import RevocationReader
-from receiver.core.handler.adapters import as_handler
 from receiver.core.inbox.attempts import ATTEMPTS, GivingUp, Retrying
 from receiver.core.inbox.store import STORE_TIMEOUT_S
 from receiver.core.records.access import RowReader, sql
 from receiver.core.records.outbox.transitions import MARK_SUBMITTED
-from receiver.django.config import get_test_dsn, get_test_dsn_async
+from receiver.django.config import get_test_dsn, get_test_dsn_async, query_test_database
 from receiver.django.installed import receiver_name
+from receiver.encryption.messages import decrypt_message
 from receiver.exactly_once.notice import failure_notice_row, notice_insert_statement
+from receiver.features import as_handler
 from receiver.flows.checks import JoinChecker
 from receiver.outbox.records.revocations import REVOKED
-from receiver.outbox.records.testing import WAITING, WITH_AFTER
+from receiver.outbox.records.testing import WAITING, WITH_AFTER, WRITTEN
 from receiver.outbox.request import decode_request
 from receiver.testing.results import QUEUE_ID, apply, make_event
 
@@ -60,6 +63,19 @@ if TYPE_CHECKING:
 _LIMITS: Final = Limits()
 _MAX_DELIVERIES: Final = 1000
 """The body of an `exactly_once` task may ask for retries without end, but a test must end."""
+
+
+class Submitted(NamedTuple):
+    """A task in the outbox.
+
+    `key` is its idempotency key, and `handler` is the task's name, not a result handler. `payload` is decrypted. `task`
+    is the whole request as it is stored, with its options.
+    """
+
+    key: str
+    handler: str
+    payload: Any
+    task: SubmitTask
 
 
 class TaskFailed(Exception):
@@ -256,3 +272,27 @@ async def _run_attempt(
     # With `asks`, a worker would ask Orbit to cancel the task. Here, that request counts as granted. The None says that
     # nobody has told the attempt to stop.
     return judge(call.outcome, None, asked=isinstance(call.outcome, Withdrew) and call.outcome.asks), errors
+
+
+async def submitted(*, dsn: str | None = None) -> list[Submitted]:
+    """Return the tasks that handlers and your application have committed into the outbox, oldest first.
+
+    The only default of `dsn` is Django's test database. Safe to cancel.
+    """
+    async with Lane(DSN.parse(dsn or await get_test_dsn_async(), source="dsn"), name="receiver-testing") as lane:
+        return [_submitted_from_row(*row) for row in await RowReader(lane, {}, STORE_TIMEOUT_S).fetch(sql(WRITTEN))]
+
+
+def submitted_sync(*, dsn: str | None = None) -> list[Submitted]:
+    """`submitted` for a test that is not async. With Django, it also sees the tasks in a TestCase's transaction."""
+    if dsn is None:
+        return [_submitted_from_row(*row) for row in query_test_database(WRITTEN)]
+    return asyncio.run(submitted(dsn=dsn))
+
+
+def _submitted_from_row(key: str, request: str, queue_id: str) -> Submitted:
+    task = decode_request(request, queue_id)
+    payload = bytes(task.payload)
+    if task.payload_version == CELERY_PAYLOAD_VERSION:
+        return Submitted(key, task.handler, decrypt_message(msgspec.json.decode(payload)), task)
+    return Submitted(key, task.handler, msgspec.json.decode(decrypt_payload(task.handler_version, payload)), task)

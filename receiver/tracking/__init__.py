@@ -11,7 +11,6 @@ Without the permission tasks:read, there are no runs, and a task is only known b
 reader          gathers the facts about some tasks from these places
 deliveries      reads results from Orbit without their tasks
 state           decides a task's state from those facts
-causes          explains error codes
 queues          the queues by their names, with their workers
 filters         the conditions of a list
 batches         reads some tasks from one place
@@ -21,4 +20,8 @@ history         finds one task by any id, with its earlier runs and its last exc
 timeline        lists what has happened to a task
 failed_results  counts the results that cannot be stored, by cause
 summary         what needs an operator, the counts of the queues, and the overall verdict
+permissions     says what was left out for lack of a permission
+status          the fields of `receiver status` that come from that summary
+commands/       `receiver tasks` and `receiver show task`
+hooks           its part in the core's work
 """

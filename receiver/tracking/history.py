@@ -29,11 +29,11 @@ from orbit.sdk.task_ids import as_orbit_id, history_of
 from receiver.core.observe.find import last_task_event, summarize_event
 from receiver.core.records.access import RowReader, if_migrated
 from receiver.core.records.event_sql import CREATE_KEY_INDEX
+from receiver.core.records.holds import find_histories
 from receiver.core.records.outbox.states import RowState
 from receiver.core.records.queries import TooLarge
 from receiver.flows.records.results.rows import stored_id
 from receiver.flows.records.results.statements import WRITER_OF_STATE
-from receiver.outbox.keys import is_derived
 from receiver.receipts.records import histories
 from receiver.tracking.deliveries import UNACKNOWLEDGED_STATES, find_delivery
 from receiver.tracking.reader import DELIVERY_PREFIX, QUERY_TIMEOUT_S, REF_PREFIXES, RUN_PREFIX
@@ -357,10 +357,8 @@ async def _count_receipts(reader: TaskReader, task: Task) -> int:
     rows = RowReader(reader.lanes, reader.settings.scope, QUERY_TIMEOUT_S)
     # A Celery task that is retried or sent again gets a generated (derived) key of its own. But its receipts are stored
     # under the key of the first run, which is called its lineage.
-    lineages = await histories.find_lineages(rows, [key]) if is_derived(key) else {}
-    counted = await rows.fetch_if_migrated(
-        histories.COUNT, task_key=lineages.get(key, key), most=MAX_RECEIPTS_COUNTED + 1
-    )
+    history_of = await find_histories(rows, [key])
+    counted = await rows.fetch_if_migrated(histories.COUNT, task_key=history_of[key], most=MAX_RECEIPTS_COUNTED + 1)
     return int(counted[0][0]) if counted else 0
 
 

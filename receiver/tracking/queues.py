@@ -27,8 +27,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from orbit.protocol.celery import ANNOUNCEMENTS, PAYLOAD_VERSION
 from orbit.protocol.celery_names import CARRIERS
 from orbit.protocol.encrypted import key_id_in, plain_version
-from receiver.app.queues import queue_name_in_version, version_for_queue
-from receiver.core.observe.task_counts import UNKNOWN_QUEUE
+from receiver.app.queues import UNKNOWN_QUEUE, queue_name_in_version, version_for_queue
 
 if TYPE_CHECKING:
     from orbit.protocol.http.tasks import Queue

@@ -18,8 +18,8 @@ from orbit.protocol.http.search import COUNTED, FOUND_MAX, TaskFigures
 from orbit.protocol.http.tasks import TaskState
 from orbit.protocol.json.values import parse_time
 from orbit.sdk.dashboard import get_task_figures
+from receiver.app.queues import UNKNOWN_QUEUE
 from receiver.celery.beat.status import BeatStore
-from receiver.core.observe.task_counts import UNKNOWN_QUEUE
 from receiver.flows.problems import HELD
 from receiver.tracking.failed_results import read_failed_results
 from receiver.tracking.lists import UNFINISHED_STATES, TaskFilter, read_page, read_unfinished_outside_orbit

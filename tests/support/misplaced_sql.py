@@ -1,4 +1,4 @@
-"""A check of `make lint`: SQL on the receiver's tables belongs in `receiver/core/records/`.
+"""A check of `make lint`: SQL on the receiver's tables belongs in the folder `records` of the core or a feature.
 
 It reads the source, and tells SQL from sentences by its keywords, which we write in capitals.
 """
@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 PACKAGE = Path(__file__).resolve().parents[2] / "receiver"
-OWNERS = ("records", "inbox/statements.py")
+OWNERS = ("*/records/**/*.py", "core/inbox/statements.py")
 
 _TABLE = r"(?:0_)?receiver_\w+"
 _FORMATTED = r"(?:\{|%s|%\(|$)"
@@ -70,12 +70,11 @@ def main(package: Path = PACKAGE) -> int:
     """Print each place with misplaced SQL, and return the exit status."""
     places = [
         f"{path.relative_to(package.parent)}:{line}"
-        for path in sorted(package.rglob("*.py"))
-        if not any(path.is_relative_to(package / owner) for owner in OWNERS)
+        for path in sorted(set(package.rglob("*.py")).difference(*map(package.glob, OWNERS)))
         for line in lines_with_sql(path.read_text(encoding="utf-8"))
     ]
     for place in places:
-        sys.stdout.write(f"{place}: SQL on the receiver's tables belongs in receiver/core/records/\n")
+        sys.stdout.write(f"{place}: SQL on the receiver's tables belongs in a folder `records`\n")
     return 1 if places else 0
 
 

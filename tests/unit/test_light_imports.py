@@ -62,7 +62,7 @@ def test_the_dashboard_adds_only_its_entry_to_the_start_of_a_site():
     assert loaded(app) - loaded() == {app, f"{app}.admin", f"{app}.apps", f"{app}.models"}
 
 
-@pytest.mark.parametrize("name", ["orbit.sdk", "receiver", "receiver.core.handler", "receiver.outbox"])
+@pytest.mark.parametrize("name", ["orbit.sdk", "receiver", "receiver.outbox"])
 def test_a_lazy_name_is_what_type_checkers_are_told(name):
     package = import_module(name)
     (block,) = (one for one in ast.parse(inspect.getsource(package)).body if isinstance(one, ast.If))
@@ -80,7 +80,9 @@ def test_the_outbox_has_the_defaults_of_the_client():
 def test_the_lists_of_tasks_need_neither_django_nor_celery():
     code = (
         "import sys; sys.modules.update(django=None, celery=None, kombu=None, starlette=None)\n"
-        "import receiver.cli.commands.show, receiver.cli.commands.status, receiver.tracking.commands.tasks\n"
+        "import receiver.tracking.commands.show, receiver.tracking.status, receiver.tracking.commands.tasks\n"
+        "from receiver.core.retention.cleaner import load_cleaners; load_cleaners()\n"
+        "import receiver.exactly_once.giving_up, receiver.flows.survey\n"
         "import receiver.dashboard.worker"
     )
     subprocess.run([sys.executable, "-c", code], check=True)

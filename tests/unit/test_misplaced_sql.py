@@ -1,4 +1,4 @@
-"""The check of `make lint` that keeps SQL on the receiver's tables in `receiver/core/records/`."""
+"""The check of `make lint` that keeps SQL on the receiver's tables in the folders `records`."""
 
 from pathlib import Path
 
@@ -54,7 +54,13 @@ def test_sentences_and_other_tables_pass(source: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("module", "status"), [("records/outbox/rows.py", 0), ("inbox/statements.py", 0), ("inbox/store.py", 1)]
+    ("module", "status"),
+    [
+        ("core/records/outbox/rows.py", 0),
+        ("flows/records/blocked.py", 0),
+        ("core/inbox/statements.py", 0),
+        ("core/inbox/store.py", 1),
+    ],
 )
 def test_only_the_owners_may_have_sql(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], module: str, status: int

@@ -15,10 +15,10 @@ from orbit.sdk.usercode.django import load_in_project
 from orbit.sdk.usercode.named import NotFound, not_imported
 from orbit.terminal.app import named_app
 from receiver.app.definition import App
-from receiver.core.handler.adapters import as_handler
 from receiver.core.handler.call import HANDLER_VARIABLE
 from receiver.core.handler.function import is_handler_named
 from receiver.django.config import from_running_django
+from receiver.features import as_handler
 
 
 def resolve_app_option(option: str) -> str:

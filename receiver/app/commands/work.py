@@ -22,17 +22,17 @@ from orbit.runtime.logs import get_logger
 from orbit.runtime.process import systemd
 from orbit.runtime.process.lifetime import show_crashes
 from orbit.runtime.records import DETAILS_VARIABLE
-from orbit.runtime.shutdown import shutdown_signals
+from orbit.runtime.shutdown import HARD_S, shutdown_signals
 from orbit.runtime.task_logs import escaped
 from orbit.sdk.errors import InvalidConfiguration
 from orbit.sdk.runner.service import DRAIN_S as TASKS_DRAIN_S
 from orbit.sdk.runner.service import HARD_STOP_S, registry_of, worker_of
 from orbit.terminal.app import named_app
 from orbit.terminal.options import LONGEST_DRAIN
+from receiver import features
 from receiver.app.commands.application import resolve_app_option, use_app
 from receiver.app.commands.reload import drain_when_pipe_closes, run_with_reload, take_reload_pipe
 from receiver.app.definition import App
-from receiver.app.extension import EXTENSIONS, WorkOptions
 from receiver.app.gate import gate_of
 from receiver.app.revoked import RevocationReader
 from receiver.app.start import declare_schedules, ensure_subscription
@@ -57,16 +57,16 @@ from receiver.core.setup.patches import check_patches
 from receiver.dashboard.commands.page_servers import make_dashboard_server
 from receiver.django.config import PROJECT_APP_NAME, is_debug, set_up_django_and_read_variables
 from receiver.django.installed import is_django_app_ready
-from receiver.django.missing_app import warn_of_missing_app
 from receiver.encryption.keys import encrypts_all
+from receiver.outbox.service import RelayService
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
+    from collections.abc import AsyncIterator
     from datetime import timedelta
 
     from orbit.runtime.monitor import Address
     from orbit.sdk import OrbitClient
-    from receiver.app.extension import Companion
+    from receiver.celery.worker.lifecycle import Worker
     from receiver.core.consume.run import ServePage
     from receiver.core.observe.monitor import Monitor
     from receiver.core.settings import ConsumeSettings
@@ -109,7 +109,7 @@ def work(
     if is_debug():
         os.environ.setdefault(DETAILS_VARIABLE, "1")
     if wait:
-        wait_for_services(http, reload_pipe)
+        wait_for_services(http, lambda shutdown: drain_when_pipe_closes(reload_pipe, shutdown, HARD_S))
     settings = read_settings(load_consume_settings)
     app = settings.handler
     assert isinstance(app, App)
@@ -120,9 +120,7 @@ def work(
         )
     try:
         app.queues = queues or app.queues
-        options = WorkOptions(concurrency, processes, hostname, beat, scheduler)
-        prepared = [extension.prepare_worker(app, options) for extension in EXTENSIONS]
-        companions = [companion for companion in prepared if companion is not None]
+        celery_worker = _make_celery_worker(app, concurrency, processes, hostname, beat=beat, scheduler=scheduler)
         app.concurrency = concurrency or app.concurrency
         # This is only called because it raises if a chosen queue has no tasks.
         app.taken()
@@ -136,22 +134,46 @@ def work(
     if app.has_bodies:
         settings = dataclasses.replace(settings, max_concurrent_calls=app.concurrency)
     # A reload must not wait for a long task.
-    waits_for_tasks = reload_pipe is None and any(companion.waits_for_tasks for companion in companions)
+    waits_for_tasks = reload_pipe is None and celery_worker is not None
     drain_s = _drain_timeout_s(drain, waits_for_tasks=waits_for_tasks)
     collect_less_often()
     warn_of_weak_tls(settings.dsn)
-    warn_of_missing_app(settings.handler, settings.dsn, settings.mistakes)
+    features.warn_of_handler(settings.handler, settings.dsn, settings.mistakes)
     check_patches()
     warn_of_ignored_settings(app)
     if reason := describe_ambiguous_retention(os.environ, settings.retention):
         _log.warning("retention may not be as meant", reason=reason)
-    banner = StartupBanner(app, companions[0].hostname if companions else f"{socket.gethostname()}:{os.getpid()}")
+    banner = StartupBanner(
+        app, celery_worker.hostname if celery_worker is not None else f"{socket.gethostname()}:{os.getpid()}"
+    )
     serve_page = banner.track_page_url(make_dashboard_server(page, has_buttons=page_buttons))
     serving = _run_worker_and_receiver(
-        app, settings, drain_s, http, serve_page, reload_pipe=reload_pipe, companions=companions, banner=banner
+        app, settings, drain_s, http, serve_page, reload_pipe=reload_pipe, celery_worker=celery_worker, banner=banner
     )
     if not run_or_exit(serving):
         fail("stopped before the drain was complete", EXIT_FAILURE)
+
+
+def _make_celery_worker(
+    app: App,
+    concurrency: int | None,
+    processes: bool | None,
+    hostname: str | None,
+    *,
+    beat: bool,
+    scheduler: str | None,
+) -> Worker | None:
+    """Apply the settings of Celery's worker, if the App has a Celery app. Raises InvalidConfiguration."""
+    if app.celery is not None:
+        from receiver.celery.worker.lifecycle import Worker, WorkOptions
+
+        return Worker(app, WorkOptions(concurrency, processes, hostname, beat, scheduler))
+    if beat:
+        raise InvalidConfiguration(
+            "--beat and RECEIVER_BEAT run Celery's scheduler, but this worker has no Celery app; leave them out,"
+            " because an App's own schedules run without them"
+        )
+    return None
 
 
 def _load_app(name: str | None, app_option: str | None) -> None:
@@ -194,7 +216,7 @@ async def _run_worker_and_receiver(
     page: ServePage | None,
     *,
     reload_pipe: int | None,
-    companions: Sequence[Companion],
+    celery_worker: Worker | None,
     banner: StartupBanner,
 ) -> bool:
     """Run the worker and the receiver, and return whether both have drained completely.
@@ -208,8 +230,8 @@ async def _run_worker_and_receiver(
         settings = await retry_while_unavailable(partial(ensure_subscription, app, settings))
 
     async def prepare(monitor: Monitor) -> None:
-        for companion in companions:
-            await companion.check_start(monitor.lanes)
+        if celery_worker is not None:
+            await celery_worker.check_start(monitor.lanes)
         # Orbit has answered before, so silence now means an outage and not a wrong address, and is waited out.
         await retry_while_unavailable(partial(declare_schedules, app, settings), has_answered=True)
 
@@ -228,15 +250,16 @@ async def _run_worker_and_receiver(
         gate_of(app).revoked = revoked = RevocationReader(monitor.lanes, settings.credentials.queue_id)
         await revoked.start()
         monitor.add_check("worker", lambda: "; ".join(app.health.reasons) or revoked.problem)
-        monitor.relay.use_worker(worker_of(app))  # so that it can start new tasks as they are submitted
+        relay = monitor.service(RelayService)
+        relay.use_worker(worker_of(app))  # so that it can start new tasks as they are submitted
         # The gate tells Orbit which results need not be delivered at once. While a row of the outbox is blocked, a
         # delay could hold that row up.
-        gate_of(app).has_blocked = lambda: monitor.relay.has_blocked
+        gate_of(app).has_blocked = lambda: relay.has_blocked
         monitor.hangs.worker_stall = lambda: app.health.stalled
         banner.show(settings)
         async with AsyncExitStack() as stack:
-            for companion in companions:
-                await stack.enter_async_context(companion.serving(shutdown, settings, monitor.lanes))
+            if celery_worker is not None:
+                await stack.enter_async_context(celery_worker.serving(shutdown, settings, monitor.lanes))
             await stack.enter_async_context(running_worker(app, settings, shutdown, drain_s))
             await stack.enter_async_context(systemd.watched(shutdown.drain, stalled=monitor.hangs.restart_reason))
             yield
@@ -317,8 +340,10 @@ class StartupBanner:
 def _count_encrypted(app: App) -> int:
     """Count the served tasks that are encrypted by their option or by the setting for all tasks."""
     option_by_task: dict[str, object] = {task.name: task._encrypted for task in app.tasks}  # noqa: SLF001 - hidden from users only
-    for extension in EXTENSIONS:
-        option_by_task.update(extension.encryption_options(app))
+    if app.celery is not None:
+        from receiver.celery.messages.encrypted import option_of
+
+        option_by_task |= {name: option_of(task) for name, task in app.celery.tasks.items()}
     try:
         by_default = encrypts_all()
     except InvalidConfiguration:  # the setting is invalid, and a warning of that was logged earlier in the start

@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
+from orbit.mysql.errors import DatabaseError
 from orbit.page.problem import Problem
 from orbit.page.words import span
 from orbit.protocol.json.values import format_time
+from orbit.runtime import metrics
+from orbit.runtime.recent import CachedValue
 from receiver.celery.records.beat.entries import read_entries
 from receiver.celery.records.beat.lease import LEASE_NAME, read_lease
+from receiver.core.observe.monitor import COUNT_INTERVAL_S, DATABASE_TIMEOUT_S
+from receiver.core.observe.service import Service
+from receiver.core.observe.survey import QUERY_TIMEOUT_S, Examination
 from receiver.core.records import state
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Iterator, Mapping
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
@@ -99,11 +105,41 @@ def beat_problems(lease: Lease | None) -> Iterator[Problem]:
         )
 
 
-def beat_status_fields(lease: Lease, entries: Sequence[BeatEntry]) -> dict[str, Any]:
-    """Return the fields that `status` prints. No I/O."""
-    return {
-        "beat_in_charge": lease.holder.worker if lease.is_held else None,
-        "beat_entries": [
-            entry._asdict() | {"last_run_at": entry.last_run_at and format_time(entry.last_run_at)} for entry in entries
-        ],
-    }
+async def examine(survey: Examination) -> None:
+    """Add the leader, the entries and the problem, if the workers use `--beat`. Raises NotCommitted. Safe to cancel."""
+    store = BeatStore(survey.lanes, survey.settings.scope, budget_s=QUERY_TIMEOUT_S)
+    if (lease := await store.lease()) is None:
+        return
+    survey.fields["beat_in_charge"] = lease.holder.worker if lease.is_held else None
+    survey.fields["beat_entries"] = [
+        entry._asdict() | {"last_run_at": entry.last_run_at and format_time(entry.last_run_at)}
+        for entry in ([] if survey.is_brief else await store.entries(lease))
+    ]
+    if not survey.is_paused:  # during a restore, the lease is that of the backup
+        survey.problems += beat_problems(lease)
+
+
+class BeatMetrics(Service):
+    def __init__(self, lanes: LanePool, scope: Mapping[str, str]) -> None:
+        self._store = BeatStore(lanes, scope, budget_s=DATABASE_TIMEOUT_S)
+        self._lease = CachedValue(self._read_lease, every_s=COUNT_INTERVAL_S)
+
+    async def metrics(self, database_answers: Callable[[], Awaitable[bool]]) -> bytes:
+        lease = await self._lease.get() if await database_answers() else None
+        in_charge = metrics.gauge(
+            "receiver_beat_in_charge",
+            "1 for the worker that runs Celery's scheduler; 0 for the last one if there is no leader or it fails."
+            " Absent before the first --beat, and after `receiver dismiss`.",
+            {} if lease is None else {lease.holder.worker: is_scheduler_working(lease)},
+            "worker",
+        )
+        return metrics.text([in_charge])
+
+    async def close(self) -> None:
+        await self._lease.close()
+
+    async def _read_lease(self) -> Lease | None:
+        try:
+            return await self._store.lease()
+        except DatabaseError:
+            return None

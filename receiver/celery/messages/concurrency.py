@@ -21,9 +21,9 @@ from uuid import UUID
 
 from orbit.runtime.exceptions import class_name
 from orbit.sdk.errors import InvalidRequest
-from receiver.app.extension import IgnoredSetting
 from receiver.celery.messages import steps
 from receiver.celery.messages.encrypted import schedule_entry_name
+from receiver.core.setup.misspelt import IgnoredSetting
 
 if TYPE_CHECKING:
     from receiver.celery.messages.envelope import Message

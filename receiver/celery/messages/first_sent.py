@@ -22,7 +22,7 @@ from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
 from receiver.celery.messages import steps
-from receiver.outbox.keys import is_derived
+from receiver.core.records.outbox.states import is_derived
 
 KEY_FIELD: Final = "first_key"
 TIME_FIELD: Final = "sent_at"

@@ -27,7 +27,8 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from receiver.outbox.keys import DerivedKey, derive_key, is_derived
+from receiver.core.records.outbox.states import is_derived
+from receiver.outbox.keys import DerivedKey, derive_key
 
 CHORD_UNLOCK: Final = "celery.chord_unlock"
 """Celery's task that polls a chord's header if the backend cannot count it. Its second argument is the chord's body."""

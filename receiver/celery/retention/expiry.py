@@ -1,7 +1,7 @@
 """Delete the expired rows of Celery's result backend. This follows Celery's own expiry, not the receiver's retention.
 
-`receiver.flows.records.results.rows` explains the rows' formats. A state that is not final is a *progress report*. A chord
-needs its members' values until it is *closed*: it has sent its callback, or was given up.
+`receiver.flows.records.results.rows` explains the rows' formats. A state that is not final is a *progress report*. A
+chord needs its members' values until it is *closed*: it has sent its callback, or was given up.
 
 Readers do not see a row after its `expires_at`, but it may still be needed. So each row also has a `due_at`, at which
 it is checked here:

@@ -35,7 +35,8 @@ from receiver.celery.sending.collecting import OutcomeCollector
 from receiver.celery.tracer import errbacks
 from receiver.core.handler import hand_backs
 from receiver.core.handler.origin import ORIGIN, Origin
-from receiver.encryption.cipher import RESTORE_KEY_ADVICE, Damaged, KeyMissing, max_ciphertext_length
+from receiver.core.inbox.cause import RESTORE_KEY_ADVICE
+from receiver.encryption.cipher import Damaged, KeyMissing, max_ciphertext_length
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -11,8 +11,8 @@ from logging import getLogger
 from typing import Any, Final
 
 from orbit.protocol.encrypted import ENCRYPTED
-from receiver.app.extension import IgnoredSetting
 from receiver.celery.messages import concurrency
+from receiver.core.setup.misspelt import IgnoredSetting
 from receiver.core.setup.spelling import similar_option, similar_setting
 from receiver.encryption.keys import ENCRYPT_ALL_SETTING
 

@@ -17,7 +17,7 @@ from contextlib import (
     nullcontext,
 )
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from celery import signals
 from celery.backends.base import DisabledBackend
@@ -49,11 +49,20 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.runtime.shutdown import Shutdown
     from receiver.app.definition import App
-    from receiver.app.extension import WorkOptions
     from receiver.celery.beat.turns import BeatRunner
     from receiver.core.settings import ConsumeSettings
 
 _log: Final = get_logger(__name__)
+
+
+class WorkOptions(NamedTuple):
+    """The options of `receiver work` that win over Celery's settings. None means that one was not given."""
+
+    concurrency: int | None
+    processes: bool | None
+    hostname: str | None
+    beat: bool = False
+    scheduler: str | None = None
 
 
 class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
@@ -63,9 +72,10 @@ class Worker(WorkController):  # type: ignore[misc]  # - Celery ships no types
     """
 
     Blueprint = bootsteps.Blueprint
-    waits_for_tasks = True  # tells `receiver work` that, as in Celery, a drain lasts until the running tasks end
 
     def __init__(self, app: App, options: WorkOptions) -> None:
+        # As under Celery, a program that a finished task has left running is not killed with the child process.
+        registry_of(app).keeps_programs = True
         preflight.warn_if_untested()
         self._app = app
         celery = app.celery

@@ -10,10 +10,10 @@ from kombu.exceptions import OperationalError
 
 from orbit.runtime.exceptions import class_name
 from orbit.runtime.logs import get_logger
-from receiver.app.extension import StartRefused
 from receiver.celery.control import peers
 from receiver.celery.sending.refused import NotOffered
 from receiver.core.records.schema import receiver_joins, receiver_members, receiver_outbox, receiver_results
+from receiver.core.setup import StartRefused
 
 TABLES: Final = (receiver_outbox, receiver_results, receiver_joins, receiver_members)
 _MAX_WORKERS_NAMED: Final = 10

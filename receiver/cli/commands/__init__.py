@@ -1,24 +1,13 @@
-"""The implementations of the `receiver` commands. Each reads its settings, calls the lower layers, and prints.
+"""The implementations of the core's commands. Each reads its settings, calls the core, and prints.
 
-Their options and help texts are in `receiver.cli`, which imports a module of this package by name when its command
-runs. These modules are named after their commands:
+Their options and help texts are in `receiver.cli`, which imports a module by name when its command runs. A feature has
+its commands in its own folder. Here, a feature is only imported once an option or a subcommand has asked for it.
 
-init, migrate, demo, consume, work, dashboard           set a receiver up and run it
-doctor, status, tasks, show, tail, verify               only read
+init, migrate, demo, consume                            set a receiver up and run it
+doctor, status, show, tail, verify                      only read
 bind, dismiss, prune, rebuild_view, replay, reprocess   repair or remove what is stored
-outbox, quarantine                                      the subcommands of these two groups
+quarantine                                              the subcommands of that group
 
-The others support them:
-
-run             reads the settings, runs a coroutine, and turns errors into messages and exit codes
-application     imports the app that --app names
-orbit_access    starts an embedded Orbit for the duration of a command
-inspection      reads and formats stored events for `show`, `tail` and `quarantine`
-messages        shows or removes one message of `first_time`
-resends         finds the tasks whose message came again, for `orbit task retry`
-page_servers    the option --page
-reload          the option --reload
-waiting         the option --wait
-without_orbit   detects a project that uses no Orbit
-diagnosis/      the checks of `receiver doctor`
+prepare           exports a project's settings, and configures logging, before any command
+doctor_database   the database checks of `receiver doctor`
 """

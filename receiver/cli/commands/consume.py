@@ -14,6 +14,7 @@ from orbit.runtime.garbage import collect_less_often
 from orbit.runtime.logs import get_logger
 from orbit.runtime.process import systemd
 from orbit.runtime.shutdown import shutdown_signals
+from receiver import features
 from receiver.core.command.run import EXIT_FAILURE, fail, read_settings, run_or_exit
 from receiver.core.command.waiting import wait_for_services
 from receiver.core.consume.run import DRAIN_S, consume
@@ -22,8 +23,6 @@ from receiver.core.fatal_errors import log_fatal_error
 from receiver.core.ignored_settings import warn_of_ignored_settings
 from receiver.core.settings import load_consume_settings, warn_of_weak_tls
 from receiver.core.setup.patches import check_patches
-from receiver.dashboard.commands.page_servers import make_dashboard_server
-from receiver.django.missing_app import warn_of_missing_app
 
 if TYPE_CHECKING:
     from orbit.runtime.monitor import Address
@@ -35,9 +34,13 @@ _log: Final = get_logger("receiver.commands.consume")  # users' filters know thi
 
 def consume_command(http: Address | None, page: Address | None, *, page_buttons: bool, wait: bool) -> None:
     """Consume with the settings of the environment."""
-    # Up to 0.10.0, this command ignored RECEIVER_PAGE_BUTTONS. One that is meant for the workers must not stop it.
-    is_typed = click.get_current_context().get_parameter_source("page_buttons") is ParameterSource.COMMANDLINE
-    serve_page = make_dashboard_server(page, has_buttons=page_buttons, may_omit_buttons=not is_typed)
+    serve_page = None
+    if page is not None:
+        from receiver.dashboard.commands.page_servers import make_dashboard_server
+
+        # Up to 0.10.0, this command ignored RECEIVER_PAGE_BUTTONS. One that is meant for the workers must not stop it.
+        is_typed = click.get_current_context().get_parameter_source("page_buttons") is ParameterSource.COMMANDLINE
+        serve_page = make_dashboard_server(page, has_buttons=page_buttons, may_omit_buttons=not is_typed)
     if wait:
         wait_for_services(http)
     settings = read_settings(load_consume_settings)
@@ -49,7 +52,7 @@ def run_consume(settings: ConsumeSettings, *, http: Address | None = None, page:
     """Consume until a signal arrives. After a second signal, the exit code is 1."""
     collect_less_often()
     warn_of_weak_tls(settings.dsn)
-    warn_of_missing_app(settings.handler, settings.dsn, settings.mistakes)
+    features.warn_of_handler(settings.handler, settings.dsn, settings.mistakes)
     check_patches()
 
     async def find_subscription() -> None:

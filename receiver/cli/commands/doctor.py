@@ -17,25 +17,20 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import OrbitClient
 from orbit.terminal.durations import in_words
 from orbit.terminal.lines import line, members
+from receiver import features
 from receiver.cli.commands.doctor_database import diagnose_database
+from receiver.cli.commands.prepare import export_project_handler
 from receiver.cli.commands.status import survey_receiver
 from receiver.core.command.check import Check, CheckState, check_ignored_settings
-from receiver.core.command.orbit_access import get_orbit_variables
-from receiver.core.command.run import EXIT_FAILURE, connect_orbit_and_database, export_django_handler, run_or_exit
+from receiver.core.command.orbit_access import get_orbit_variables, may_start_orbit
+from receiver.core.command.run import EXIT_FAILURE, connect_orbit_and_database, run_or_exit
 from receiver.core.consume.subscription import find_subscription
 from receiver.core.fatal_errors import expected_errors, explain_error
-from receiver.core.ignored_settings import describe_ambiguous_retention
+from receiver.core.ignored_settings import describe_ambiguous_period, describe_ambiguous_retention
 from receiver.core.retention.requirements import find_unmet_requirements
 from receiver.core.settings import SETTINGS_ERRORS, find_wrong_settings, load_consume_settings, load_dsn
-from receiver.core.setup import advice
+from receiver.core.setup import StartRefused, advice
 from receiver.core.setup.subscribe import with_subscription
-from receiver.django.installed import has_embedded_app
-from receiver.django.missing_app import describe_missing_app
-from receiver.embedded.child import EmbeddedFailed
-from receiver.receipts.commands.doctor import diagnose_first_time
-from receiver.receipts.commands.routing import check_routing
-from receiver.receipts.commands.without_orbit import database_has_orbit, settings_have_orbit
-from receiver.receipts.retention.messages import describe_ambiguous_period
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator, Mapping
@@ -50,16 +45,15 @@ _DELIVERY_SECTIONS: Final = frozenset({"OrbitDeliveriesExpired", "OrbitDeliverie
 def doctor(*, as_json: bool) -> None:
     """Print the checks, and exit with 1 if one has failed."""
     configure_logging("ERROR")
-    has_orbit = _project_uses_orbit(as_json=as_json)
-    checks = diagnose(_prepare_orbit_variables(as_json=as_json)) if has_orbit else diagnose_first_time(os.environ)
+    checks = _diagnose_without_orbit(as_json=as_json) or diagnose(_prepare_orbit_variables(as_json=as_json))
     if run_or_exit(_print_checks(checks, as_json=as_json)):
         raise SystemExit(EXIT_FAILURE)
 
 
-def _project_uses_orbit(*, as_json: bool) -> bool:
-    """Return whether the project uses an Orbit. Exit if only the database could tell, and it cannot be queried."""
+def _diagnose_without_orbit(*, as_json: bool) -> AsyncIterator[Check] | None:
+    """Return None if the project uses an Orbit. Exit if only the database could tell, and it cannot be queried."""
     try:
-        return settings_have_orbit() or database_has_orbit()
+        return next(filter(None, (feature.diagnose_without_orbit() for feature in features.installed())), None)
     except SETTINGS_ERRORS as error:
         problem = Check(
             CheckState.FAILED, "settings", str(error), find_wrong_settings(os.environ).get(str(error), UNSET)
@@ -72,14 +66,14 @@ def _project_uses_orbit(*, as_json: bool) -> bool:
 
 def _prepare_orbit_variables(*, as_json: bool) -> Mapping[str, str]:
     """Return the environment with Orbit's address and token. Exit if an embedded Orbit cannot be started."""
-    export_django_handler()
+    export_project_handler()
     try:
         return get_orbit_variables()
-    except (EmbeddedFailed, DatabaseError) as error:
+    except (StartRefused, DatabaseError) as error:
         _print_check(Check(CheckState.FAILED, "embedded Orbit", explain_error(error)), as_json=as_json)
         raise SystemExit(EXIT_FAILURE) from None
     except SETTINGS_ERRORS as error:
-        if has_embedded_app():
+        if may_start_orbit({}):  # whatever the variables say, the project itself asks for an embedded one
             _print_check(Check(CheckState.FAILED, "settings", str(error)), as_json=as_json)
             raise SystemExit(EXIT_FAILURE) from None
         # Go on with the plain environment, so that `diagnose` reports this wrong setting together with all others.
@@ -114,8 +108,6 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     for check in check_ignored_settings(settings):
         yield check
     if settings is not None:
-        if missing_app := describe_missing_app(settings.handler, settings.dsn, settings.mistakes):
-            yield Check(CheckState.WARNING, "your function", *missing_app)
         settings, subscription_check = await _check_subscription(settings)
         subscribed = subscription_check.state is not CheckState.FAILED
         yield subscription_check
@@ -126,8 +118,6 @@ async def diagnose(variables: Mapping[str, str]) -> AsyncIterator[Check]:
     can_start = subscribed
     async for check in diagnose_database(dsn, settings, subscribed=subscribed):
         can_start &= check.state is not CheckState.FAILED
-        yield check
-    for check in await check_routing():
         yield check
     if settings is not None and can_start:
         for check in await _check_retention(settings, variables):

@@ -15,7 +15,6 @@ from receiver.core.records.migrate import migrate
 from receiver.core.settings import DEFAULT_NAME, load_dsn, load_settings, warn_of_weak_tls
 from receiver.core.setup.install import AlreadyInstalled, init
 from receiver.core.setup.subscribe import list_other_receivers, subscribe, window_advice
-from receiver.embedded import install
 
 if TYPE_CHECKING:
     from orbit.mysql.dsn import DSN
@@ -31,6 +30,8 @@ def init_command(*, subscribing: bool, embedded: bool = False, switch: bool = Fa
     if embedded:
         _init_embedded(switch=switch)
     elif separate:
+        from receiver.embedded import install
+
         with exit_on_error():
             install.forget_embedded(os.environ)
         write_lines("embedded=false")
@@ -54,6 +55,8 @@ def _advise(text: str) -> None:
 
 
 def _init_embedded(*, switch: bool) -> None:
+    from receiver.embedded import install
+
     read_settings(install.refuse_separate_url)
     dsn = read_settings(load_dsn)
     warn_of_weak_tls(dsn)

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import os
-
 from orbit.runtime.output import write_lines
+from receiver import features
 from receiver.core.command.run import EXIT_FAILURE, exit_on_error, print_stderr, read_settings, run_or_exit
 from receiver.core.records.migrate import STEPS
 from receiver.core.records.migrate import migrate as run_steps
 from receiver.core.settings import load_dsn, warn_of_weak_tls
-from receiver.embedded import install as embedded
 
 
 def migrate(*, check: bool) -> None:
@@ -21,9 +19,8 @@ def migrate(*, check: bool) -> None:
         print_stderr(f"{'missing' if check else 'done'}: {step.effect}")
     if not (check and steps):
         with exit_on_error():
-            if embedded.read_embedded_queue_id(os.environ) is not None:
-                embedded.migrate(os.environ, check=check)
-                print_stderr("the tables of the embedded Orbit have its version")
+            for feature in features.installed():
+                feature.migrate(check=check)
     if not steps:
         print_stderr("nothing to do: the tables have the version of this receiver")
     if check and steps:

@@ -10,10 +10,9 @@ A dry run only counts what would go from the outbox and the inbox, or the messag
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import click
 from msgspec import UNSET
@@ -23,10 +22,9 @@ from orbit.mysql.lane import Lane
 from orbit.protocol.http.removal import describe_holder
 from orbit.protocol.json.values import format_time
 from orbit.runtime.output import write_lines
-from orbit.sdk import ErrorCode, HTTPError, OrbitClient
+from orbit.sdk import OrbitClient
 from orbit.terminal.progress import progress
-from receiver.celery.retention.expiry import remove_expired
-from receiver.celery.retention.leftovers import LeftoverCleanup
+from receiver.core.command.pruning import PruneRun
 from receiver.core.command.run import (
     EXIT_USAGE,
     fail,
@@ -38,40 +36,27 @@ from receiver.core.command.run import (
 from receiver.core.records.access import RowReader
 from receiver.core.records.outbox.pruning import remove_entries
 from receiver.core.records.outbox.rows import CALL_TIMEOUT_S, Outbox
-from receiver.core.repair import RepairRefused
 from receiver.core.repair.verify.reading import TableReader
 from receiver.core.restore.permanent_loss import PermanentLosses
+from receiver.core.retention.cleaner import load_cleaners
 from receiver.core.retention.common import split_outbox_entries
 from receiver.core.retention.dependencies import Dependencies
 from receiver.core.retention.horizon import read_horizon
 from receiver.core.retention.prune import PruneCounts, Pruner
-from receiver.core.retention.removal import Cutoffs
 from receiver.core.settings import (
     DSN_VARIABLE,
     PRUNE_DSN_VARIABLE,
     SETTINGS_ERRORS,
     check_orbit_is_named,
-    load_dsn,
     load_prune_dsn,
     load_settings,
     warn_of_weak_tls,
 )
 from receiver.core.setup.startup import check_essentials
-from receiver.flows.retention.joins import JoinCleanup
-from receiver.receipts.commands.messages import prune_message
-from receiver.receipts.retention.databases import other_aliases, remove_messages_in
-from receiver.receipts.retention.messages import OldMessages
-from receiver.receipts.retention.receipts import ReceiptCleanup
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-    from datetime import datetime
-
     from orbit.mysql.dsn import DSN
-    from receiver.core.retention.common import Commit
     from receiver.core.settings import Settings
-
-_ACCOUNT_ADVICE: Final = f"set {PRUNE_DSN_VARIABLE} to an account with"
 
 
 def prune(
@@ -89,50 +74,17 @@ def prune(
     if source is not None or key is not None:
         if source is None or key is None or not messages or older_than is not None:
             raise click.UsageError("to remove one message, give --messages, --source and --key, without --older-than")
-        prune_message(*_load_message_account(), source, key, dry_run=dry_run)
+        from receiver.receipts.commands.messages import prune_message
+
+        prune_message(source, key, dry_run=dry_run)
     elif older_than is None:
         raise click.MissingParameter(param_hint="'--older-than'", param_type="option")
     elif messages:
-        _prune_messages(older_than, dry_run=dry_run)
+        from receiver.receipts.commands.messages import prune_messages
+
+        prune_messages(older_than, dry_run=dry_run)
     else:
         _prune_tasks(older_than, dry_run=dry_run, whole_tasks=whole_tasks)
-
-
-def _load_message_account() -> tuple[DSN, str]:
-    dsn = read_settings(load_prune_dsn)
-    dsn, variable = (read_settings(load_dsn), DSN_VARIABLE) if dsn is None else (dsn, PRUNE_DSN_VARIABLE)
-    warn_of_weak_tls(dsn, variable)
-    return dsn, variable
-
-
-def _prune_messages(older_than: timedelta, *, dry_run: bool) -> None:
-    dsn, variable = _load_message_account()
-    count = run_or_exit(_remove_messages(dsn, older_than, dry_run=dry_run), variable)
-    for alias in other_aliases():
-        count += run_or_exit(_remove_other_messages(alias, older_than, dry_run=dry_run))
-    write_lines(f"{'would_remove' if dry_run else 'removed'}_messages={count}")
-
-
-async def _remove_other_messages(alias: str, older_than: timedelta, *, dry_run: bool) -> int:
-    """A failure does not fail the command, because the project may never call `first_time` in this database."""
-    try:
-        return await remove_messages_in(alias, older_than, dry_run=dry_run)
-    except RepairRefused as error:
-        print_stderr(str(error))
-        return 0
-
-
-async def _remove_messages(dsn: DSN, older_than: timedelta, *, dry_run: bool) -> int:
-    async with Lane(dsn, name="receiver-prune") as lane:
-        messages = OldMessages(lane, older_than)
-        try:
-            return await (messages.count() if dry_run else messages.remove(partial(lane.run, budget_s=CALL_TIMEOUT_S)))
-        except NotCommitted as error:
-            if error.errno != TABLE_DENIED:
-                raise
-            raise RepairRefused(
-                f"old messages stay; {_ACCOUNT_ADVICE} SELECT and DELETE on receiver_messages"
-            ) from None
 
 
 def _require_orbit() -> None:
@@ -154,19 +106,17 @@ def _prune_tasks(older_than: timedelta, *, dry_run: bool, whole_tasks: bool) -> 
         )
     dsn, variable = (settings.dsn, DSN_VARIABLE) if dsn is None else (dsn, PRUNE_DSN_VARIABLE)
     warn_of_weak_tls(dsn, variable)
-    # Receipts and joins come first, because they keep other rows from being pruned. A receipt of `once` keeps the rows
-    # of its task and of all its retries. A join keeps the rows of the tasks for which another task waits.
-    if not dry_run:
-        run_or_exit(_prune_receipts(dsn, settings, older_than), variable)
-        run_or_exit(_prune_flows(dsn, settings, older_than), variable)
+    run, cleaners = PruneRun(dsn, settings, older_than), [] if dry_run else load_cleaners()
+    for cleaner in cleaners:
+        run_or_exit(cleaner.before_prune(run), variable)
     # The outbox comes before the inbox. An outbox row is only deleted if its task has a view, which shows that the task
     # has ended, and the next step can delete that view.
     outbox_count = run_or_exit(_prune_outbox(dsn, settings, older_than, dry_run=dry_run), variable)
     pruned = run_or_exit(
         _prune_inbox(settings, dsn, variable, older_than, dry_run=dry_run, whole_tasks=whole_tasks), variable
     )
-    if not dry_run:
-        run_or_exit(_prune_leftovers(dsn, settings, older_than), variable)
+    for cleaner in reversed(cleaners):
+        run_or_exit(cleaner.after_prune(run), variable)
     prefix = "would_remove" if dry_run else "removed"
     outbox_field = "" if outbox_count is None else f" {prefix}_outbox_rows={outbox_count}"
     if whole_tasks:
@@ -239,87 +189,6 @@ async def _prune_outbox(dsn: DSN, settings: Settings, older_than: timedelta, *, 
                 f"old rows of the outbox stay; set {PRUNE_DSN_VARIABLE} to an account with SELECT and DELETE on it"
             )
         return count
-
-
-@asynccontextmanager
-async def _cleanup_session(
-    dsn: DSN, settings: Settings, older_than: timedelta, *, if_mysql_denies: str, if_orbit_denies: str
-) -> AsyncIterator[tuple[OrbitClient, Lane, Commit, datetime]]:
-    """Yield a client, a connection for reading, a function that commits a deletion, and the cutoff time.
-
-    If MySQL or Orbit denies a permission, the block ends and the matching advice is printed, but the command goes on.
-    """
-    async with (
-        OrbitClient(settings.url, settings.credentials) as client,
-        Lane(settings.dsn, name="receiver-prune") as lane,
-        Lane(dsn, name="receiver-prune") as delete_lane,
-    ):
-        cutoff = await Outbox(lane, settings.credentials.queue_id).now() - older_than
-        try:
-            yield client, lane, partial(delete_lane.run, budget_s=CALL_TIMEOUT_S), cutoff
-        except NotCommitted as error:
-            if error.errno != TABLE_DENIED:
-                raise
-            print_stderr(if_mysql_denies)
-        except HTTPError as error:
-            if error.code != ErrorCode.PERMISSION_DENIED:
-                raise
-            print_stderr(if_orbit_denies)
-
-
-async def _prune_receipts(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
-    advice = {
-        "if_mysql_denies": f"old rows of receiver_receipts stay; {_ACCOUNT_ADVICE} SELECT and DELETE",
-        "if_orbit_denies": "old rows of receiver_receipts stay; asking whether Orbit still needs them takes tasks:read",
-    }
-    async with _cleanup_session(dsn, settings, older_than, **advice) as (client, lane, commit, cutoff):
-        # `Cutoffs` can keep failed tasks for longer than others, but this command has one period for both.
-        receipts = ReceiptCleanup(client, lane, commit, Cutoffs(finished=cutoff, failed=cutoff))
-        # If the account cannot read the receipts, they stay, while the other rows of their tasks are pruned. A new task
-        # with the same key would then find them and skip its steps. This command does not load the application, and
-        # cannot know whether it uses `once`. So it only warns.
-        if await receipts.is_table_hidden():
-            print_stderr(
-                "the receiver's account cannot read receiver_receipts; if you use once, grant it SELECT and prune"
-                " again, or a task that reuses a key can skip its steps"
-            )
-        await receipts.remove()
-
-
-async def _prune_flows(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
-    advice = {
-        "if_mysql_denies": (
-            f"old joins and expired results stay; {_ACCOUNT_ADVICE} SELECT, UPDATE and DELETE on the tables"
-        ),
-        "if_orbit_denies": "old joins stay; asking whether Orbit can still retry their tasks takes tasks:read",
-    }
-    async with _cleanup_session(dsn, settings, older_than, **advice) as (client, lane, commit, cutoff):
-        joins = JoinCleanup(client, lane, commit)
-        await remove_expired(lane, commit)
-        # This looks for each body's task in the outbox, so it must come before the outbox is pruned.
-        await LeftoverCleanup(client, lane, commit).start_aging_bodies()
-        if await joins.exist():
-            await joins.remove_finished(Cutoffs(finished=cutoff, failed=cutoff))
-            # A chord is broken if it can never complete. A member without a row in the outbox does not prove that,
-            # because this command deletes the row of a failed member even while Orbit can still retry it. So the chord
-            # must also be older than every delivery that Orbit has.
-            oldest = (await read_horizon(client)).oldest
-            await joins.remove_broken_chords(min(cutoff, oldest.replace(tzinfo=None)) if oldest else cutoff)
-        await joins.remove_rows_without_chords(cutoff)
-
-
-async def _prune_leftovers(dsn: DSN, settings: Settings, older_than: timedelta) -> None:
-    advice = {
-        "if_mysql_denies": (
-            f"old rows of receiver_revocations or receiver_bodies stay; {_ACCOUNT_ADVICE} SELECT and DELETE on both"
-        ),
-        "if_orbit_denies": "old rows of receiver_bodies stay; asking whether Orbit still needs them takes tasks:read",
-    }
-    async with _cleanup_session(dsn, settings, older_than, **advice) as (client, lane, commit, cutoff):
-        leftovers = LeftoverCleanup(client, lane, commit)
-        await leftovers.remove_control_messages()
-        await leftovers.remove_revocations(cutoff)
-        await leftovers.remove_bodies(cutoff)
 
 
 async def _record_losses(client: OrbitClient, settings: Settings) -> None:

@@ -35,7 +35,6 @@ from orbit.sdk import (
 )
 from orbit.terminal.lines import members, printable, shown, word
 from orbit.terminal.printer import Printer
-from receiver.app.definition import App
 from receiver.core.command.inspection import (
     apply_orbit_discards,
     damage_field,
@@ -64,7 +63,6 @@ from receiver.core.settings import load_consume_settings, load_settings
 from receiver.core.setup.binding import check_binding
 from receiver.core.setup.names import read_names
 from receiver.core.setup.startup import check_at_start, check_essentials
-from receiver.exactly_once import resubmission
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
@@ -151,6 +149,9 @@ async def resubmit(settings: ConsumeSettings, delivery_ids: Sequence[str], *, ev
     The function of such a task runs in the transaction that stores its result. If a deploy has removed the option
     meanwhile, the result is refused, and the work is still to be done.
     """
+    from receiver.app.definition import App
+    from receiver.exactly_once import resubmission
+
     _require_ids_or_option(delivery_ids, everything, "--all")
     if not isinstance(app := settings.handler, App):
         fail("RECEIVER_HANDLER must name the App or the Celery app, as for `receiver work`", EXIT_USAGE)
@@ -161,13 +162,23 @@ async def resubmit(settings: ConsumeSettings, delivery_ids: Sequence[str], *, ev
             print_stderr("no result waits for a task that has lost exactly_once; remove the option first")
             return
     resubmitting = dataclasses.replace(settings, handler=resubmission.make_handler(app))
-    await _store_events(resubmitting, delivery_ids, include_discarded=False, as_json=as_json)
+    await _store_events(
+        resubmitting, delivery_ids, include_discarded=False, as_json=as_json, is_intended=resubmission.is_refusal
+    )
 
 
 async def _store_events(
-    settings: ConsumeSettings, delivery_ids: Sequence[str], *, include_discarded: bool, as_json: bool
+    settings: ConsumeSettings,
+    delivery_ids: Sequence[str],
+    *,
+    include_discarded: bool,
+    as_json: bool,
+    is_intended: Callable[[HandlerFailed], bool] = lambda _: False,
 ) -> None:
-    """Store these events of the quarantine, or all open ones if none is named. Exit with 1 unless all are stored."""
+    """Store these events of the quarantine, or all open ones if none is named. Exit with 1 unless all are stored.
+
+    A failure `is_intended` if the handler has refused a result on purpose. That is no bug to repair.
+    """
     configure_logging("ERROR")
     printer = Printer(as_json, one_by_one=True)
     stored_ids = set()
@@ -187,7 +198,7 @@ async def _store_events(
             if states.get(delivery_id) is QuarantineState.DISCARDED and not include_discarded:
                 result = {"outcome": "discarded", "reason": "to store it all the same, add --include-discarded"}
             else:
-                result = await _try_to_store(store, quarantine, delivery_id)
+                result = await _try_to_store(store, quarantine, delivery_id, is_intended)
                 if "reason" not in result:  # only a failure has a reason
                     stored_ids.add(delivery_id)
             printer.members({name: word(value) for name, value in ({"delivery_id": delivery_id} | result).items()})
@@ -373,14 +384,15 @@ async def _discard_in_orbit(settings: Settings, quarantine: Quarantine, delivery
     )
 
 
-async def _try_to_store(store: Store, quarantine: Quarantine, delivery_id: str) -> dict[str, str]:
+async def _try_to_store(
+    store: Store, quarantine: Quarantine, delivery_id: str, is_intended: Callable[[HandlerFailed], bool]
+) -> dict[str, str]:
     """Try to store a refused event. Return the outcome, with a reason if the event is not stored."""
     try:
         applied = await retry_event(store, quarantine, delivery_id)
     except (EventRefused, Undecided) as error:
         reason = explain_refusal(error if isinstance(error, EventRefused) else error.failure)
-        # The handler of `resubmit` also fails on purpose, to refuse a result. That is no bug to repair.
-        if isinstance(error, HandlerFailed) and not resubmission.is_refusal(error):
+        if isinstance(error, HandlerFailed) and not is_intended(error):
             reason += "; repair the function"
             try:
                 await record_failure(quarantine, delivery_id, error)

@@ -25,6 +25,7 @@ from orbit.runtime.output import write_lines
 from orbit.sdk import DeliveryState, HTTPError, OrbitClient, Subscription
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
+from receiver import features
 from receiver.core.command.inspection import resolve_task_id
 from receiver.core.command.run import EXIT_FAILURE, fail, print_stderr, read_subscribed_settings, run_or_exit
 from receiver.core.consume.subscription import find_subscription
@@ -40,7 +41,6 @@ from receiver.core.setup.binding import BindingRefused, bind, check_binding
 from receiver.core.setup.names import read_names
 from receiver.core.setup.probe import Probe
 from receiver.core.setup.startup import check_handler_tables
-from receiver.django.missing_app import warn_of_missing_app
 
 if TYPE_CHECKING:
     from receiver.core.settings import ConsumeSettings
@@ -52,7 +52,7 @@ def replay(since: datetime | None, task_id: str | None, *, missing: bool, everyt
         raise click.UsageError("give exactly one of --missing, --since, --task and --all")
     settings = read_subscribed_settings()
     warn_of_weak_tls(settings.dsn)
-    warn_of_missing_app(settings.handler, settings.dsn, settings.mistakes)
+    features.warn_of_handler(settings.handler, settings.dsn, settings.mistakes)
     collect_less_often()
     if task_id is not None:
         task_id = run_or_exit(resolve_task_id(task_id))

@@ -19,6 +19,7 @@ from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import traceback_text, wants_details
 from orbit.terminal.lines import printable
 from orbit.terminal.progress import progress
+from receiver import features
 from receiver.core.command.run import EXIT_USAGE, fail, print_stderr, read_settings, run_or_exit
 from receiver.core.handler.call import HANDLER_VARIABLE, Handler, load_handler
 from receiver.core.handler.function import is_handler_named
@@ -31,7 +32,6 @@ from receiver.core.repair.reprocess.run import BUDGET_S, Position, ReprocessRun
 from receiver.core.repair.verify.reading import TableReader
 from receiver.core.settings import load_batch_size, load_mistakes, load_settings, warn_of_weak_tls
 from receiver.core.setup.startup import check_essentials
-from receiver.django.missing_app import warn_of_missing_app
 
 if TYPE_CHECKING:
     from receiver.core.handler.mistakes import Mistakes
@@ -54,7 +54,7 @@ def reprocess(name: str, function: str) -> None:
         fail(str(error).replace(HANDLER_VARIABLE, "--handler"), EXIT_USAGE)
     warn_of_weak_tls(settings.dsn)
     mistakes, batch_size = read_settings(load_mistakes), read_settings(load_batch_size)
-    warn_of_missing_app(handler, settings.dsn, mistakes)
+    features.warn_of_handler(handler, settings.dsn, mistakes)
     counts = run_or_exit(_reprocess(settings, name, handler, mistakes, batch_size, show_traceback=show_traceback))
     write_lines(f"processed={counts.processed} stale={counts.stale} pruned={counts.pruned}")
     if counts.pruned:

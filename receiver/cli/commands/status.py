@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import json
 from contextlib import closing
-from dataclasses import replace
 from datetime import UTC, datetime
 from http.client import HTTPConnection
 from typing import TYPE_CHECKING, Any, Final
@@ -20,7 +19,6 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from prometheus_client.parser import text_string_to_metric_families
 
-from orbit.mysql.errors import DatabaseError
 from orbit.mysql.pool import LanePool
 from orbit.protocol.json.values import format_time
 from orbit.runtime.advice import as_typed
@@ -28,6 +26,7 @@ from orbit.runtime.logs import configure_logging
 from orbit.sdk import InvalidConfiguration, OrbitClient, OrbitError
 from orbit.terminal.lines import printable
 from orbit.terminal.printer import Printer
+from receiver import features
 from receiver.core.command.run import EXIT_FAILURE, print_stderr, read_settings, run_or_exit
 from receiver.core.explanations import explain_error
 from receiver.core.inbox.outcome import Outcome
@@ -39,9 +38,6 @@ from receiver.core.records.outbox.rows import MAX_ROWS
 from receiver.core.records.queries import MAX_COUNTED
 from receiver.core.settings import load_consume_settings
 from receiver.core.setup.subscribe import with_subscription
-from receiver.tracking.reader import TaskReader
-from receiver.tracking.state import DisplayState
-from receiver.tracking.summary import decide_verdict, read_summary
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -49,19 +45,15 @@ if TYPE_CHECKING:
     from orbit.runtime.monitor import Address
     from orbit.sdk import TaskCauses
     from receiver.core.settings import ConsumeSettings
-    from receiver.tracking.summary import TasksOverview
 
 QUERY_TIMEOUT_S: Final = 5.0
-_LATE_OUTBOX_FIELDS: Final = (
-    "outbox_changed_keys",
-    "outbox_lost_at_least",
-    "outbox_not_compared_until",
-    "outbox_lost_unknown",
+_LATE_FIELDS: Final = (
+    *("outbox_changed_keys", "outbox_lost_at_least", "outbox_not_compared_until", "outbox_lost_unknown"),
+    *("queue_paused", "flows_waiting", "flows", "notes"),
+    *("paused_queues", "tasks_failed", "tasks_failed_capped", "verdict", "beat_in_charge", "beat_entries"),
+    *("unserved_queues", "missing_keys", "flows_stalled", "flows_unchecked", "warnings"),
 )
-"""This and the next three groups of fields are moved to the end of the report, in the order of their introduction."""
-_FLOW_FIELDS: Final = ("flows_waiting", "flows", "notes")
-_BEAT_FIELDS: Final = ("beat_in_charge", "beat_entries")
-_STALL_FIELDS: Final = ("flows_stalled", "flows_unchecked")
+"""These are moved to the end of the report, in the order of their introduction."""
 _MOST_COUNTED: Final = {
     "stored_last_24_h": MAX_COUNTED,
     "outbox_waiting": MAX_ROWS,
@@ -155,47 +147,33 @@ def _describe_beat_entries(entries: list[dict[str, Any]]) -> Iterator[str]:
 
 
 async def collect_status(settings: ConsumeSettings, http: Address | None) -> dict[str, Any]:
-    """Return the report. Its first field, `problems`, is a list of messages.
-
-    Adding fields alternates with `_move_to_end` only to give all of them their public order. If `causes` or
-    `task_overview` could not be read, their fields are absent.
-    """
+    """Return the report. Its first field, `problems`, is a list of messages. What could not be read is absent."""
     async with OrbitClient(settings.url, settings.credentials) as client:
         settings, failed_lookup = await _look_up_subscription(settings, client)
-        survey, causes, is_paused, task_overview = await asyncio.gather(
-            survey_receiver(settings, http, failed_lookup),
+        surveying = asyncio.ensure_future(survey_receiver(settings, http, failed_lookup))
+        summarizing = (
+            feature.summarize(settings, client, failed_lookup, surveying) for feature in features.installed()
+        )
+        survey, causes, is_paused, summaries = await asyncio.gather(
+            surveying,
             read_causes(client, QUERY_TIMEOUT_S),
             is_queue_paused(client, QUERY_TIMEOUT_S),
-            _read_task_overview(settings, client, failed_lookup),
+            asyncio.gather(*summarizing),
         )
     report, problems = dict(survey.fields), list(survey.problems)
     if causes is not None:
         report |= _review_and_start_fields(causes)
-    _move_to_end(report, _LATE_OUTBOX_FIELDS)
     if is_paused:  # not a problem, because an operator has done it on purpose
         report["queue_paused"] = True
-    _move_to_end(report, _FLOW_FIELDS)
-    summary = None
-    if not isinstance(task_overview, Unanswered):
-        summary, reader = task_overview
-        if reader.queues.paused:
-            report["paused_queues"] = sorted(reader.queues.paused)
-        if failed_groups := [group for group in summary.groups if group.state is DisplayState.FAILED]:
-            report["tasks_failed"] = sum(group.count for group in failed_groups)
-        if any(group.is_capped for group in failed_groups):
-            report["tasks_failed_capped"] = True
-        report["verdict"] = state_verdict(survey, summary)
-    _move_to_end(report, _BEAT_FIELDS)
-    if summary is not None:  # not a problem, because a deploy or an autoscaler can be about to start the worker
-        lacking = {"unserved_queues": summary.unserved, "missing_keys": summary.missing_keys}
-        report |= {name: list(values) for name, values in lacking.items() if values}
-    _move_to_end(report, _STALL_FIELDS)
     if survey.warnings:
         report["warnings"] = [as_typed(f"{warning.title}. {warning.todo}") for warning in survey.warnings]
-    if summary is not None and not summary.has_counts:  # such a credential got these fields in a later release
-        _move_to_end(report, ("paused_queues", "tasks_failed", "tasks_failed_capped", "verdict"))
-    report |= _explain_task_counts(task_overview)
-    report |= {f"{name}_capped": True for name in _find_capped_counts(report, summary)}
+    for fields, _ in summaries:
+        report |= fields
+    _move_to_end(report, _LATE_FIELDS)
+    for _, last_fields in summaries:
+        report |= last_fields
+    report |= {f"{name}_capped": True for name, most in _MOST_COUNTED.items() if report.get(name, 0) >= most}
+    _move_to_end(report, ("results_failed_capped",))
     # None means that the quarantine is missing or unusable. If the database has not answered at all, the field is
     # absent.
     if report.get("quarantined", 0) is None:
@@ -230,31 +208,6 @@ def _review_and_start_fields(causes: TaskCauses) -> dict[str, Any]:
     return fields
 
 
-def _explain_task_counts(task_overview: tuple[TasksOverview, TaskReader] | Unanswered) -> dict[str, Any]:
-    """Return the fields that say how many of `tasks_failed` are results, and what was not looked at."""
-    if isinstance(task_overview, Unanswered):
-        return {"left_out": [f"The failed tasks and the verdict are left out: {task_overview.reason}"]}
-    summary, reader = task_overview
-    results = sum(group.count for group in summary.failed_results)
-    return {name: value for name, value in (("results_failed", results), ("left_out", reader.left_out)) if value}
-
-
-def _find_capped_counts(report: dict[str, Any], summary: TasksOverview | None) -> list[str]:
-    """Return the fields that may be too low, and have no flag for that among the earlier fields."""
-    names = [name for name, most in _MOST_COUNTED.items() if report.get(name, 0) >= most]
-    if summary is not None and any(group.is_capped for group in summary.failed_results):
-        names.append("results_failed")
-    return names
-
-
-def state_verdict(survey: Survey, summary: TasksOverview) -> str:
-    """Return the verdict. If it counts problems, it includes those that the dashboard only shows as lists of tasks."""
-    problems = survey.all_problems
-    if decide_verdict(problems, summary).problems:
-        problems = [replace(problem, tasks=None) for problem in problems]
-    return decide_verdict(problems, summary, survey.warnings).sentence
-
-
 def _move_to_end(report: dict[str, Any], names: tuple[str, ...]) -> None:
     for name in names:
         if name in report:
@@ -265,29 +218,12 @@ async def survey_receiver(
     settings: ConsumeSettings, http: Address | None, failed_lookup: Unanswered | None = None
 ) -> Survey:
     """Query the database, Orbit, and the running receiver at `http` if that is given."""
-    async with OrbitClient(settings.url, settings.credentials) as client, _open_pool(settings) as lanes:
+    async with (
+        OrbitClient(settings.url, settings.credentials) as client,
+        LanePool(settings.dsn, 2, name="receiver-status") as lanes,
+    ):
         instance = await result_or_unanswered(query_running_receiver(http))
         return await run_survey(settings, client, lanes, instance, failed_lookup=failed_lookup)
-
-
-def _open_pool(settings: ConsumeSettings) -> LanePool:
-    return LanePool(settings.dsn, 2, name="receiver-status")
-
-
-async def _read_task_overview(
-    settings: ConsumeSettings, client: OrbitClient, failed_lookup: Unanswered | None
-) -> tuple[TasksOverview, TaskReader] | Unanswered:
-    """Return the dashboard's task counts, and their reader."""
-    if failed_lookup is not None:
-        return failed_lookup
-    try:
-        async with _open_pool(settings) as lanes, asyncio.timeout(QUERY_TIMEOUT_S):
-            reader = await TaskReader.open(settings, client, lanes)
-            return await read_summary(reader), reader
-    except (OrbitError, DatabaseError) as error:
-        return Unanswered(explain_error(error))
-    except TimeoutError:
-        return Unanswered(f"no answer within {QUERY_TIMEOUT_S:.0f} s")
 
 
 async def query_running_receiver(http: Address | None) -> dict[str, Any] | Unanswered:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 import msgspec
 
@@ -22,7 +22,7 @@ from orbit.sdk import OrbitClient, OrbitError
 from orbit.sdk.task_ids import NamedTask, as_orbit_id, has_orbit_form, history_of
 from orbit.terminal.lines import printable, word
 from receiver.core.command.orbit_access import get_orbit_variables_async
-from receiver.core.command.run import EXIT_USAGE, fail, print_stderr
+from receiver.core.command.run import EXIT_FAILURE, EXIT_USAGE, fail, print_stderr
 from receiver.core.fatal_errors import explain_error
 from receiver.core.handler.call import HANDLER_VARIABLE
 from receiver.core.quarantine.rows import Quarantine
@@ -30,8 +30,8 @@ from receiver.core.records.quarantine import QuarantineState
 from receiver.core.records.queries import CALL_TIMEOUT_S, Queries
 from receiver.core.restore.deliveries import discarded_in_orbit
 from receiver.core.settings import SETTINGS_ERRORS, load_consume_settings
+from receiver.core.setup import StartRefused
 from receiver.core.setup.subscribe import with_subscription
-from receiver.embedded.child import EmbeddedFailed
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection
@@ -83,7 +83,7 @@ async def try_orbit_request(request: Callable[[OrbitClient, str], Awaitable[T]],
         settings = await with_subscription(load_consume_settings(variables))
         async with OrbitClient(settings.url, settings.credentials) as client:
             return await request(client, settings.subscription_id)
-    except (OrbitError, EmbeddedFailed, *SETTINGS_ERRORS) as error:
+    except (OrbitError, StartRefused, *SETTINGS_ERRORS) as error:
         print_stderr(f"{failure_message}: {explain_error(error)}")
         return None
 
@@ -182,3 +182,9 @@ def damage_field(name: str, text: str, *, is_object: bool = False) -> Members:
     except InvalidJSON as error:
         reason = f"{error.reason} at byte {error.offset} of {len(data)}"
     return {"damage": word(as_typed(f"the stored {name} is cut off or changed: {reason}; run: receiver verify"))}
+
+
+def exit_not_found(settings: Settings, subject: str, *, is_known: bool = False) -> NoReturn:
+    """Exit with 1, because no result is stored. `is_known` says that something else about `subject` was printed."""
+    phrase = "has stored no result of" if is_known else "has nothing about"
+    fail(f"{settings.consumer_name} {phrase} {subject} of queue {settings.credentials.queue_id}", EXIT_FAILURE)

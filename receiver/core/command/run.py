@@ -1,7 +1,4 @@
-"""The runtime that all commands of `receiver` share.
-
-Commands read their settings only from the environment, so those of Django and Celery are exported into it first.
-"""
+"""The runtime that all commands of `receiver` share. Each reads its settings only from the environment."""
 
 from __future__ import annotations
 
@@ -16,25 +13,22 @@ import click
 from orbit.mysql.errors import DatabaseError
 from orbit.mysql.lane import Lane
 from orbit.runtime.advice import as_typed
-from orbit.runtime.logs import configure_logging, get_logger, importing_application
-from orbit.runtime.output import OutputFailed, reserve_stdout
+from orbit.runtime.logs import get_logger, importing_application
+from orbit.runtime.output import OutputFailed
 from orbit.runtime.process import loop
 from orbit.runtime.process.journal import as_error
 from orbit.sdk import InvalidConfiguration, OrbitClient
 from orbit.sdk.greenlets import separate_loops
-from orbit.terminal.app import named_app
-from receiver.core.command.orbit_access import LONG_RUNNING_COMMANDS, get_orbit_variables
+from receiver.core.command.orbit_access import get_orbit_variables
 from receiver.core.fatal_errors import expected_errors, explain_error
 from receiver.core.settings import (
     DSN_VARIABLE,
     SETTINGS_ERRORS,
-    check_orbit_is_named,
     load_consume_settings,
     load_settings,
 )
+from receiver.core.setup import StartRefused
 from receiver.core.setup.subscribe import with_subscription
-from receiver.django.config import set_up_django_and_read_variables
-from receiver.embedded.child import EmbeddedFailed
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
@@ -46,58 +40,9 @@ EXIT_FAILURE: Final = 1
 EXIT_USAGE: Final = 2
 EXIT_INTERRUPTED: Final = 130
 
-_STORING_COMMANDS: Final = frozenset({"consume", "replay", "bind", "quarantine.retry", "quarantine.resubmit"})
-"""The commands that store results, and so need the user's handler. Each is named as `module` or `module.function`."""
-_COMMAND_GROUPS: Final = frozenset({"outbox", "quarantine", "show"})
-"""The subcommands of these groups have no --log-level, and log at the level WARNING."""
-
 T = TypeVar("T")
 
 _log: Final = get_logger("receiver.commands.run")  # users' filters know this name
-
-
-def prepare_process(command: str, function: str, log_level: str | None) -> None:
-    """Export the app's settings into the environment, and configure logging.
-
-    `command` and `function` name the command's implementation: a module of this package, and a function in it.
-    `log_level` is the value of --log-level, or None if the command has no such option.
-    """
-    if command not in LONG_RUNNING_COMMANDS:
-        # Scripts read the output of such a command, so whatever the application prints goes to stderr instead.
-        reserve_stdout()
-    # `work` exports the settings itself, later. With --reload, its child would otherwise inherit old values, instead of
-    # reading Django's settings anew.
-    if command != "work":
-        stores_results = command in _STORING_COMMANDS or f"{command}.{function}" in _STORING_COMMANDS
-        _export_app_settings(stores_results=stores_results)
-    if log_level is not None or command in _COMMAND_GROUPS:
-        configure_logging(log_level or "WARNING", prints_data=command not in LONG_RUNNING_COMMANDS)
-
-
-def _export_app_settings(*, stores_results: bool) -> None:
-    """Add Django's settings to the environment, and those of the app in --app.
-
-    With `stores_results`, a Django project without a handler is an error, because results would be stored without the
-    user's rows. With --app, that app becomes the handler, so there is no such error.
-    """
-    app_option = named_app()
-    os.environ.update(
-        read_settings(partial(set_up_django_and_read_variables, stores_results=stores_results and not app_option))
-    )
-    if app_option:
-        from receiver.app.commands.application import resolve_app_option, use_app  # only needed with --app
-
-        # `read_settings` only supplies the error handling.
-        read_settings(lambda _: use_app(resolve_app_option(app_option)))
-
-
-def export_django_handler() -> None:
-    """Export the handler of a Django project, as `prepare_process` does for a command that stores results.
-
-    Exits if the project seems to have forgotten its handler.
-    """
-    if not named_app():
-        os.environ.update(read_settings(partial(set_up_django_and_read_variables, stores_results=True)))
 
 
 def current_options() -> Mapping[str, Any]:
@@ -127,22 +72,6 @@ def get_orbit_variables_or_exit() -> Mapping[str, str]:
         return get_orbit_variables()
 
 
-def orbit_command_variables(*, starts_node: bool) -> Mapping[str, str]:
-    """Return the environment for the other program, `orbit`, with the app's settings added.
-
-    With `starts_node`, an embedded Orbit is started if the database has one, and the variables lead to it.
-    """
-    if starts_node:
-        reserve_stdout()
-    _export_app_settings(stores_results=False)
-    if not starts_node:
-        return os.environ
-    variables = get_orbit_variables_or_exit()
-    with exit_on_error():
-        check_orbit_is_named(variables)
-    return variables
-
-
 @contextmanager
 def exit_on_error() -> Iterator[None]:
     """End the process with 2 after a wrong setting, and with 1 after an error of the database or an embedded Orbit."""
@@ -150,7 +79,7 @@ def exit_on_error() -> Iterator[None]:
         yield
     except SETTINGS_ERRORS as error:
         fail(str(error), EXIT_USAGE)
-    except EmbeddedFailed as error:
+    except StartRefused as error:
         fail(str(error), EXIT_USAGE if error.wrong_setting else EXIT_FAILURE)
     except DatabaseError as error:
         fail(explain_error(error), EXIT_FAILURE)

@@ -19,20 +19,18 @@ from orbit.mysql.statement import Statement
 from orbit.protocol.backoff import reconnect_delay
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import alive, health, monitoring
-from orbit.runtime.shutdown import HARD_S, shutdown_signals
+from orbit.runtime.shutdown import Shutdown, shutdown_signals
 from orbit.sdk import HTTPError, InvalidResponse, OrbitClient, TransportError
-from receiver.app.commands.reload import drain_when_pipe_closes
+from receiver.core.command.orbit_access import may_start_orbit
 from receiver.core.command.run import read_settings, run_or_exit
 from receiver.core.consume.subscription import UNAVAILABLE_STATUSES
 from receiver.core.fatal_errors import explain_error
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.core.settings import check_optional_settings, load_dsn, load_settings
 from receiver.core.setup.binding import none_if_unsupported
-from receiver.django.installed import has_embedded_app
-from receiver.embedded.access import may_be_embedded
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from orbit.mysql.dsn import DSN
     from orbit.runtime.monitor import Address, Page
@@ -44,9 +42,12 @@ _PING: Final = Statement("SELECT 1")
 _log: Final = get_logger("receiver.commands.waiting")  # users' filters know this name
 
 
-def wait_for_services(http: Address | None, reload_pipe: int | None = None) -> None:
-    """Return once the services are available. A signal exits with 0, and a wrong setting exits as at any start."""
-    if not run_or_exit(_wait_until_available(read_settings(_load_services), http, reload_pipe)):
+def wait_for_services(http: Address | None, connect: Callable[[Shutdown], None] = lambda _: None) -> None:
+    """Return once the services are available. A signal exits with 0, and a wrong setting exits as at any start.
+
+    `connect` can add another way to ask for the shutdown.
+    """
+    if not run_or_exit(_wait_until_available(read_settings(_load_services), http, connect)):
         _log.info("stopped before any delivery was taken")
         raise SystemExit(0)
 
@@ -85,14 +86,14 @@ class _Services:
 
 def _load_services(variables: Mapping[str, str]) -> _Services:
     check_optional_settings(variables)
-    separate_orbit = None if may_be_embedded(variables, asked_for=has_embedded_app()) else load_settings(variables)
+    separate_orbit = None if may_start_orbit(variables) else load_settings(variables)
     return _Services(load_dsn(variables), separate_orbit)
 
 
-async def _wait_until_available(services: _Services, http: Address | None, reload_pipe: int | None) -> bool:
+async def _wait_until_available(services: _Services, http: Address | None, connect: Callable[[Shutdown], None]) -> bool:
     """Wait while serving the health checks. Return False if the process was told to stop."""
     with shutdown_signals() as shutdown:
-        drain_when_pipe_closes(reload_pipe, shutdown, HARD_S)
+        connect(shutdown)
         async with (
             nullcontext() if http is None else monitoring(http, {"/livez": alive, "/readyz": services.readiness})
         ):

@@ -9,7 +9,8 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Protocol
+from functools import cache
+from typing import TYPE_CHECKING
 
 from orbit import tracing
 from orbit.mysql.errors import DatabaseError, Kind
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
     from receiver.core.quarantine.keeper import KeepRefusedEvent
 
 
-class RetryRules(Protocol):
+class RetryRules:
     """The hook for functions that decide about their own retries. Each batch of deliveries has its own instance."""
 
     async def release_for(self, deliveries: Sequence[Delivery], decision: Release | Pause) -> Exception | None:
@@ -93,7 +94,7 @@ class DeliveryHandler:
             )
             for position, delivery in enumerate(deliveries)
         }
-        retry_rules = self._retry_rules()
+        retry_rules = cache(self._retry_rules)  # made late, because a handler can import its App when it is called
         try:
             async with aclosing(self._queue.put(list(undecided.values()))) as decisions:
                 async for decision, entries in decisions:
@@ -105,13 +106,13 @@ class DeliveryHandler:
                     if isinstance(decision, Acknowledge):
                         report_stored(self._tally, decision, entries, started_at)
                         end(decided, None)
-                    elif (release := await retry_rules.release_for(decided, decision)) is not None:
+                    elif (release := await retry_rules().release_for(decided, decision)) is not None:
                         end(decided, release)
                     else:
                         none_applied = self._tally.last_applied_at == last_applied_at
                         self._reporter.report_failures(decided, entries, decision, none_applied=none_applied)
                         end(decided, _exception_for_sdk(decision))
-            await retry_rules.finish()
+            await retry_rules().finish()
         except asyncio.CancelledError as error:
             for position, entry in undecided.items():
                 self._reporter.report_cancelled(entry)

@@ -12,8 +12,8 @@ There are four mechanisms:
    them to it again and again. So a process that knows the type does not wait for a delivery: it finds them in the
    quarantine and stores them. Whoever gets the delivery later acknowledges a duplicate.
 
-4. Requests. An operator can request a retry; see `receiver.core.repair.results`. A worker takes a lease on the request, so
-   that no other runs the same failing function. If it dies, another takes the request later. That an event is stored
+4. Requests. An operator can request a retry; see `receiver.core.repair.results`. A worker takes a lease on the request,
+   so that no other runs the same failing function. If it dies, another takes the request later. That an event is stored
    only once does not depend on this lease, but on the inbox table.
 
 To make a delivery *due* is to end its backoff, so that Orbit sends it now. Two causes are not failures that a fix would

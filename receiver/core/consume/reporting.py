@@ -11,7 +11,7 @@ from orbit.runtime.logs import get_logger, log_each
 from orbit.runtime.task_logs import escaped, id_label
 from orbit.sdk.usercode.exceptions import class_name, details, line_of
 from receiver.core.handler.hand_backs import USE_ONCE_ADVICE
-from receiver.core.inbox.cause import WATCHDOG_ADVICE
+from receiver.core.inbox.cause import KEY_MISSING, RESTORE_KEY_ADVICE, WATCHDOG_ADVICE
 from receiver.core.inbox.decision import CONNECTION_TRIES, Acknowledge, Pause, Release
 from receiver.core.inbox.entry import Entry
 from receiver.core.inbox.outcome import (
@@ -25,7 +25,6 @@ from receiver.core.inbox.outcome import (
 )
 from receiver.core.quarantine.failure import stack_text
 from receiver.core.quarantine.refusal import UnparsedEvent
-from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -190,7 +189,7 @@ def _error_log_fields(error: Exception) -> dict[str, Any]:
     if isinstance(error, HandlerFailed) and error.unknown_type:
         return {"reason": str(error), "todo": _AFTER_DEPLOY}
     if isinstance(error, HandlerFailed):
-        todo = RESTORE_KEY_ADVICE if isinstance(error.error, KeyMissing) else FIX_HANDLER_ADVICE
+        todo = RESTORE_KEY_ADVICE if error.signature.startswith(KEY_MISSING) else FIX_HANDLER_ADVICE
         return {"reason": str(error), "todo": todo}
     if isinstance(error, EventRefused):
         return {"reason": str(error)}

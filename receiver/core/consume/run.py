@@ -8,13 +8,15 @@ from __future__ import annotations
 import asyncio
 from contextlib import AsyncExitStack, aclosing, nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from orbit.runtime.logs import get_logger
 from orbit.runtime.monitor import monitoring
 from orbit.sdk import EventConsumer, OrbitClient
 from orbit.sdk.usercode.functions import called
+from receiver import features
 from receiver.core.consume.database import Database, open_database
+from receiver.core.consume.deliveries import RetryRules
 from receiver.core.consume.path import concurrent_transactions, open_event_path
 from receiver.core.consume.reporting import ExceptionFields
 from receiver.core.consume.services import Services
@@ -27,22 +29,21 @@ from receiver.core.observe.mistakes import record_configured_handler
 from receiver.core.observe.monitor import Monitor
 from receiver.core.setup.binding import bind
 from receiver.core.setup.connections import warn_of_limit
-from receiver.core.setup.senders import TAKE_OVER_ADVICE, describe_other_senders, read_other_senders
 from receiver.core.setup.startup import check_handler_tables
-from receiver.exactly_once.hooks import OwnRetries, install_back_pressure
-from receiver.outbox.relay import Relay
 
 if TYPE_CHECKING:
     from collections import Counter
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Callable
     from contextlib import AbstractAsyncContextManager
-    from typing import Never, TypeAlias
+    from typing import TypeAlias
 
     from orbit.runtime.monitor import Address
     from orbit.runtime.shutdown import Shutdown
     from orbit.sdk import ConsumerCounts
     from receiver.core.config.retention import Retention
     from receiver.core.handler.transaction import OnResult
+    from receiver.core.inbox.queue import Observer
+    from receiver.core.quarantine.rows import Quarantine
     from receiver.core.settings import ConsumeSettings
 
     ServePage: TypeAlias = Callable[[ConsumeSettings, OrbitClient, Monitor], AbstractAsyncContextManager[Address]]
@@ -83,10 +84,12 @@ async def consume(
             client,
             database,
             draining=shutdown.drain,
-            observer=install_back_pressure(settings.handler, concurrent_transactions(settings)),
-            retry_rules=partial(OwnRetries, client, exception_fields=ExceptionFields()),
+            observer=_queue_observer(settings),
+            retry_rules=partial(_retry_rules, client, ExceptionFields()),
         ) as path,
-        aclosing(Services(settings, client, database, path, shutdown.drain, hangs=hangs)) as services,
+        aclosing(
+            Services(settings, client, database, path, shutdown.drain, hangs=hangs, has_metrics=http is not None)
+        ) as services,
         AsyncExitStack() as stack,
     ):
         if http is not None:
@@ -95,7 +98,7 @@ async def consume(
             address = await stack.enter_async_context(page(settings, client, services.monitor))
             _log.info("page", url=f"http://{address}/")
         retention = settings.retention if applies_retention else None
-        checked = await shutdown.unless(_run_startup_checks(client, settings, database, retention, services.relay))
+        checked = await shutdown.unless(_run_startup_checks(client, settings, database, retention))
         if not (checked and await services.start(shutdown, applies_retention=applies_retention)):
             _log.info("stopped before any delivery was taken")
             return
@@ -109,9 +112,20 @@ async def consume(
         )
         try:
             async with while_ready(services.monitor):
-                await _run(path.consumer, services.relay, services.loops(), shutdown)
+                await _run(path.consumer, services, shutdown)
         finally:
             _log_totals(path.consumer.counts, path.tally.outcomes)
+
+
+def _queue_observer(settings: ConsumeSettings) -> Observer | None:
+    transactions = concurrent_transactions(settings)
+    observers = (feature.queue_observer(settings.handler, transactions) for feature in features.in_use())
+    return next((observer for observer in observers if observer is not None), None)
+
+
+def _retry_rules(client: OrbitClient, fields: ExceptionFields, quarantine: Quarantine) -> RetryRules:
+    rules = (feature.retry_rules(client, quarantine, fields) for feature in features.in_use())
+    return next(filter(None, rules), RetryRules())
 
 
 def _name_in_log(handler: OnResult | None) -> str:
@@ -122,7 +136,7 @@ def _name_in_log(handler: OnResult | None) -> str:
 
 
 async def _run_startup_checks(
-    client: OrbitClient, settings: ConsumeSettings, database: Database, retention: Retention | None, relay: Relay
+    client: OrbitClient, settings: ConsumeSettings, database: Database, retention: Retention | None
 ) -> None:
     """Check the subscription and the database, and bind them to each other, before any delivery is taken.
 
@@ -140,9 +154,6 @@ async def _run_startup_checks(
 
         await retry_while_unavailable(partial(check_requirements, client, probe.lane), has_answered=True)
     binding = await retry_while_unavailable(partial(bind, client, probe.lane, settings, subscription))
-    if other_senders := await read_other_senders(probe.lane, settings):
-        relay.may_send = False
-        _log.warning("outbox not relayed", reason=describe_other_senders(other_senders), todo=TAKE_OVER_ADVICE)
     await admission.prepare(probe.lane, subscription, binding)
     await record_configured_handler(probe.lane, settings, admission.earlier_names)
     if not admission.earlier_names and (names := await probe.other_names()):
@@ -150,12 +161,10 @@ async def _run_startup_checks(
         _log.warning("no events under this name", consumer_name=settings.consumer_name, others=", ".join(names))
 
 
-async def _run(
-    consumer: EventConsumer, relay: Relay, background_loops: list[Coroutine[Any, Any, Never]], shutdown: Shutdown
-) -> None:
+async def _run(consumer: EventConsumer, services: Services, shutdown: Shutdown) -> None:
     """Run the consumer, the background loops, and the tasks that stop it. All of them end before this returns."""
     # A background loop only ends with an exception. The consumer must then end too, because nothing might resume it.
-    background_tasks = [asyncio.create_task(loop, name="receiver-watch") for loop in background_loops]
+    background_tasks = [asyncio.create_task(loop, name="receiver-watch") for loop in services.loops()]
     running = asyncio.create_task(consumer.run(), name="receiver-consumer")
     stopping = [
         asyncio.create_task(_stop_on_signal(shutdown.drain, consumer, DRAIN_S - CLOSE_S), name="receiver-drain"),
@@ -164,7 +173,7 @@ async def _run(
     try:
         await asyncio.wait({running, *background_tasks}, return_when=asyncio.FIRST_COMPLETED)
         if running.done() and not shutdown.hard.is_set():
-            await relay.finish()  # lets it submit the tasks that it has already taken from the outbox
+            await services.finish()
     finally:
         for task in (running, *background_tasks, *stopping):
             task.cancel()

@@ -1,4 +1,4 @@
-"""The services beside the event's path: the relay, early retries, the watch for restores, retention and monitoring."""
+"""The services beside the event's path: early retries, the watch for restores, retention, monitoring, and features'."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from orbit.mysql.errors import DatabaseError
 from orbit.runtime.progress import watched
 from orbit.sdk import EventConsumer, OrbitClient
-from receiver.core.consume import app_hooks
+from receiver import features
 from receiver.core.consume.database import Database
 from receiver.core.consume.early_retry import EarlyRetry
 from receiver.core.consume.leases import log_leased_results
@@ -19,15 +19,12 @@ from receiver.core.inbox.store import Store
 from receiver.core.observe.hangs import HangWatch
 from receiver.core.observe.mistakes import keep_recording_mistakes
 from receiver.core.observe.monitor import Monitor
-from receiver.core.observe.task_counts import count_waiting
 from receiver.core.repair.verify.examine import are_tables_consistent
 from receiver.core.repair.verify.rules import Scope
 from receiver.core.restore.loss import LossCheck
 from receiver.core.restore.recovery import Recovery
 from receiver.core.restore.watch import LossWatch
 from receiver.core.setup.probe import Probe
-from receiver.embedded.node_client import EmbeddedNodeClient
-from receiver.outbox.relay import Relay
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine
@@ -36,6 +33,7 @@ if TYPE_CHECKING:
     from orbit.protocol.events.event import Event
     from orbit.runtime.shutdown import Shutdown
     from receiver.core.inbox.health import Health
+    from receiver.core.observe.service import Service
     from receiver.core.retention.retention import RetentionJob
     from receiver.core.settings import ConsumeSettings
 
@@ -52,24 +50,21 @@ class Services:
         draining: asyncio.Event,
         *,
         hangs: HangWatch,
+        has_metrics: bool,
     ) -> None:
-        self._settings, self._client, self._database, self._path = settings, client, database, path
-        self._draining = draining
+        self.settings, self.client, self.database, self._path = settings, client, database, path
+        self.draining = draining
         self._early_retry = EarlyRetry(
             client, settings.subscription_id, path.queue, path.quarantine, path.tally, admission=database.admission
         )
-        loss_check = LossCheck(client, database.lanes, settings.scope, settings.subscription_id)
-        self.relay = Relay(
-            client,
-            database.lanes,
-            _nothing_removed if settings.embedded else loss_check.permanent_losses.removed_until,
-            draining,
-            app_hooks.blocked_rows_check(settings, client, database),
-            is_awaited=app_hooks.awaited_tasks(settings),
-        )
-        self._loss_watch = self._create_loss_watch(loss_check)
+        self.loss_check = LossCheck(client, database.lanes, settings.scope, settings.subscription_id)
+        self._loss_watch = self._create_loss_watch(self.loss_check)
         hangs.is_outage = lambda: path.queue.health.outage
+        self.has_metrics = has_metrics
         self.monitor = self._create_monitor(hangs)
+        # The metrics cover the whole database, which other processes may use with other features.
+        for feature in features.installed() if has_metrics else features.in_use():
+            feature.add_services(self)
         self._retention: RetentionJob | None = None
 
     async def start(self, shutdown: Shutdown, *, applies_retention: bool) -> bool:
@@ -78,35 +73,45 @@ class Services:
             # `receiver consume` does not need this. A worker loads it now, before any task can run.
             from receiver.core.retention.retention import RetentionJob
 
-            database = self._database
+            database = self.database
             self._retention = RetentionJob(
-                self._client, database.lanes, self._settings, database.fence.check, database.admission.earlier_names
+                self.client, database.lanes, self.settings, database.fence.check, database.admission.earlier_names
             )
+        for service in self.monitor.services:
+            if not await shutdown.unless(service.start()):
+                return False
         return (
             await shutdown.unless(self._loss_watch.start())
             and await shutdown.unless(self._early_retry.start())
-            and await shutdown.unless(log_leased_results(self._client, self._settings.subscription_id))
+            and await shutdown.unless(log_leased_results(self.client, self.settings.subscription_id))
         )
 
     def loops(self) -> list[Coroutine[Any, Any, Never]]:
         """Return the loops to run beside the consumer. Each must be `watched`, or it could hang unnoticed."""
-        settings, database, path = self._settings, self._database, self._path
+        settings, database, path = self.settings, self.database, self._path
         lanes, fence = database.lanes, database.fence
         loops = [
             _pause_in_outages(
                 path.queue.health, path.consumer, path.store, database.probe, partial(fence.advance, lanes)
             ),
             self._early_retry.run(embedded=settings.embedded),
-            self._early_retry.follow_requests(self._draining),
+            self._early_retry.follow_requests(self.draining),
             keep_recording_mistakes(settings.mistakes, lanes, settings.scope),
-            self.relay.run(),
-            *([self.relay.leadership.run(settings.allowance, self._draining)] if self.relay.may_send else []),
+            *(loop for service in self.monitor.services for loop in service.loops()),
             fence.follow_storing(lanes),
             watched("spare connections")(settings.allowance.close_spare)(),
         ]
         if self._retention is not None:
             loops.append(self._retention.run(settings.retention))
         return loops
+
+    def add(self, service: Service) -> None:
+        self.monitor.services.append(service)
+
+    async def finish(self) -> None:
+        """Let the features' services complete what is under way. Safe to cancel."""
+        for service in self.monitor.services:
+            await service.finish()
 
     async def aclose(self) -> None:
         """End what the monitor and the watch have started."""
@@ -116,10 +121,10 @@ class Services:
             await self._loss_watch.close()
 
     def _create_loss_watch(self, loss_check: LossCheck) -> LossWatch:
-        settings, database, health = self._settings, self._database, self._path.queue.health
+        settings, database, health = self.settings, self.database, self._path.queue.health
         check_tables = partial(are_tables_consistent, settings.dsn, Scope(**settings.scope), settings.allowance)
         recovery = Recovery(
-            self._client, database.lanes, settings, database.admission, database.fence, health, check_tables
+            self.client, database.lanes, settings, database.admission, database.fence, health, check_tables
         )
         return LossWatch(
             loss_check,
@@ -132,32 +137,20 @@ class Services:
         )
 
     def _create_monitor(self, hangs: HangWatch) -> Monitor:
-        settings, path = self._settings, self._path
+        settings, path = self.settings, self._path
         return Monitor(
             loss=self._loss_watch,
-            relay=self.relay,
             hangs=hangs,
             consumer=path.consumer,
             store=path.store,
             quarantine=path.quarantine,
             keeper=path.quarantine_writer,
-            lanes=self._database.lanes,
+            lanes=self.database.lanes,
             database=path.queue.health,
             tally=path.tally,
             mistakes=settings.mistakes,
-            draining=self._draining,
-            count_waiting=partial(count_waiting, self._client, settings.handler),
-            node=EmbeddedNodeClient(settings) if settings.embedded else None,
+            draining=self.draining,
         )
-
-
-async def _nothing_removed() -> None:
-    """Return None, which tells the relay that Orbit has not removed any old tasks.
-
-    A restore can bring back outbox rows that were already submitted. A separate Orbit may have removed those tasks and
-    their idempotency keys since, so the relay asks up to which time it has. An embedded Orbit is restored together with
-    the outbox, so that cannot happen, and this function replaces the query.
-    """
 
 
 @watched("outage check")

@@ -8,7 +8,6 @@ call               loads the handler, makes one call in an asyncio task, and tur
 router             a handler that has a function for each type of task
 hand_backs         reads the result with which an `exactly_once` task asks for its body
 function           checks that a function can be a handler, and whether it is async
-adapters           converts a framework's object, such as a Celery app, into a handler
 running            runs the function on the event loop or in a thread
 current            the context variable with the running call, and the hooks for Django
 origin             identifies a call, so that a replay derives the same keys for the tasks that it submits
@@ -31,6 +30,7 @@ queued             traces the error of a queued statement back to its call of `e
 encryption_scope   whether a call or a task has got decrypted data, and so must encrypt what it sends
 mistakes           problems of a handler that are reported although its event is stored
 errors             the exception that a failed statement raises
+stored_paths       keeps the paths under which exceptions are stored
 guard              which statements may be sent
 values             how values are written into a statement
 multirow           joins a list of parameters into multi-row INSERTs
@@ -38,14 +38,3 @@ defaults           completes dicts with different keys, so that they can be join
 timestamps         converts the datetimes that go into TIMESTAMP columns
 column_types       looks those columns up
 """
-
-from typing import TYPE_CHECKING
-
-from orbit.runtime.exports import lazy_exports
-
-__all__ = ["OnResult", "Transaction"]
-
-if TYPE_CHECKING:
-    from receiver.core.handler.transaction import OnResult, Transaction
-else:
-    __getattr__, __dir__ = lazy_exports(__name__, {"receiver.core.handler.transaction": "OnResult Transaction"})

@@ -12,8 +12,11 @@ if TYPE_CHECKING:
 
 
 def call_after_import(name: str, callback: Callable[[], object]) -> None:
-    """Let a later import of this module call `callback` before it returns."""
-    sys.meta_path.insert(0, _Finder(name, callback))
+    """Call `callback` now if this module is imported, or else let its import do so before it returns."""
+    if name in sys.modules:
+        callback()
+    else:
+        sys.meta_path.insert(0, _Finder(name, callback))
 
 
 class _Finder:

@@ -40,7 +40,6 @@ from orbit.runtime.settings import SettingsError
 from orbit.sdk.usercode.exceptions import class_name, is_a, line_of, members
 from orbit.sdk.usercode.named import NotFound, load_named
 from receiver.core.handler import running
-from receiver.core.handler.adapters import as_handler
 from receiver.core.handler.awaits import collect_unawaited_coroutines
 from receiver.core.handler.current import BEFORE_CALL_HOOKS, CURRENT_CALL
 from receiver.core.handler.encryption_scope import ENCRYPTION_SCOPE, EncryptionScope, use_encryption_scope
@@ -57,7 +56,8 @@ from receiver.core.handler.transaction import OnResult, Transaction
 from receiver.core.handler.unwritten import OwnSessions, install_session_hooks
 from receiver.core.handler.watch import install_hooks, report_late_write
 from receiver.core.inbox.outcome import HandlerFailed
-from receiver.outbox.records.inserts import outbox_advice
+from receiver.core.records.outbox.advice import outbox_advice
+from receiver.features import as_handler
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

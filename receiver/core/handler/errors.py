@@ -14,6 +14,7 @@ from sqlalchemy.exc import DBAPIError
 
 from orbit.mysql.connection.driver import errno_of
 from orbit.mysql.errors import Kind, Stage, StatementFailed, classify
+from receiver.core.handler.stored_paths import keeps_path
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import ExceptionContext
@@ -59,6 +60,7 @@ def _combined_class(original: type[DBAPIError]) -> type:
     return type(original.__name__, (original, StatementFailed), members)
 
 
+@keeps_path
 def _restore(original: type[DBAPIError], arguments: tuple[Any, ...]) -> Any:
     """Rebuild a pickled error. Pickles refer to this function by its module and name, so neither may change."""
     return _make_statement_failed(original(*arguments))

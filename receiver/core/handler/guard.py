@@ -23,6 +23,8 @@ from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
+from receiver.core.handler.stored_paths import keeps_path
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
@@ -54,10 +56,12 @@ _PLAIN_NAME: Final = re.compile(r"`\w+`", re.ASCII)
 _PLAIN_VERSIONED_COMMENT: Final = re.compile(r"/\*![\w\s]*\*/")
 
 
+@keeps_path
 class NotAllowed(ValueError):
     """A handler may not do this. The message is a fixed text, without any part of a statement."""
 
 
+@keeps_path
 class Advice(str):
     """A hint for the user, attached to a library's exception with `add_note`.
 

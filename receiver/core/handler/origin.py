@@ -14,8 +14,10 @@ from itertools import count
 from typing import Final
 
 from orbit.sdk.errors import InvalidRequest
+from receiver.core.handler.stored_paths import keeps_path
 
 
+@keeps_path
 class NotDerivable(InvalidRequest):
     """A batch function has submitted a task without a key.
 

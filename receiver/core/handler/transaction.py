@@ -17,6 +17,7 @@ from sqlalchemy.util import greenlet_spawn
 
 from receiver.core.handler.guard import NotAllowed
 from receiver.core.handler.statements import Parameters
+from receiver.core.handler.stored_paths import keeps_path
 from receiver.core.records import locks
 
 if TYPE_CHECKING:
@@ -161,6 +162,7 @@ class SyncTransaction:
         return None
 
 
+@keeps_path
 class OnlyAsync(AttributeError):
     """A blocking session or connection was asked for a member that only the async one has."""
 

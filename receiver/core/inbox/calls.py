@@ -64,8 +64,8 @@ class TransactionOutcome(NamedTuple):
 class NeedsSavepoint(Exception):
     """A call of the handler must be repeated, but has already written, and there is no savepoint to undo that.
 
-    A call is only repeated to move its function (see `receiver.core.handler.running`), which is too rare to begin every call
-    with a savepoint.
+    A call is only repeated to move its function (see `receiver.core.handler.running`), which is too rare to begin every
+    call with a savepoint.
     """
 
 

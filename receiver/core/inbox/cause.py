@@ -16,6 +16,9 @@ WATCHDOG_ADVICE: Final = (
     "if only slow calls are hit, look for a watchdog or a proxy that ends sessions which are idle in a transaction,"
     " and allow the receiver's sessions 5 s"
 )
+KEY_MISSING: Final = "KeyMissing("
+"""How a signature begins if an encryption key was missing. Any receiver can read one, also without that feature."""
+RESTORE_KEY_ADVICE: Final = "Put that key back into RECEIVER_ENCRYPTION_KEYS, and restart the workers."
 
 _ERRNO: Final = " with MySQL error "
 

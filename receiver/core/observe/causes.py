@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
+from receiver.core.inbox.cause import KEY_MISSING, RESTORE_KEY_ADVICE
 
 _WORKER_LOST: Final = "Its worker was killed, or has lost its connection."
 _TIME_LIMIT: Final = "It has reached its time limit."
@@ -51,7 +51,7 @@ _CRASH_CODE: Final = re.compile(r"EXIT_\d+|SIG[A-Z0-9]+|HANDLER_CRASHED")
 
 def explain_cause(cause: str) -> str:
     """Return a sentence that explains the cause, or an empty string if the cause speaks for itself."""
-    if cause.startswith(f"{KeyMissing.__name__}("):  # only our own exception of this name has a key's id after it
+    if cause.startswith(KEY_MISSING):  # only our own exception of this name has a key's id after it
         return _NO_KEY
     if call := _AMBIGUOUS_CALL.match(cause):
         return _AMBIGUOUS_CALL_ADVICE.format_map(call.groupdict())

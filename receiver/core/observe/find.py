@@ -14,19 +14,15 @@ from orbit.protocol.http.replay import ReplaySource
 from orbit.sdk import OrbitError
 from receiver.core.inbox.attempts import RETRYING
 from receiver.core.records.event_sql import CREATE_KEY_INDEX
-from receiver.core.records.outbox.states import RowState
 from receiver.core.records.queries import TooLarge
 from receiver.core.restore.deliveries import fetch_events, list_tried_deliveries
 from receiver.core.setup.binding import none_if_unsupported
-from receiver.flows.problems import describe_progress
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from orbit.sdk import OrbitClient
-    from receiver.core.records.outbox.rows import OutboxEntry
     from receiver.core.records.queries import Queries, StoredEvent
-    from receiver.flows.reading import FlowReader
 
 
 class NoKeyIndex(TooLarge):
@@ -94,21 +90,6 @@ def last_task_event(events: Sequence[EventSummary]) -> EventSummary | None:
     # outcome of the original one. So skip each task that another one names as its `retry_of`.
     retried_ids = {event.retry_of for event in events}
     return next((event for event in reversed(events) if event.task_id not in retried_ids), None)
-
-
-async def add_flow_progress(
-    flows: FlowReader, entries: Sequence[OutboxEntry], *, members: bool = False
-) -> list[OutboxEntry]:
-    """Return the outbox entries, with the progress of each blocked one as its `reason`.
-
-    With `members`, the text also names some of the tasks that it waits for. Raises NotCommitted. Safe to cancel.
-    """
-    blocked_flows = await flows.of_keys([entry.key for entry in entries if entry.state == RowState.BLOCKED])
-    reasons = {
-        (flow.join.key, flow.join.queue_id): describe_progress(await flows.with_members(flow) if members else flow)
-        for flow in blocked_flows
-    }
-    return [entry._replace(reason=reasons.get((entry.key, entry.queue_id), entry.reason)) for entry in entries]
 
 
 async def find_events_by_key(queries: Queries, client: OrbitClient, key: str) -> list[StoredEvent]:

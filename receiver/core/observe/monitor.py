@@ -12,29 +12,26 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 from importlib.metadata import version
-from itertools import chain, islice
-from typing import TYPE_CHECKING, Final
+from itertools import islice
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from orbit.mysql.errors import BUDGET_SPENT, DatabaseError
 from orbit.runtime import metrics
 from orbit.runtime.advice import as_typed
 from orbit.runtime.monitor import alive, health
 from orbit.runtime.recent import CachedValue
-from receiver.celery.beat.status import BeatStore, is_scheduler_working
 from receiver.core.inbox.outcome import Outcome
 from receiver.core.observe.hangs import HangWatch
-from receiver.core.records.outbox.rows import Outbox, OutboxSummary
-from receiver.flows.reading import FlowOverview, FlowReader
+from receiver.core.observe.service import Service
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
+    from collections.abc import Callable, Iterator
 
     from prometheus_client.metrics_core import Metric
 
     from orbit.mysql.pool import LanePool
     from orbit.runtime.monitor import Page, Pages
     from orbit.sdk import EventConsumer
-    from receiver.celery.records.beat.lease import Lease
     from receiver.core.handler.mistakes import Mistakes
     from receiver.core.inbox.health import Health
     from receiver.core.inbox.store import Store
@@ -42,8 +39,6 @@ if TYPE_CHECKING:
     from receiver.core.quarantine.keeper import QuarantineWriter
     from receiver.core.quarantine.rows import Quarantine
     from receiver.core.restore.watch import LossWatch
-    from receiver.embedded.node_client import EmbeddedNodeClient
-    from receiver.outbox.relay import Relay
 
 DATABASE_TIMEOUT_S: Final = 2.0
 """The database must answer within this time."""
@@ -55,12 +50,14 @@ MAX_IN_DOUBT_PER_QUERY: Final = 64
 """One query looks up at most this many events in doubt."""
 
 COUNT_INTERVAL_S: Final = 10.0
-"""The events in the quarantine and the tasks in the outbox are counted at most this often."""
+"""Rows and tasks are counted at most this often."""
 
 _DEFAULT_OUTAGE_REASON: Final = (
     "the database is tested until they can. It refuses them or confirms no COMMIT; the log has the reason"
 )
 """This continues the words "events cannot be stored; " in `Monitor.checks`."""
+
+ServiceT = TypeVar("ServiceT", bound=Service)
 
 
 class Monitor:
@@ -82,13 +79,9 @@ class Monitor:
         mistakes: Mistakes,
         draining: asyncio.Event,
         loss: LossWatch,
-        relay: Relay,
-        count_waiting: Callable[[], Awaitable[dict[str, int] | None]],
-        node: EmbeddedNodeClient | None = None,
         hangs: HangWatch | None = None,
     ) -> None:
-        self.node = node
-        """The client for an embedded Orbit's server, or None if Orbit is separate."""
+        self.services: list[Service] = []
         self.consumer = consumer
         self._store = store
         self._quarantine = quarantine
@@ -103,13 +96,8 @@ class Monitor:
         self._draining = draining
         self._database_problem = CachedValue(self._check_database, every_s=DATABASE_CHECK_INTERVAL_S)
         self._quarantine_count = CachedValue(self._count_quarantined, every_s=COUNT_INTERVAL_S)
-        self.waiting = CachedValue(count_waiting, every_s=COUNT_INTERVAL_S)
-        """The due tasks by queue name, or None if they are not known."""
-        self.relay = relay
         self._extra_checks: dict[str, Callable[[], str | None]] = {}
         self.hangs = hangs or HangWatch(draining)
-        self._outbox_state = CachedValue(self._read_outbox_state, every_s=COUNT_INTERVAL_S)
-        self._beat_lease = CachedValue(self._read_lease, every_s=COUNT_INTERVAL_S)
 
     @property
     def pages(self) -> Pages:
@@ -120,9 +108,12 @@ class Monitor:
         """Cancel the queries that are running."""
         await self._database_problem.close()
         await self._quarantine_count.close()
-        await self._outbox_state.close()
-        await self._beat_lease.close()
-        await self.waiting.close()
+        for service in self.services:
+            await service.close()
+
+    def service(self, kind: type[ServiceT]) -> ServiceT:
+        """Return a feature's service, which this receiver must have."""
+        return next(service for service in self.services if isinstance(service, kind))
 
     def add_check(self, name: str, problem: Callable[[], str | None]) -> None:
         """Let the readiness depend on another part of the process too. `problem` returns None if all is well."""
@@ -159,26 +150,20 @@ class Monitor:
         return health(await self.checks())
 
     async def metrics(self) -> Page:
-        """Answer with the current values, and with those of an embedded node while it answers."""
-        if self.node is None:
-            return await self._own_metrics()
-        own, node_metrics = await asyncio.gather(self._own_metrics(), self.node.metrics())
-        return replace(own, body=own.body + (node_metrics or b""))
+        """Answer with the current values, also those of the services."""
+        further = (service.metrics(self._database_answers) for service in self.services)
+        own, texts = await asyncio.gather(self._own_metrics(), asyncio.gather(*further))
+        return replace(own, body=own.body + b"".join(texts))
 
     async def _own_metrics(self) -> Page:
-        receiver_metrics, by_queue = await asyncio.gather(self._receiver_metrics(), self.waiting.get())
-        due = metrics.gauge("receiver_tasks_waiting", "Due tasks that wait for a worker.", by_queue or {}, "queue_name")
-        return metrics.page([*receiver_metrics, due])
-
-    async def _receiver_metrics(self) -> Iterator[Metric]:
         # The database check settles the events in doubt that are stored, so that the metrics do not report them.
         if self.health.in_doubt:
             await self._database_problem.get()
-        quarantined = await self.quarantined()
-        # None means that the database has an outage, or that the query has failed. The further ones are then skipped.
-        outbox_state = None if quarantined is None else await self._outbox_state.get()
-        lease = None if outbox_state is None else await self._beat_lease.get()
-        return chain(self._event_metrics(quarantined), self._outbox_metrics(outbox_state), self._beat_metrics(lease))
+        return metrics.page(self._event_metrics(await self.quarantined()))
+
+    async def _database_answers(self) -> bool:
+        """Whether further queries are worth a try, because there is no outage, and the first one has succeeded."""
+        return await self.quarantined() is not None
 
     async def quarantined(self) -> int | None:
         """Return how many refused events wait in the quarantine, or None if that is not known."""
@@ -205,69 +190,6 @@ class Monitor:
             return len(await self._quarantine.open_delivery_ids(budget_s=DATABASE_TIMEOUT_S))
         except DatabaseError:
             return None
-
-    async def _read_outbox_state(self) -> tuple[OutboxSummary, FlowOverview] | None:
-        """Count the outbox's tasks and the flows, or return None if a query fails."""
-        queue_id = self._store.scope["queue_id"]
-        try:
-            summary = await Outbox(self.lanes, queue_id, budget_s=DATABASE_TIMEOUT_S).summary()
-            # The metrics only need counts, so no flow's details are read.
-            flows = await FlowReader(self.lanes, queue_id, budget_s=DATABASE_TIMEOUT_S).overview(described=0)
-        except DatabaseError:
-            return None
-        return summary or OutboxSummary(), flows or FlowOverview()
-
-    async def _read_lease(self) -> Lease | None:
-        try:
-            return await BeatStore(self.lanes, self._store.scope, budget_s=DATABASE_TIMEOUT_S).lease()
-        except DatabaseError:
-            return None
-
-    def _beat_metrics(self, lease: Lease | None) -> Iterator[Metric]:
-        yield metrics.gauge(
-            "receiver_beat_in_charge",
-            "1 for the worker that runs Celery's scheduler; 0 for the last one if there is no leader or it fails."
-            " Absent before the first --beat, and after `receiver dismiss`.",
-            {} if lease is None else {lease.holder.worker: is_scheduler_working(lease)},
-            "worker",
-        )
-
-    def _outbox_metrics(self, outbox_state: tuple[OutboxSummary, FlowOverview] | None) -> Iterator[Metric]:
-        yield metrics.counter(
-            "receiver_outbox_submitted_total",
-            "Outbox tasks that Orbit has accepted from this instance. A resent task counts twice.",
-            self.relay.submitted,
-        )
-        if outbox_state is not None:
-            summary, flows = outbox_state
-            yield metrics.gauge(
-                "receiver_outbox_tasks",
-                "Tasks in the outbox that are not submitted, of all instances.",
-                {"waiting": summary.waiting, "refused": summary.refused},
-                "state",
-            )
-            yield metrics.gauge(
-                "receiver_outbox_oldest_waiting_seconds",
-                "Age of the oldest waiting task, excluding the time for which a delayed one lets others pass."
-                " A task with `after` counts while its check is overdue.",
-                max(summary.behind_s, flows.unchecked_s),
-            )
-            yield metrics.gauge(
-                "receiver_outbox_changed_tasks",
-                "Tasks that had other arguments in a replay, until they are dismissed.",
-                len(summary.changed.keys),
-            )
-            yield metrics.gauge(
-                "receiver_flows",
-                "Chords and tasks with `after` that are not over, of all instances.",
-                {
-                    "waiting": flows.waiting,
-                    "held": len(flows.held),
-                    "failed": len(flows.failed),
-                    "lost": len(flows.lost),
-                },
-                "state",
-            )
 
     def _event_metrics(self, quarantined: int | None) -> Iterator[Metric]:
         counts, tally, load = self.consumer.counts, self.tally, self.lanes.load

@@ -16,27 +16,20 @@ from orbit.page.words import span
 from orbit.protocol.http.unattended import UNATTENDED_S
 from orbit.runtime import advice as runtime_advice
 from orbit.terminal.shell import option
-from receiver.celery.beat.status import beat_problems
 from receiver.core.handler.hand_backs import USE_ONCE_ADVICE
-from receiver.core.inbox.cause import CONNECTION_LOST, WATCHDOG_ADVICE, read_cause
+from receiver.core.inbox.cause import CONNECTION_LOST, KEY_MISSING, RESTORE_KEY_ADVICE, WATCHDOG_ADVICE, read_cause
 from receiver.core.inbox.outcome import Outcome
 from receiver.core.observe.backlog import REPORTED_ATTEMPTS
 from receiver.core.observe.tally import FAILURE_THRESHOLD
 from receiver.core.observe.unanswered import Unanswered
 from receiver.core.quarantine.refusal import DISCARDED
 from receiver.core.records.quarantine import MAX_EVENTS
-from receiver.encryption.cipher import RESTORE_KEY_ADVICE, KeyMissing
-from receiver.flows.problems import flow_problems
-from receiver.outbox.problems import lost_tasks_problem, outbox_problems
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping
 
-    from receiver.celery.records.beat.lease import Lease
     from receiver.core.observe.backlog import Backlog
     from receiver.core.observe.mistakes import RecordedMistake
-    from receiver.core.records.outbox.rows import OutboxSummary, TaskList
-    from receiver.flows.reading import FlowOverview
 
 RECENTLY_STORED_S: Final = UNATTENDED_S
 """A receiver that has stored an event within this time counts as working."""
@@ -93,11 +86,7 @@ def find_problems(
     storing: bool | None = False,
     mistakes: Iterable[RecordedMistake] = (),
     paused: bool = False,
-    outbox: OutboxSummary | None = None,
-    lost_tasks: TaskList | None = None,
-    flows: FlowOverview | None = None,
-    beat: Lease | None = None,
-    other_senders: Sequence[str] = (),
+    of_features: Iterable[Problem] = (),
     has_plain_handler: bool = False,
 ) -> list[Problem]:
     """Return the problems, the urgent ones first. One cause gives one problem.
@@ -112,18 +101,13 @@ def find_problems(
     storing       whether an event was stored a moment ago, or None if that is not known
     mistakes      recorded misuses that can double or lose rows, such as a handler's write outside of its transaction
     paused        whether a receiver waits for the end of a restore
-    outbox        a summary of the table of tasks that the application has committed for Orbit
-    lost_tasks    tasks that were submitted, but that Orbit does not have
-    flows         a summary of the chords and other tasks that wait for tasks
-    beat          the lease by which the workers with `--beat` elect a leader
-    other_senders the receivers of another application, if this one leaves the outbox to them
+    of_features   the problems that features have found
 
     With `has_plain_handler`, the handler is known not to be an App, so the advice does not mention `exactly_once`.
     """
     problems = [_PAUSED] if paused else []
     problems += _readiness_problems(checks, database)
     problems += [_mistake_problem(mistake) for mistake in mistakes]
-    problems += outbox_problems(outbox, late_s=MAX_UNSENT_S, other_senders=other_senders)
 
     failing = {} if isinstance(backlog, Unanswered) else backlog.failing
     handler_failure = checks.get("handler")
@@ -145,13 +129,7 @@ def find_problems(
         problems.append(_quarantine_problem(refused, uncounted, restored=bool(missing)))
     if gone:
         problems.append(_lost_events_problem(gone))
-    if lost_tasks is not None and lost_tasks.keys and not paused:  # a dump may not have loaded their results yet
-        problems.append(lost_tasks_problem(lost_tasks))
-    if flows is not None and not paused:
-        # While events are missing, a replay may still bring back a lost chord.
-        problems += flow_problems(flows._replace(lost=()) if missing else flows, late_s=MAX_UNSENT_S)
-    if not paused:  # during a restore, the lease is that of the backup
-        problems += beat_problems(beat)
+    problems += of_features
 
     if isinstance(backlog, Unanswered):
         if checks.get("orbit") is None:  # otherwise, the missing connection is already reported
@@ -382,7 +360,7 @@ def _advise_on_cause(cause: str, has_plain_handler: bool) -> str:
     fix = f"`receiver quarantine list` has the details. {general_fix}"
     if (errno := read_cause(cause).errno) and (explanation := meaning(errno)):
         fix = f"That error means that {explanation}. Fix the database, or fix your handler and restart the receiver."
-    if cause.startswith(f"{Outcome.HANDLER_FAILED}: {KeyMissing.__name__}("):
+    if cause.startswith(f"{Outcome.HANDLER_FAILED}: {KEY_MISSING}"):
         fix = f"`receiver quarantine list` names the key. {RESTORE_KEY_ADVICE}"
     if _may_be_slow_task(cause, has_plain_handler):
         fix += _SLOW_TASK_ADVICE

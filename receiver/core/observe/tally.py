@@ -28,8 +28,8 @@ FAILURE_THRESHOLD: Final = 3
 FAILURE_EXPIRY_S: Final = 90.0
 """After this long without a failure, the handler no longer counts as failing, even if no event has succeeded since.
 
-Failed events that still wait are tried periodically (see `receiver.core.consume.early_retry`), and each failed try restarts
-this time. So it runs out when they are gone.
+Failed events that still wait are tried periodically (see `receiver.core.consume.early_retry`), and each failed try
+restarts this time. So it runs out when they are gone.
 """
 
 _log: Final = get_logger("receiver.observe.tally")  # users' filters know this name

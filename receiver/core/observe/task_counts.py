@@ -1,65 +1,17 @@
-"""Count the tasks that wait in Orbit, either for a worker or for an operator.
-
-Orbit counts the *due* tasks, which wait and whose delay has ended, by `Capability`: a task type's name and versions.
-Only the app knows the *queue name*, such as Celery's "mail", of each capability. A worker takes the capabilities of the
-queue names that it serves. So a task is counted under the name whose workers would take it now, even if it was sent
-before its route changed.
-"""
+"""Count the tasks that wait in Orbit for an operator."""
 
 from __future__ import annotations
 
 import asyncio
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from orbit.sdk import Capability, OrbitClient, OrbitError, TaskState
-from receiver.app.detection import is_app
+from orbit.sdk import OrbitClient, OrbitError, TaskState
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from orbit.protocol.http.due import DueTasks
     from orbit.sdk import TaskCauses
-
-UNKNOWN_QUEUE: Final = "(unknown)"
-"""The queue name for tasks that this app does not define. Starting more of its workers would not help those."""
-TIMEOUT_S: Final = 2.0
 
 NOT_STARTED_CAUSES: Final = ("DEADLINE_EXCEEDED", "UNSTARTED_LEASE_EXPIRED", "HANDLER_NOT_CALLED")
 """The causes of a task that has failed for lack of a worker: none came in time, or it died before calling the task."""
-
-
-async def count_waiting(client: OrbitClient, handler: object) -> dict[str, int] | None:
-    """Count the due tasks by queue name. Safe to cancel.
-
-    `handler` is the receiver's result handler. Return None if it is not an App, and so knows no queue names, or if
-    Orbit does not answer in time.
-    """
-    if not is_app(handler):
-        return None
-    try:
-        async with asyncio.timeout(TIMEOUT_S):
-            due = await client.count_due_tasks()
-        # Every task type of the app is a key. Those without a queue name keep the value None.
-        return count_by_queue_name(due, dict.fromkeys(handler.handlers) | handler.queues_by_capability())
-    except (OrbitError, TimeoutError):
-        return None
-
-
-def count_by_queue_name(due: DueTasks, queues: Mapping[Capability, str | None]) -> dict[str, int]:
-    """Add up Orbit's counts by queue name. An empty queue has 0, so that an autoscaler can tell it from missing data.
-
-    A task whose queue is None is for any worker, and is not counted. An example is the internal task that tells
-    Celery's result backend which tasks were revoked.
-    """
-    counts = {name: 0 for name in queues.values() if name is not None}
-    for kind in due.kinds:
-        capability = Capability(
-            handler=kind.handler, handler_version=kind.handler_version, payload_version=kind.payload_version
-        )
-        name = queues.get(capability, UNKNOWN_QUEUE)
-        if name is not None:
-            counts[name] = counts.get(name, 0) + kind.count
-    return counts
 
 
 class ReviewCount(NamedTuple):

@@ -22,17 +22,9 @@ locks           the rows in it that `transaction.lock` locks
 quarantine      the dead-letter table of refused events
 failures        the handler's exception for each of those
 fence           the timestamp that reveals a restore from a backup
-control         the commands and replies of Celery's remote control
-receipts        the calls of `once` that have committed
-histories       which receipts belong to which tasks, for retention and the dashboard
-messages        the messages that `first_time` has seen
-message_search  how those are found by their key
-old_messages    how those are counted and deleted
-testing         the SQL for the tests of applications
-beat/           which worker runs Celery's scheduler, and its entries
-revocations/    the tasks that an application has cancelled
-outbox/         the tasks that an application has committed
-bodies/         the messages that are too large for the outbox
-joins/          the tasks for which a chord, or a task with the option `after`, waits
-results/        Celery's result backend
+join_states     the ids and states of what blocked tasks wait for
+holds           which rows keep an old task from being deleted
+outbox/         the tasks that an application has committed, as far as retention and restores must know them
+
+A feature has its further statements in its own folder `records`.
 """

@@ -1,6 +1,7 @@
 """The SQL for reading and pruning `receiver_inbox`.
 
-The transaction that inserts events has its own SQL, in `receiver.core.inbox`. Afterwards, an event's text can change once:
+The transaction that inserts events has its own SQL, in `receiver.core.inbox`. Afterwards, an event's text can change
+once:
 
     no row ──INSERT──▶ whole ──REMOVE_RESULT──▶ without its result, as `receiver.core.records.body` describes
 

@@ -1,4 +1,4 @@
-"""The receiver's tables as SQLAlchemy Core: the two of `schema.sql`, and those that `receiver.core.records.migrate` adds.
+"""The receiver's tables as SQLAlchemy Core: the two of `schema.sql`, and those that `migrate` adds.
 
 Users create tables from `metadata`, so it is complete, down to the column comments, which are in Chinese in the
 database too. A test compares it with the SQL in a real database. A new table needs a `Table` here, a file in
@@ -19,7 +19,6 @@ from sqlalchemy import Column, Index, MetaData, String, Table, text
 from sqlalchemy.dialects.mysql import BIGINT, DATETIME, INTEGER, MEDIUMTEXT, TEXT, TINYINT
 
 from orbit.mysql.checks.tables import TableShape, expected_shape
-from receiver.receipts.records.messages import KEY_CHARACTERS, SOURCE_CHARACTERS
 
 CONSUMER_NAME_LENGTH: Final = 64
 
@@ -295,8 +294,8 @@ receiver_receipts: Final = Table(
 receiver_messages: Final = Table(
     "receiver_messages",
     metadata,
-    _key_column("source", SOURCE_CHARACTERS, comment="消息的发送方及用途"),
-    _key_column("message_key", KEY_CHARACTERS, comment="消息的键，与来源一起判断是否已处理，按字节比较"),
+    _key_column("source", 128, comment="消息的发送方及用途"),
+    _key_column("message_key", 512, comment="消息的键，与来源一起判断是否已处理，按字节比较"),
     Column("content_sha256", String(64), nullable=True, comment="调用方指定内容的摘要；未指定时为 NULL"),
     _time_column("received_at", comment="首次处理的时间，数据库时钟的 UTC"),
     Index("by_time", "received_at"),

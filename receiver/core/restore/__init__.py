@@ -5,6 +5,7 @@ for such events, and a *replay* fetches them from Orbit and stores them again.
 
 fence             detects a backup that is being loaded under a running receiver
 fence_state       decides from the fence's readings whether a restore has begun or is over (no I/O)
+halt              ends the process instead of pausing it, if an embedded Orbit's tables are restored too
 loss              finds events that were acknowledged to Orbit, but are not stored
 permanent_loss    finds lost events that Orbit no longer has either
 exemptions        finds the events that need not be stored
@@ -12,6 +13,5 @@ lost_tasks        finds submitted tasks that Orbit has lost, because its own dat
 watch             repeats the check for lost events while a receiver runs
 recovery          what that receiver does before each check, and after a loss
 replay            reads events from Orbit again, and stores those that are missing
-derived_tasks     keeps the tasks that a handler submits during a replay from running twice
 deliveries        reads deliveries and their events from Orbit
 """

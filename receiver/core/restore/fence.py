@@ -11,8 +11,8 @@ A reading before the handler would save a round trip, but is not enough: DELETE 
 lock. It would even hide a parallel loader, which waits for that lock with the fence, and replaces the other tables.
 
 Nothing in the database shows when a restore is over. An operator declares that, by starting a receiver or running a
-replay. Until then the process pauses, whatever happens to the row or the server. `receiver.core.restore.fence_state` has the
-rules for both the beginning and the end.
+replay. Until then the process pauses, whatever happens to the row or the server. `receiver.core.restore.fence_state`
+has the rules for both the beginning and the end.
 
 If Orbit is embedded in the same database, the process ends instead of pausing, and the Orbit node of the next process
 waits for the restore.

@@ -36,6 +36,7 @@ from orbit.runtime import lease_clock
 from orbit.runtime.logs import get_logger
 from orbit.sdk import DeliveryState, HTTPError
 from orbit.sdk.http.waiting import patiently
+from receiver import features
 from receiver.core.handler.call import Handler
 from receiver.core.handler.origin import REPLAYED_TASK
 from receiver.core.inbox.decision import Acknowledge, QueueTimeout
@@ -49,7 +50,6 @@ from receiver.core.records.state import why_unusable
 from receiver.core.restore.deliveries import filter_by_state
 from receiver.core.restore.exemptions import read_exemptions
 from receiver.core.setup.binding import none_if_unsupported
-from receiver.flows.derived_tasks import compare_derived_tasks
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
@@ -265,8 +265,8 @@ class Replay:
                 group.create_task(store())
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None  # the first error has ended the other task
-        if not dry_run:
-            held, changed = await compare_derived_tasks(self._client, self._side_lanes)
+        for feature in () if dry_run else features.installed():
+            held, changed = await feature.after_replay(self._client, self._side_lanes)
             self.counts.held_tasks += held
             self.counts.changed_tasks += changed
             if held:

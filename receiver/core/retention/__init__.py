@@ -13,14 +13,7 @@ The command and the worker share the other modules:
 tasks           locks and deletes the events and views of old tasks
 removal         decides which of these rows can be deleted together (no I/O)
 dependencies    finds the rows that must stay, because waiting tasks or receipts need them
-joins           deletes the joins of finished tasks and of abandoned chords
-chords          finds the chords that no task can complete any more
 failures        deletes the exceptions of events that have left the quarantine
-receipts        deletes the receipts of `once`
-messages        deletes the messages that `first_time` has recorded
-databases       does so in the other databases of a Django project
-one_message     deletes one of them, so that it can be sent again
-expiry          deletes the expired rows of Celery's result backend
-leftovers       deletes large messages, revocations and control messages
-common          the base class of these cleanups, and the pauses between their transactions
+cleaner         the base of a feature's part in both, and their order
+common          the base class of cleanups, and the pauses between their transactions
 """

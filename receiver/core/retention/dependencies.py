@@ -18,13 +18,10 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from receiver.core.records import holds
 from receiver.core.records.access import RowReader, keyset_pages
 from receiver.core.records.outbox.rows import CALL_TIMEOUT_S
-from receiver.core.records.outbox.states import NO_QUEUE
-from receiver.flows.records import blocked
-from receiver.flows.records.joins import lookups
-from receiver.outbox import after
-from receiver.receipts.retention.receipts import keys_with_receipts
+from receiver.core.records.outbox.states import NO_QUEUE, decode_after
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -52,9 +49,9 @@ class Dependencies:
         # order cannot miss a key that moves meanwhile.
         needed = await self._keys_named_by_new_rows(wanted, self._queue_id)
         needed |= await self._keys_named_by_new_rows(wanted, NO_QUEUE)
-        members = await self._rows.fetch_if_migrated(lookups.MEMBERS_OF_AFTER, ids=sorted(wanted))
+        members = await self._rows.fetch_if_migrated(holds.MEMBERS_OF_AFTER, ids=sorted(wanted))
         needed.update(key for (key,) in members)
-        needed.update(await keys_with_receipts(self._rows, wanted))
+        needed.update(await holds.keys_with_receipts(self._rows, wanted))
         return needed
 
     async def needed_events(self, events: Sequence[EventInfo]) -> list[EventInfo]:
@@ -68,12 +65,12 @@ class Dependencies:
     async def _keys_named_by_new_rows(self, wanted: set[str], queue_id: str) -> set[str]:
         """Return the wanted keys that occur in the `after=` of a blocked outbox row that has no join yet."""
         named_keys: set[str] = set()
-        fetch = partial(self._rows.fetch_if_migrated, blocked.AFTER_KEYS_PAGE, queue_id=queue_id)
+        fetch = partial(self._rows.fetch_if_migrated, holds.AFTER_KEYS_PAGE, queue_id=queue_id)
         # This `after` is part of the cursor, and unrelated to the option `after=`.
         async for rows in keyset_pages(fetch, at=None, after=""):
             for _due_at, _key, after_json in rows:
                 with suppress(msgspec.MsgspecError):  # a malformed row will be refused, so it waits for nothing
-                    named_keys |= wanted.intersection(after.decode_after(after_json).keys)
+                    named_keys |= wanted.intersection(decode_after(after_json).keys)
         return named_keys
 
     async def find_blocking_failures(self, most: int) -> list[str]:
@@ -82,11 +79,11 @@ class Dependencies:
         Those that have blocked a task for the longest time come first, because Orbit would delete them first.
         """
         keys: dict[str, None] = {}  # an ordered set
-        fetch = partial(self._rows.fetch_if_migrated, lookups.HELD_BY_FAILURE, most=most)
+        fetch = partial(self._rows.fetch_if_migrated, holds.HELD_BY_FAILURE, most=most)
         # If a join's id is used again, its counter `run` goes up, and only the members of that run count.
         async for held_joins in keyset_pages(fetch, at=None, after=""):
             for _changed_at, join_id, run in held_joins:
-                failed = await self._rows.fetch(lookups.FAILED_MEMBERS, id=join_id, run=run, most=most)
+                failed = await self._rows.fetch(holds.FAILED_MEMBERS, id=join_id, run=run, most=most)
                 keys |= dict.fromkeys(key for (key,) in failed)
                 if len(keys) >= most:
                     return list(keys)[:most]

@@ -22,6 +22,7 @@ from receiver.core.quarantine.rows import Quarantine
 from receiver.core.records import event_sql, quarantine, state, view_sql
 from receiver.core.records.access import LONG_AGO, RowReader, keyset_pages
 from receiver.core.records.event_sql import OldEvent
+from receiver.core.records.holds import keys_with_receipts
 from receiver.core.records.outbox import pruning as outbox
 from receiver.core.records.outbox.pruning import remove_entries
 from receiver.core.records.outbox.states import NO_QUEUE, RowState
@@ -35,7 +36,6 @@ from receiver.core.retention.dependencies import Dependencies
 from receiver.core.retention.failures import remove_orphaned_failures
 from receiver.core.retention.horizon import settled_until
 from receiver.core.retention.removal import BATCH_SIZE, sort_originals_first, split_into_batches, with_their_retries
-from receiver.receipts.retention.receipts import keys_with_receipts
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence

@@ -11,5 +11,14 @@ admission      repeats the checks whose answers can change while a receiver runs
 connections    warns if the account's connection limit is too low
 patches        warns if a library lacks what one of our patches replaces
 advice         says how to fix each problem (no I/O)
+misspelt       finds the settings and options that have no effect
 spelling       recognises misspelt settings and options (no I/O)
 """
+
+
+class StartRefused(Exception):
+    """A feature cannot start now, and the message says what to do. With `wrong_setting`, another try will fail too."""
+
+    def __init__(self, reason: str, *, wrong_setting: bool = False) -> None:
+        super().__init__(reason)
+        self.wrong_setting = wrong_setting

@@ -8,12 +8,11 @@ from typing import TYPE_CHECKING, Final
 from orbit.runtime.extras import MissingExtra, needing
 from orbit.runtime.logs import get_logger
 from orbit.runtime.shutdown import shutdown_signals
+from receiver.core.command.orbit_access import may_start_orbit
 from receiver.core.command.run import EXIT_USAGE, fail, read_settings, run_or_exit
 from receiver.core.handler.call import HANDLER_VARIABLE
 from receiver.core.settings import load_consume_settings, load_dsn
 from receiver.dashboard.commands.page_servers import read_page_access
-from receiver.django.installed import has_embedded_app
-from receiver.embedded.access import may_be_embedded
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -45,5 +44,5 @@ def dashboard_command(page: Address, *, page_buttons: bool) -> None:
 def _check_settings(variables: Mapping[str, str]) -> None:
     """Raise the errors of wrong settings, as far as they show without a connection."""
     load_dsn(variables)
-    if not may_be_embedded(variables, asked_for=has_embedded_app()):
+    if not may_start_orbit(variables):
         load_consume_settings({name: value for name, value in variables.items() if name != HANDLER_VARIABLE})

@@ -11,11 +11,11 @@ from typing import Final, NamedTuple
 
 from orbit.protocol.celery import ANNOUNCEMENTS
 from receiver.core.records.access import RowReader, sql
+from receiver.core.records.holds import WHERE_BLOCKED
 from receiver.core.records.join_states import AFTER_PREFIX, JoinState, after_join_id, chord_join_id
 from receiver.core.records.outbox.states import (
     AFTER_KEYS,
     CHECK_LONGEST_S,
-    CHORDS_AHEAD_S,
     HAS_AFTER_KEYS,
     HAS_VALID_KEY,
     REQUEST_BYTES,
@@ -28,7 +28,6 @@ MAX_CHORDS_SEARCHED: Final = 10_000
 """A search for a value that has no index only reads this many of the newest chords."""
 
 _AFTER_KEYS_BYTES: Final = "IF(LENGTH(o.request) > o.request_bytes, LENGTH(o.request) - o.request_bytes, 0)"
-_WHERE_BLOCKED: Final = f"FORCE INDEX (by_state) WHERE state = '{RowState.BLOCKED}' AND queue_id = $queue_id"
 _PAYLOAD_FIELD: Final = "IF(JSON_VALID(request), request->>'$.payload.{}', NULL)"
 IS_CANCELLED: Final = (
     "(SELECT MAX(r.revoked_at) FROM receiver_revocations AS r WHERE r.kind = 'key' AND r.target = o.operation_key"
@@ -36,8 +35,6 @@ IS_CANCELLED: Final = (
 )
 _MAX_REVOCATIONS: Final = 1000
 """URGENT reads this many of the newest revocations. A row with an older one is only found at its regular check."""
-_AFTER_KEYS_PAGE_SIZE: Final = 5
-"""It is small, because the awaited keys of one row can take more than 1 MB."""
 
 
 LOCK_DUE: Final = sql(
@@ -81,12 +78,12 @@ IS_BLOCKED: Final = sql(f"SELECT 1 FROM receiver_outbox FORCE INDEX (PRIMARY) {R
 
 COUNT_AND_AGE: Final = sql(
     "SELECT COUNT(*), COALESCE(TIMESTAMPDIFF(SECOND, MIN(created_at), UTC_TIMESTAMP(6)), 0)"
-    f" FROM (SELECT created_at FROM receiver_outbox {_WHERE_BLOCKED} LIMIT $most) AS found"
+    f" FROM (SELECT created_at FROM receiver_outbox {WHERE_BLOCKED} LIMIT $most) AS found"
 )
 UNCHECKED: Final = sql(
     "SELECT COUNT(*) - COUNT(j.join_id), COALESCE(MAX(TIMESTAMPDIFF(SECOND,"
     " IF(j.join_id IS NULL, o.created_at, GREATEST(o.created_at, o.due_at)), UTC_TIMESTAMP(6))), 0)"
-    f" FROM (SELECT operation_key, queue_id, created_at, due_at FROM receiver_outbox {_WHERE_BLOCKED}"
+    f" FROM (SELECT operation_key, queue_id, created_at, due_at FROM receiver_outbox {WHERE_BLOCKED}"
     f" AND due_at <= ADDDATE(UTC_TIMESTAMP(6), INTERVAL {CHECK_LONGEST_S} SECOND) ORDER BY due_at LIMIT $most) AS o"
     f" LEFT JOIN receiver_joins AS j ON j.join_id = RTRIM(CONCAT('{AFTER_PREFIX}', o.operation_key, ' ', o.queue_id))"
     f" AND j.state IN ('{JoinState.WAITING}', '{JoinState.HELD}')"
@@ -101,7 +98,7 @@ NAMES: Final = sql(
     + f" FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE operation_key IN ($keys) AND state = '{RowState.BLOCKED}'"
 )
 BY_CALLBACK: Final = sql(
-    f"SELECT operation_key FROM (SELECT operation_key, queue_id, due_at FROM receiver_outbox {_WHERE_BLOCKED}"
+    f"SELECT operation_key FROM (SELECT operation_key, queue_id, due_at FROM receiver_outbox {WHERE_BLOCKED}"
     f" ORDER BY due_at DESC LIMIT {MAX_CHORDS_SEARCHED}) AS newest"
     " STRAIGHT_JOIN receiver_outbox FORCE INDEX (PRIMARY) USING (operation_key, queue_id)"
     f" WHERE CAST({_PAYLOAD_FIELD.format('headers.id')} AS BINARY) IN ($ids) ORDER BY newest.due_at DESC LIMIT 1"
@@ -114,12 +111,6 @@ READ_AFTER_KEYS: Final = sql(
 TASKS_OF_KEYS: Final = sql(
     f"SELECT o.operation_key, o.task_id, {IS_CANCELLED} FROM receiver_outbox AS o FORCE INDEX (PRIMARY)"
     " WHERE o.operation_key IN ($ids) AND ($queue_id = '' OR o.queue_id IN ($queue_id, '')) AND o.task_id IS NOT NULL"
-)
-AFTER_KEYS_PAGE: Final = sql(
-    f"SELECT due_at, operation_key, {AFTER_KEYS} FROM receiver_outbox {_WHERE_BLOCKED}"
-    " AND ($at IS NULL OR due_at > $at OR due_at = $at AND operation_key > $after)"
-    f" AND due_at < ADDDATE(UTC_TIMESTAMP(6), INTERVAL {CHORDS_AHEAD_S} SECOND) AND {HAS_AFTER_KEYS}"
-    f" ORDER BY due_at, operation_key LIMIT {_AFTER_KEYS_PAGE_SIZE}"
 )
 READ_ANNOUNCEMENTS: Final = sql(
     "SELECT operation_key, "

@@ -1,7 +1,8 @@
 """The SQL with which the receiver reads, renews and prunes the table `receiver_revocations`.
 
 The release of a blocked task sets its outbox row's `created_at` to the current time. A revocation from while it was
-blocked must still apply to it, although it now looks older than the task.
+blocked must still apply to it, although it now looks older than the task. So the release renews that task's
+revocations. It locks them last, after the outbox, and skips those that are locked.
 """
 # ruff: noqa: S608 - only constants are formatted
 

@@ -61,14 +61,6 @@ _SAME_DIGEST: Final = (
     f" {_STORED_REQUEST}) + {len(_BEFORE_DIGEST)}, {DIGEST_LENGTH}), UNHEX(%(digests_hex)s))"
 )
 
-_FEATURE_BY_TABLE: Final = {
-    "receiver_bodies": "a message of this size",
-    "receiver_revocations": "revoking a task",
-    "receiver_results": "the result backend",
-    "receiver_joins": "a chord",
-    "receiver_members": "a chord",
-}
-
 
 def _build_upsert(is_same_task: str) -> str:
     # MySQL assigns from left to right, and each IF must still see the old state. So `state` is assigned last.
@@ -125,24 +117,3 @@ def query_for_keys(keys: Sequence[str], queue_id: str) -> str:
         "SELECT operation_key, state FROM receiver_outbox FORCE INDEX (PRIMARY)"  # noqa: S608 - only hexadecimal digits
         f" WHERE operation_key IN ({key_literals}){in_queue}"
     )
-
-
-def outbox_advice(error: BaseException, *, migrate: str = "`receiver migrate` or Django's migrate") -> str:
-    """Return advice for a driver's error from the INSERT or a sender's other statements, or else an empty text."""
-    # MySQL's error 1048 is a NULL in a NOT NULL column, and 1146 is a missing table.
-    # This also sees the application's own errors. Reading a text that mysqlclient could not decode kills the process.
-    if error.args[:1] not in [(1048,), (1146,)]:
-        return ""
-    match error.args:
-        case (1048, str(message)) if "'request_sha256'" in message:
-            return "the outbox has this key with other content: only if this is other work, give it its own key"
-        case (1146, str(message)) if ".receiver_outbox'" in message:
-            return (
-                f"the database has no outbox: use the receiver's, and run {migrate}. Without Django, a new database"
-                " needs `receiver init --embedded`. If this database is a tenant's, set RECEIVER_SHARED_OUTBOX to 1"
-            )
-        case (1146, str(message)):
-            for table, feature in _FEATURE_BY_TABLE.items():
-                if f".{table}'" in message:
-                    return f"{feature} needs the table {table}: run {migrate}"
-    return ""

@@ -1,4 +1,12 @@
-"""The types for a row of `receiver_revocations`, and the INSERT with which a sender revokes a task. No I/O."""
+"""The rows of `receiver_revocations`, which lists the tasks that must not run, and a sender's INSERT. No I/O.
+
+A row commits with the transaction of the caller that revokes a task, and a worker looks it up before it calls a task. A
+cancellation in Orbit would not do. It cannot join the caller's transaction, and Orbit may not have the task yet: it can
+still be in the outbox, or be a retry or a later step of a chain.
+
+A row has no state. It applies to tasks that were sent before its `revoked_at`, and for Celery also to some later ones;
+see `Revocation.covers`. Another revocation of the same target renews that time, and pruning deletes old rows.
+"""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ its `lineage`.
 
 A history can have any number of receipts, so no query may read them all. A query reads a page of at most PAGE_SIZE
 rows, and groups them by task or key. The next page begins `$after` the last task or key, and skips its remaining
-receipts, because one is enough to know that it has any. The functions raise NotCommitted, and are safe to cancel.
+receipts, because one is enough to know that it has any.
 """
 # ruff: noqa: S608 - only constants are formatted
 
@@ -15,40 +15,29 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from receiver.core.records.access import keyset_pages, sql
-from receiver.core.records.outbox.states import REQUEST_TEXT
+from receiver.core.records.access import sql
+from receiver.core.records.holds import IN_OUTBOX, PAGE_SIZE, RECEIPTS_BY_KEY, RECEIPTS_BY_TASK
 from receiver.receipts.records.receipts import IS_RECEIPT
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
     from datetime import datetime
 
-    from receiver.core.records.access import RowReader
 
-PAGE_SIZE: Final = 500
-
-_BY_TASK: Final = "FROM receiver_receipts FORCE INDEX (by_task) WHERE queue_id = $queue_id"
-_BY_KEY: Final = "FROM receiver_receipts FORCE INDEX (PRIMARY) WHERE queue_id = $queue_id"
-
-ANY: Final = sql(f"SELECT 1 {_BY_TASK} LIMIT 1")
 WRITERS: Final = sql(
     "SELECT task_id, task_key, COUNT(celery_id) > 0, MAX(written_at) FROM (SELECT task_id, task_key, celery_id,"
-    f" written_at {_BY_TASK} AND task_id > $after AND task_id < $before_id ORDER BY task_id LIMIT {PAGE_SIZE}) AS page"
-    " GROUP BY task_id, task_key ORDER BY task_id"
+    f" written_at {RECEIPTS_BY_TASK} AND task_id > $after AND task_id < $before_id"
+    f" ORDER BY task_id LIMIT {PAGE_SIZE}) AS page GROUP BY task_id, task_key ORDER BY task_id"
 )
 """A task's id begins with its creation time, so the oldest come first, and `$before_id` leaves out those that are too
 young for retention.
 """
-_KEYS_WITH_RECEIPTS: Final = sql(
-    f"SELECT DISTINCT task_key FROM (SELECT task_key {_BY_KEY} AND task_key IN ($keys) AND task_key > $after"
-    f" ORDER BY task_key LIMIT {PAGE_SIZE}) AS page ORDER BY task_key"
-)
 COUNT: Final = sql(
-    f"SELECT COUNT(*) FROM (SELECT 1 {_BY_KEY} AND task_key = $task_key AND {IS_RECEIPT} LIMIT $most) AS counted"
+    f"SELECT COUNT(*) FROM (SELECT 1 {RECEIPTS_BY_KEY} AND task_key = $task_key AND {IS_RECEIPT} LIMIT $most)"
+    " AS counted"
 )
 SIZES: Final = sql(
-    f"SELECT task_key, queue_id, step, task_id, COALESCE(LENGTH(value), 0) {_BY_TASK} AND task_id IN ($task_ids)"
-    f" ORDER BY task_id LIMIT {PAGE_SIZE}"
+    f"SELECT task_key, queue_id, step, task_id, COALESCE(LENGTH(value), 0) {RECEIPTS_BY_TASK}"
+    f" AND task_id IN ($task_ids) ORDER BY task_id LIMIT {PAGE_SIZE}"
 )
 DELETE: Final = sql(
     "DELETE FROM receiver_receipts"
@@ -58,14 +47,8 @@ DELETE: Final = sql(
 task that has used the same key since SIZES was read.
 """
 
-_IN_OUTBOX: Final = "FROM receiver_outbox FORCE INDEX (PRIMARY) WHERE queue_id IN ($queue_id, '')"
-# LOCATE saves parsing the requests that have no lineage, and JSON_VALID keeps a damaged one from failing the query.
-_LINEAGES: Final = sql(
-    f"SELECT operation_key, JSON_VALUE(IF(JSON_VALID({REQUEST_TEXT}), {REQUEST_TEXT}, NULL), '$.payload.lineage')"
-    f""" {_IN_OUTBOX} AND operation_key IN ($keys) AND LOCATE('"lineage"', request)"""
-)
 KEYS_LIKE: Final = sql(
-    f"SELECT operation_key {_IN_OUTBOX} AND operation_key LIKE $pattern AND operation_key > $after"
+    f"SELECT operation_key {IN_OUTBOX} AND operation_key LIKE $pattern AND operation_key > $after"
     " ORDER BY operation_key LIMIT $most"
 )
 
@@ -77,14 +60,3 @@ class ReceiptWriter(NamedTuple):
     task_key: str
     is_celery: bool
     written_at: datetime
-
-
-async def find_lineages(rows: RowReader, derived_keys: Collection[str]) -> dict[str, str]:
-    """Map each of these keys that belongs to a successor to the key of its history."""
-    key_and_lineage = await rows.fetch_if_migrated(_LINEAGES, keys=list(derived_keys))
-    return {key: lineage for key, lineage in key_and_lineage if lineage}
-
-
-async def find_keys_with_receipts(rows: RowReader, task_keys: Collection[str]) -> set[str]:
-    pages = keyset_pages(lambda after: rows.fetch(_KEYS_WITH_RECEIPTS, keys=list(task_keys), after=after), after="")
-    return {task_key async for page in pages for (task_key,) in page}

@@ -11,11 +11,9 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from receiver.core.config.retention import MESSAGES_VARIABLE
 from receiver.core.records.access import LONG_AGO, RowReader, execute_each
 from receiver.core.records.state import CALL_TIMEOUT_S
 from receiver.core.retention.common import run_paced
-from receiver.django.installed import django_settings, is_django_app_ready
 from receiver.receipts.records import old_messages
 
 if TYPE_CHECKING:
@@ -25,25 +23,10 @@ if TYPE_CHECKING:
     from orbit.mysql.pool import LanePool
     from orbit.mysql.transaction import Transaction
     from receiver.core.retention.common import Commit
-    from receiver.core.settings import ConsumeSettings
 
 BATCH_SIZE: Final = 200
 """Even with the longest keys, a transaction then writes about half a megabyte into the binary log."""
 COUNTED_AT_ONCE: Final = 50_000
-
-
-def describe_ambiguous_period(settings: ConsumeSettings) -> str | None:
-    """Return a warning if messages are removed although Django's setting is None, which often means "for ever"."""
-    if settings.chosen_message_retention is not None or (period := settings.message_retention) is None:
-        return None
-    if not is_django_app_ready() or not hasattr(django_settings(), MESSAGES_VARIABLE):
-        return None
-    from orbit.terminal.durations import spelled_out  # it loads click, which a program may not need otherwise
-
-    return (
-        f"{MESSAGES_VARIABLE}: None or an empty text means the default, so the keys of first_time are removed after"
-        f' {spelled_out(period)}. To keep all keys, set it to "off"; to keep the default, remove the setting'
-    )
 
 
 class OldMessages:

@@ -31,22 +31,21 @@ from orbit.protocol.json.values import parse_time
 from orbit.sdk import TaskState
 from receiver.core.records import quarantine, view_sql
 from receiver.core.records.access import LONG_AGO, execute_each, if_migrated, keyset_pages
-from receiver.core.records.outbox.states import NO_QUEUE, RowState
+from receiver.core.records.holds import ANY_RECEIPT, PAGE_SIZE, keys_with_receipts
+from receiver.core.records.outbox.states import DERIVED_PREFIX, NO_QUEUE, RowState, is_derived
 from receiver.core.restore.deliveries import events_in_orbit
 from receiver.core.restore.permanent_loss import PermanentLosses
 from receiver.core.retention.common import Cleanup, can_still_run, run_paced
 from receiver.core.retention.removal import split_into_batches
-from receiver.outbox.keys import DERIVED_PREFIX, is_derived
 from receiver.receipts.records import histories
-from receiver.receipts.records.histories import PAGE_SIZE, ReceiptWriter
+from receiver.receipts.records.histories import ReceiptWriter
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Collection, Iterable, Sequence
+    from collections.abc import AsyncIterator, Iterable, Sequence
 
     from orbit.mysql.lane import Lane
     from orbit.mysql.pool import LanePool
     from orbit.sdk import OrbitClient
-    from receiver.core.records.access import RowReader
     from receiver.core.retention.common import Commit
     from receiver.core.retention.removal import Cutoffs
 
@@ -77,20 +76,6 @@ def may_write_receipts() -> bool:
     return "receiver.receipts.decorator" in sys.modules or "receiver.receipts.first_time.function" in sys.modules
 
 
-async def keys_with_receipts(rows: RowReader, keys: Collection[str]) -> dict[str, str]:
-    """Map each of these keys whose history has receipts to the first key of that history.
-
-    Raises NotCommitted. Safe to cancel.
-    """
-    if not keys or not await rows.fetch_if_migrated(histories.ANY):
-        return {}
-    history_of = {key: key for key in keys} | await histories.find_lineages(
-        rows, [key for key in keys if is_derived(key)]
-    )
-    histories_with_receipts = await histories.find_keys_with_receipts(rows, set(history_of.values()))
-    return {key: history for key, history in history_of.items() if history in histories_with_receipts}
-
-
 class ReceiptCleanup(Cleanup):
     """One pass over the receipts. It must run before any outbox rows or views are deleted."""
 
@@ -102,7 +87,7 @@ class ReceiptCleanup(Cleanup):
     async def is_table_hidden(self) -> bool:
         """Whether the account may not read the table. MySQL then does not even tell whether it exists."""
         try:
-            await if_migrated(self._rows.fetch(histories.ANY), or_denied=False)
+            await if_migrated(self._rows.fetch(ANY_RECEIPT), or_denied=False)
         except NotCommitted as error:
             if error.errno != TABLE_DENIED:
                 raise

@@ -30,7 +30,7 @@ except ImportError:
     from orbit.mysql.dsn import DSN
     from orbit.mysql.lane import Lane
     from receiver.handler import call_handler
-    from receiver.inbox.store import Store
+    from receiver.inbox.store import Store  # isort: skip
     from receiver.install import init  # isort: skip
 
     async def apply(handler, event, *, dsn, timeout_s):

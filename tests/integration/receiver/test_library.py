@@ -149,10 +149,9 @@ def test_importing_is_lazy_and_logs_go_to_the_programs_logging_without_data():
     program = """if True:
         import logging, sys, receiver
         loaded = {name for name in sys.modules if name.startswith(("orbit.", "receiver.", "sqlalchemy"))}
-        extensions = {"receiver.app.extension", "receiver.celery.extension", "receiver.django.task_extension"}
-        hooks = {"receiver.core.handler.adapters", "receiver.core.handler.after_import", "receiver.celery.running.eager_hook"}
-        needed = {"orbit.runtime.exports", *hooks, *extensions}
-        assert loaded == needed | {name.rpartition(".")[0] for name in needed}, loaded
+        needed = {"orbit.runtime.exports", "receiver.features", "receiver.core.handler.after_import"}
+        packages = {"orbit.runtime", "receiver.core", "receiver.core.handler"}
+        assert loaded == needed | packages, loaded
         import structlog
         from orbit.runtime.logs import get_logger
         log = get_logger("receiver.x")

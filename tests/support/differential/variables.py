@@ -96,10 +96,14 @@ def observe(side, names, admin):
 async def warning_at_start(application):
     from orbit.mysql.dsn import DSN
     from orbit.mysql.lane import Lane
-    from receiver.core.setup.startup import find_settings_left_out
-    from receiver.testing.results import get_test_dsn_async
 
-    async with Lane(DSN.parse(application.receiver_dsn or await get_test_dsn_async())) as lane:
+    try:
+        from receiver.core.setup.startup import find_settings_left_out
+    except ImportError:  # up to 0.11.0
+        from receiver.setup.startup import find_settings_left_out
+
+    dsn = application.receiver_dsn or await import_module("receiver.django.config").get_test_dsn_async()
+    async with Lane(DSN.parse(dsn)) as lane:
         reason, _ = await lane.read(find_settings_left_out, budget_s=120) or ("", "")
     return reason
 

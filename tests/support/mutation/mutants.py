@@ -32,7 +32,7 @@ def instrument_packages(root):
     """Rewrite the packages under `root`, and return their mutants."""
     mutants = []
     for package in PACKAGES:
-        for path in sorted((root / "receiver" / package).rglob("*.py")):
+        for path in sorted((root / "receiver/core" / package).rglob("*.py")):
             source, found = instrument(path.read_text(), path.relative_to(root), first_number=len(mutants))
             path.write_text(source)
             mutants += found

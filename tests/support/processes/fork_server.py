@@ -28,6 +28,12 @@ PRELOADED = (
     "orbit.server.run.serve",
     "receiver.cli",
     *(f"receiver.cli.commands.{one.name}" for one in pkgutil.iter_modules([ROOT / "receiver/cli/commands"])),
+    # The features' commands, and what their hooks load for the core's commands.
+    *(
+        ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
+        for pattern in ("commands.py", "commands/*.py", "hooks.py", "survey.py", "status.py", "retention/cleaner.py")
+        for path in sorted(ROOT.glob(f"receiver/*/{pattern}"))
+    ),
 )
 """A module that is missing here only costs time. None may start a thread, or import Django."""
 

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 from celery import Celery, Task
 
-from receiver.app.misspelt import find_ignored
 from receiver.celery.sending.misspelt import find_ignored_options, warn_of_call_options
+from receiver.core.setup.misspelt import find_ignored
 from receiver.core.setup.spelling import SETTINGS
 from tests.support.checkout import ROOT
 

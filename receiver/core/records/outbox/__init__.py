@@ -9,7 +9,7 @@ A *replay* delivers results again, as after a restore from a backup. The applica
 their follow-up tasks again. Those may have run already, so their rows are written as refused, and are then compared
 with Orbit.
 
-These are all transitions. The statements in capitals are in `transitions`, and the callers are here or in `receiver`.
+These are all transitions. The statements in capitals are in `transitions`, and the callers are here or in a feature.
 
 | from                 | to          | statement          | made by                  | when                          |
 |----------------------|-------------|--------------------|--------------------------|-------------------------------|
@@ -22,7 +22,7 @@ These are all transitions. The statements in capitals are in `transitions`, and 
 | blocked              | waiting (2) | RELEASE            | flows.joins.release      | its join is complete (3)      |
 | blocked              | refused     | REFUSE_BLOCKED     | flows.checks             | its `after` is damaged        |
 | blocked              | discarded   | DISCARD_BLOCKED    | flows.repairs.discard    | `outbox discard` (4)          |
-| blocked              | discarded   | DISCARD_SUPERSEDED | restore.derived_tasks    | a replay has doubled a chord  |
+| blocked              | discarded   | DISCARD_SUPERSEDED | flows.derived_tasks      | a replay has doubled a chord  |
 | waiting (5)          | submitted   | MARK_SUBMITTED     | claims.record_outcomes   | Orbit has accepted the task   |
 | waiting              | submitted   | MARK_SUBMITTED     | testing.tasks.run_tasks  | an application's test runs it |
 | waiting              | refused     | MARK_FAILED        | claims.record_outcomes   | the task is at fault          |
@@ -31,7 +31,7 @@ These are all transitions. The statements in capitals are in `transitions`, and 
 | waiting, submitted   | submitted   | POINT_TO_TASK_TEXT | resubmission             | `quarantine resubmit`         |
 | waiting, refused     | waiting     | RETRY              | rows.Outbox.retry        | `outbox retry` (4)            |
 | waiting, refused     | discarded   | DISCARD            | rows.Outbox.discard      | `outbox discard` (4)          |
-| refused              | submitted   | MARK_SUBMITTED     | restore.derived_tasks    | a replay finds it in Orbit    |
+| refused              | submitted   | MARK_SUBMITTED     | flows.derived_tasks      | a replay finds it in Orbit    |
 | submitted            | waiting     | RESUBMIT           | rows.Outbox.resubmit     | `outbox resubmit`             |
 | submitted, discarded | (no row)    | DELETE             | pruning.delete           | retention, or `prune`         |
 | blocked              | (no row)    | DELETE             | pruning.delete           | pruning gives up its chord    |
@@ -51,15 +51,11 @@ no lock during a request to Orbit, and locks the list that `changed_payloads` ke
 
   states              the states, the meanings of `due_at`, and the format of the column `request`
   transitions         every statement that writes, apart from the clean-up of tests and the INSERT of senders
-  inserts             that INSERT as text, and what its errors mean
-  sqlalchemy_insert   the same INSERT for SQLAlchemy
   order               the order in which rows are sent, and how late a waiting row is
-  claims              the relay's transactions
-  rows, unsent        the rows for commands and pages, without and with their requests
-  progress, counts    the queries of senders: how far a task has come, and how many wait
+  rows                the rows for commands and pages
+  advice              what the errors of a sender's statements mean
   replayed            the tasks that a replay derives again
   changed_payloads    those of them that had other arguments
   successors          which task a key stands for after an operator's repair
-  blocked             the queries for blocked rows
   pruning             the deletion of finished rows
 """

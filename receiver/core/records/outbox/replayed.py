@@ -5,8 +5,8 @@ Orbit should already have the tasks that it submits. If Orbit lacks one, the fir
 under another idempotency key, and sending it now would run it twice.
 
 So the outbox row of such a task is written in the state `refused`. The relay leaves that state alone in all releases.
-The replay then asks Orbit whether it has the task (`receiver.core.restore`). The row's `reason` says how far that has come.
-Stored rows have these texts, so they may not change.
+The replay then asks Orbit whether it has the task (`receiver.flows.derived_tasks`). The row's `reason` says how far
+that has come. Stored rows have these texts, so they may not change.
 """
 
 from typing import Final

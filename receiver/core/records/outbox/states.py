@@ -19,13 +19,16 @@ from time to time, in case it has missed their ends.
 
 The column `request` can have two JSON documents. The first `request_bytes` bytes are the request to Orbit. In a new
 blocked row, the keys of the option `after` follow, until a receiver moves them into the tables of
-`receiver.flows.records.joins`. That is because an application executes one statement for a task, and one statement can only
-write one table.
+`receiver.flows.records.joins`. That is because an application executes one statement for a task, and one statement can
+only write one table.
 """
 
+import re
 from datetime import datetime
 from enum import StrEnum
-from typing import Final
+from typing import Annotated, Final
+
+import msgspec
 
 
 class RowState(StrEnum):
@@ -69,6 +72,16 @@ HAS_VALID_KEY: Final = "HEX(operation_key) NOT REGEXP '^(..)*ED[AB]'"
 """An SQL condition that skips a damaged key. The bytes ED A0 to ED BF begin half of a surrogate pair, which MySQL
 stores although it is not valid UTF-8. We could not pass such a key back in a statement to update its row."""
 
+DERIVED_PREFIX: Final = "de71bed0"
+"""Marks a key as derived, even after it was stored in the outbox.
+
+If Orbit already has such a key with another payload, the row counts as submitted, and not as a conflict. The prefix has
+only hexadecimal digits, so that the key still has the format of an id. `django.tasks` hands it out as the id of the
+task's result.
+"""
+_DERIVED_KEY: Final = re.compile(DERIVED_PREFIX + "[0-9a-f]{24}")
+_Key = Annotated[str, msgspec.Meta(pattern=r"\A[!-~]{1,128}\Z")]
+
 
 def without_keys(column: bytes) -> bytes:
     request, boundary, _ = column.partition(_KEYS_BOUNDARY)
@@ -78,3 +91,19 @@ def without_keys(column: bytes) -> bytes:
 def valid_time(value: datetime | str) -> datetime:
     """MySQL can store dates such as 0000-00-00, which the driver returns as strings."""
     return value if isinstance(value, datetime) else datetime.min  # noqa: DTZ901 - the columns have no zone
+
+
+def is_derived(key: str) -> bool:
+    """Whether a stored key is derived, as for a handler's tasks, and for Celery's retries and next steps."""
+    return _DERIVED_KEY.fullmatch(key) is not None
+
+
+class After(msgspec.Struct, frozen=True, omit_defaults=True):
+    """With `any_end`, any outcome of the awaited tasks counts, and not only a success."""
+
+    keys: Annotated[tuple[_Key, ...], msgspec.Meta(min_length=1)]
+    any_end: bool = False
+
+
+decode_after: Final = msgspec.json.Decoder(After).decode
+"""Decodes the JSON that follows a request. Raises msgspec.MsgspecError if somebody has damaged it."""

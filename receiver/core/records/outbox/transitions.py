@@ -1,7 +1,7 @@
 """Every SQL statement that changes `receiver_outbox`.
 
-The two exceptions are the INSERT of senders (`inserts`) and the clean-up of tests (`receiver.outbox.records.testing`). The
-package's docstring has the table of state transitions, and names who makes each.
+The two exceptions are the INSERT of senders (`inserts`) and the clean-up of tests (`receiver.outbox.records.testing`).
+The package's docstring has the table of state transitions, and names who makes each.
 
 `$unchecked` is `replayed.UNCHECKED`, with which a row's `reason` ends until a replay has compared it with Orbit.
 """

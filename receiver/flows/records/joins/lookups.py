@@ -7,11 +7,17 @@ A member's id is its task's idempotency key for `after`, and Celery's task id fo
 from typing import Final, NamedTuple
 
 from receiver.core.records.access import RowReader, sql
+from receiver.core.records.holds import (
+    BLOCKED_ROW_OF_JOIN,
+    FROM_MEMBERS_OF_RUN,
+    IS_AFTER,
+    IS_AFTER_IN_QUEUE,
+    MEMBERS_AMONG_IDS,
+    MEMBERS_WITH_JOINS,
+)
 from receiver.core.records.join_states import (
-    AFTER_PREFIX,
     CHORD_PREFIX,
     COLUMNS,
-    MISSING,
     PENDING,
     SUCCEEDED,
     Join,
@@ -23,13 +29,7 @@ from receiver.flows.records.blocked import IS_CANCELLED, MAX_CHORDS_SEARCHED
 MEMBERS_NAMED: Final = 5
 
 _JOIN_COLUMNS: Final = ", ".join(f"j.{name}" for name in COLUMNS.split(", "))
-_BLOCKED_ROW_OF_JOIN: Final = (
-    "receiver_outbox AS o FORCE INDEX (PRIMARY)"
-    f" ON o.operation_key = j.operation_key AND o.queue_id = j.queue_id AND o.state = '{RowState.BLOCKED}'"
-)
 _JOINS_IN_STATE: Final = "receiver_joins FORCE INDEX (by_state) WHERE state = $state"
-_IS_AFTER: Final = f"LEFT(j.join_id, {len(AFTER_PREFIX)}) = '{AFTER_PREFIX}'"
-_IS_AFTER_IN_QUEUE: Final = f"{_IS_AFTER} AND j.queue_id IN ($queue_id, '')"
 
 PROBE_TABLES: Final = sql("SELECT 1 FROM receiver_joins, receiver_members WHERE FALSE")
 """Fails if a table is missing."""
@@ -49,54 +49,34 @@ COUNT_IN_STATE: Final = sql(f"SELECT COUNT(*) FROM (SELECT 1 FROM {_JOINS_IN_STA
 NEWEST_IN_STATE: Final = sql(
     f"SELECT {_JOIN_COLUMNS}, o.operation_key IS NOT NULL, {IS_CANCELLED}"
     f" FROM (SELECT * FROM {_JOINS_IN_STATE} ORDER BY changed_at DESC LIMIT $most) AS j"
-    f" LEFT JOIN {_BLOCKED_ROW_OF_JOIN} ORDER BY j.changed_at DESC"
+    f" LEFT JOIN {BLOCKED_ROW_OF_JOIN} ORDER BY j.changed_at DESC"
 )
 OLDEST_IN_STATE: Final = sql(
     f"SELECT j.*, o.created_at FROM (SELECT {COLUMNS} FROM {_JOINS_IN_STATE} ORDER BY changed_at LIMIT $most) AS j"
-    f" LEFT JOIN {_BLOCKED_ROW_OF_JOIN}"
+    f" LEFT JOIN {BLOCKED_ROW_OF_JOIN}"
 )
-HELD_BY_FAILURE: Final = sql(
-    "SELECT j.changed_at, j.join_id, j.run FROM receiver_joins AS j FORCE INDEX (by_state)"
-    f" STRAIGHT_JOIN {_BLOCKED_ROW_OF_JOIN}"
-    f" WHERE j.state = '{JoinState.HELD}' AND {_IS_AFTER_IN_QUEUE} AND j.failed AND NOT j.any_end"
-    " AND ($at IS NULL OR j.changed_at > $at OR j.changed_at = $at AND j.join_id > $after)"
-    " ORDER BY j.changed_at, j.join_id LIMIT $most"
-)
-"""A page of the joins with `after` that wait until an operator repairs a failed member."""
 
-_MEMBERS_WITH_JOINS: Final = (
-    "receiver_members AS m FORCE INDEX (by_member)"
-    " STRAIGHT_JOIN receiver_joins AS j FORCE INDEX (PRIMARY) ON j.join_id = m.join_id"
-)
 JOINS_WAITING_FOR: Final = sql(
-    f"SELECT m.join_id, m.member_id, o.state, o.reason FROM {_MEMBERS_WITH_JOINS} LEFT JOIN receiver_outbox AS o"
+    f"SELECT m.join_id, m.member_id, o.state, o.reason FROM {MEMBERS_WITH_JOINS} LEFT JOIN receiver_outbox AS o"
     " FORCE INDEX (PRIMARY) ON o.operation_key = m.member_id AND o.queue_id IN ($queue_id, '')"
-    f" WHERE m.member_id IN ($keys) AND j.state IN ('waiting', 'held') AND {_IS_AFTER_IN_QUEUE}"
+    f" WHERE m.member_id IN ($keys) AND j.state IN ('waiting', 'held') AND {IS_AFTER_IN_QUEUE}"
 )
 KEYS_WAITING_FOR: Final = sql(
-    f"SELECT j.operation_key FROM {_MEMBERS_WITH_JOINS}"
-    f" WHERE m.member_id = $key AND j.state IN ('waiting', 'held') AND {_IS_AFTER} LIMIT $most"
+    f"SELECT j.operation_key FROM {MEMBERS_WITH_JOINS}"
+    f" WHERE m.member_id = $key AND j.state IN ('waiting', 'held') AND {IS_AFTER} LIMIT $most"
 )
-_MEMBERS_AMONG_IDS: Final = (
-    f"SELECT DISTINCT m.member_id FROM {_MEMBERS_WITH_JOINS} AND j.run = m.run WHERE m.member_id IN ($ids)"
-)
-MEMBERS_OF_AFTER: Final = sql(f"{_MEMBERS_AMONG_IDS} AND {_IS_AFTER_IN_QUEUE}")
 MEMBERS_OF_CHORDS: Final = sql(
-    f"{_MEMBERS_AMONG_IDS} AND LEFT(m.join_id, {len(CHORD_PREFIX)}) = '{CHORD_PREFIX}' AND j.state <> 'closed'"
+    f"{MEMBERS_AMONG_IDS} AND LEFT(m.join_id, {len(CHORD_PREFIX)}) = '{CHORD_PREFIX}' AND j.state <> 'closed'"
 )
 
-_FROM_MEMBERS_OF_RUN: Final = "FROM receiver_members FORCE INDEX (PRIMARY) WHERE join_id = $id AND run = $run"
-MEMBERS_BY_ID: Final = sql(f"SELECT member_id, state, added {_FROM_MEMBERS_OF_RUN} AND member_id IN ($members)")
+MEMBERS_BY_ID: Final = sql(f"SELECT member_id, state, added {FROM_MEMBERS_OF_RUN} AND member_id IN ($members)")
 MEMBERS_BY_STATE: Final = sql(
-    f"SELECT member_id, state {_FROM_MEMBERS_OF_RUN} AND state IN ($states) ORDER BY member_id LIMIT {MEMBERS_NAMED}"
+    f"SELECT member_id, state {FROM_MEMBERS_OF_RUN} AND state IN ($states) ORDER BY member_id LIMIT {MEMBERS_NAMED}"
 )
-FAILED_MEMBERS: Final = sql(
-    f"SELECT member_id {_FROM_MEMBERS_OF_RUN} AND state NOT IN ('{PENDING}', '{MISSING}', '{SUCCEEDED}') LIMIT $most"
-)
-ANY_ADDED: Final = sql(f"SELECT 1 {_FROM_MEMBERS_OF_RUN} AND added AND state = $state LIMIT 1")
-HAS_POSITION: Final = sql(f"SELECT 1 {_FROM_MEMBERS_OF_RUN} AND position = $position LIMIT 1")
+ANY_ADDED: Final = sql(f"SELECT 1 {FROM_MEMBERS_OF_RUN} AND added AND state = $state LIMIT 1")
+HAS_POSITION: Final = sql(f"SELECT 1 {FROM_MEMBERS_OF_RUN} AND position = $position LIMIT 1")
 """Whether the member with this index in a chord's header has a row. The last index shows that all were sent."""
-HAS_ENDED: Final = sql(f"SELECT 1 {_FROM_MEMBERS_OF_RUN} AND member_id = $member AND state <> '{PENDING}'")
+HAS_ENDED: Final = sql(f"SELECT 1 {FROM_MEMBERS_OF_RUN} AND member_id = $member AND state <> '{PENDING}'")
 
 OPEN_MEMBERS: Final = sql(
     "SELECT j.join_id, m.member_id, m.state, o.state, o.reason, v.state FROM receiver_joins AS j FORCE INDEX (PRIMARY)"

@@ -5,6 +5,7 @@ from celery import Celery
 
 from orbit.protocol.http.due import DueCount, DueTasks
 from orbit.sdk import InvalidConfiguration
+from receiver.app.metrics import count_waiting
 from receiver.celery import app_of
 from receiver.celery.messages.conversion import (
     ANNOUNCE_HANDLER,
@@ -12,7 +13,6 @@ from receiver.celery.messages.conversion import (
     PAYLOAD_VERSION,
     backend_version_of,
 )
-from receiver.core.observe.task_counts import count_waiting
 
 LONGEST = "q" * 58
 QUEUES = ("celery", "default", "mail", LONGEST, "队列")

@@ -33,7 +33,6 @@ from receiver.core.inbox.outcome import Outcome
 from receiver.core.inbox.store import Store
 from receiver.core.observe.monitor import Monitor
 from receiver.core.observe.tally import PERIOD_S, Tally
-from receiver.core.observe.task_counts import count_waiting
 from receiver.core.quarantine.keeper import QuarantineWriter
 from receiver.core.quarantine.refusal import RefusedEvent, UnparsedEvent
 from receiver.core.quarantine.rows import Quarantine
@@ -44,7 +43,6 @@ from receiver.core.restore.watch import LossWatch
 from receiver.core.settings import ConsumeSettings
 from receiver.dashboard.snapshots import MAX_EVENTS_SHOWN
 from receiver.dashboard.worker import serve_pages as serve
-from receiver.outbox.relay import Relay
 from tests.support.browser import BIDI, watched
 from tests.support.database.admin import named_rows
 from tests.support.receiver.fixtures.database import NAME
@@ -109,9 +107,7 @@ class Scene:
                 loss=LossWatch(LossCheck(client, lanes, {}, "0" * 32), lanes, None),
                 tally=self.tally,
                 mistakes=Mistakes(),
-                relay=Relay(client, lanes, None, asyncio.Event()),
                 draining=asyncio.Event(),
-                count_waiting=lambda: count_waiting(client, None),
             )
             stack.push_async_callback(monitor.close)
             access = Access(Address("127.0.0.1", 0), token)

@@ -35,7 +35,7 @@ async def test_it_says_what_it_serves_and_nothing_of_its_node(embedded):
     ]
     assert embedded.dsn.password not in str(worker.log)
     of_the_start = {
-        "receiver.core.consume.run",
+        "receiver.consume.run",
         "receiver.commands.work",
         "orbit.sdk.runner.service",
         "receiver.outbox.relay",

@@ -19,12 +19,10 @@ from receiver.core.inbox.health import Health
 from receiver.core.inbox.store import Store
 from receiver.core.observe.monitor import Monitor
 from receiver.core.observe.tally import Tally
-from receiver.core.observe.task_counts import count_waiting
 from receiver.core.quarantine.keeper import QuarantineWriter
 from receiver.core.quarantine.rows import Quarantine
 from receiver.core.restore.loss import LossCheck
 from receiver.core.restore.watch import LossWatch
-from receiver.outbox.relay import Relay
 from tests.support.platform.nodes import Api, Node
 from tests.support.processes.resources import MIB, bounded
 from tests.support.processes.scraped import Scraped, documented
@@ -134,9 +132,7 @@ async def test_events_in_doubt_are_settled_by_the_rows_that_can_be_read(receiver
             loss=LossWatch(LossCheck(client, lanes, {}, "0" * 32), lanes, None),
             tally=tally,
             mistakes=Mistakes(),
-            relay=Relay(client, lanes, None, asyncio.Event()),
             draining=asyncio.Event(),
-            count_waiting=lambda: count_waiting(client, None),
         )
         stack.push_async_callback(monitor.close)
         await store.apply(an_event(1))

@@ -15,6 +15,7 @@ from receiver.core.retention.retention import RetentionJob
 from receiver.core.settings import load_consume_settings
 from receiver.receipts.records import messages as first_time_sql
 from receiver.receipts.retention import messages
+from receiver.receipts.retention.cleaner import remove_messages
 from receiver.receipts.retention.messages import BATCH_SIZE, OldMessages
 from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database import admin
@@ -91,7 +92,7 @@ async def test_a_worker_only_misses_the_table_or_a_privilege_if_the_application_
         given = {"ORBIT_RECEIVER_DSN": run.render(), "RECEIVER_RETENTION": "7d"} | chosen
         settings = load_consume_settings(variables | given)
         async with OrbitClient.from_environment(variables) as client, LanePool(run, 2, name="test") as lanes:
-            await RetentionJob(client, lanes, settings, Fence(settings).check).remove_messages()
+            await remove_messages(RetentionJob(client, lanes, settings, Fence(settings).check))
 
     run = receiver.dsns.run
     await add(receiver, young=34)

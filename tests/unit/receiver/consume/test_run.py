@@ -58,7 +58,7 @@ async def test_a_signal_gives_the_handlers_ten_seconds_less_what_closing_takes()
         raise AssertionError
 
     async with asyncio.timeout(10):
-        await _run(cast("EventConsumer", consumer), AsyncMock(), [watch()], shutdown)
+        await _run(cast("EventConsumer", consumer), AsyncMock(loops=lambda: [watch()]), shutdown)
 
     assert consumer.limits == [10.0 - CLOSE_S]
     assert 0 < CLOSE_S <= 2
@@ -83,9 +83,9 @@ def test_a_subscription_of_another_queue_is_refused() -> None:
 
 
 @pytest.mark.parametrize(("signals", "finishes"), [(1, True), (2, False)])
-async def test_only_a_drain_lets_the_relay_finish(signals: int, finishes: bool) -> None:
-    relay, shutdown = AsyncMock(), Shutdown()
+async def test_only_a_drain_lets_the_services_finish(signals: int, finishes: bool) -> None:
+    services, shutdown = AsyncMock(loops=list), Shutdown()
     for event in (shutdown.drain, shutdown.hard)[:signals]:
         event.set()
-    await asyncio.wait_for(_run(cast("EventConsumer", Stopped()), relay, [], shutdown), 10)
-    assert relay.finish.called is finishes
+    await asyncio.wait_for(_run(cast("EventConsumer", Stopped()), services, shutdown), 10)
+    assert services.finish.called is finishes

@@ -2,8 +2,8 @@
 
 import pytest
 
-from receiver import Router
-from receiver.core.handler import adapters
+from receiver import Router, features
+from receiver.core.feature import Feature
 from receiver.core.handler.call import load_handler
 
 
@@ -25,7 +25,11 @@ def test_a_loaded_router_imports_its_modules():
 
 
 def test_the_object_of_a_framework_becomes_its_handler(monkeypatch):
-    monkeypatch.setattr(adapters, "ADAPTERS", [lambda candidate: on_result if candidate is framework else None])
+    class Framework(Feature):
+        def app_for(self, found):
+            return on_result if found is framework else None
+
+    monkeypatch.setattr(features, "in_use", lambda: [Framework()])
     assert load_handler(f"{__name__}:framework") is on_result
 
 

@@ -3,7 +3,8 @@
 from types import SimpleNamespace
 
 from orbit.sdk import Capability
-from receiver.core.observe.task_counts import UNKNOWN_QUEUE, count_by_queue_name
+from receiver.app.metrics import count_by_queue_name
+from receiver.app.queues import UNKNOWN_QUEUE
 
 VERSIONS = {"handler_version": "v1", "payload_version": "v1"}
 

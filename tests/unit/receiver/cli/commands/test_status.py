@@ -3,8 +3,8 @@
 from types import SimpleNamespace
 
 from orbit.page.problem import Problem
-from receiver.cli.commands.status import state_verdict
 from receiver.core.observe.survey import Survey
+from receiver.tracking.status import state_verdict
 from receiver.tracking.summary import Location, TasksOverview
 
 

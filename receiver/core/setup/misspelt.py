@@ -6,17 +6,21 @@ never a value, which may be an encryption key.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from orbit.runtime.settings import unless_blank
-from orbit.sdk.errors import InvalidConfiguration
-from receiver.app.detection import is_app
-from receiver.app.extension import EXTENSIONS, IgnoredSetting
+from receiver import features
 from receiver.core.setup.spelling import SETTINGS, similar_setting
-from receiver.encryption.keys import configured_keys, encrypts_all
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
+
+
+class IgnoredSetting(NamedTuple):
+    """A setting or a task option that has no effect. `todo` tells the user what to do about it."""
+
+    reason: str
+    todo: str
 
 
 def find_ignored(variables: Mapping[str, str], project: object, handler: object) -> list[IgnoredSetting]:
@@ -28,11 +32,9 @@ def find_ignored(variables: Mapping[str, str], project: object, handler: object)
         name: getattr(project, name) for name in dir(project) if name.isupper() and similar_setting(name)
     }
     environment_settings = {name: text for name in variables if (text := unless_blank(variables, name))}
-    ignored = [*_misspelt_settings(environment_settings, project_settings), *_invalid_encryption()]
-    if is_app(handler):
-        checked = project_settings.keys() | environment_settings.keys()
-        for extension in EXTENSIONS:
-            ignored += extension.ignored(handler, checked)
+    ignored = list(_misspelt_settings(environment_settings, project_settings))
+    for feature in features.in_use():
+        ignored += feature.ignored_settings(handler, project_settings.keys() | environment_settings.keys())
     return ignored
 
 
@@ -50,12 +52,3 @@ def _misspelt_settings(
             is_mistake = True
         if is_mistake:
             yield IgnoredSetting(f"{name} is not a setting of Result Inbox", f"did you mean {intended}?")
-
-
-def _invalid_encryption() -> Iterator[IgnoredSetting]:
-    """Check the encryption settings. They are only read when a task is sent, so nothing else would report them now."""
-    for read in (encrypts_all, configured_keys):
-        try:
-            read()
-        except InvalidConfiguration as error:
-            yield IgnoredSetting(str(error), "correct it, or tasks cannot be sent")

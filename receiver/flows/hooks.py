@@ -1,0 +1,67 @@
+"""The part of flows in the core's work."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import TYPE_CHECKING
+
+from receiver import features
+from receiver.core.feature import Feature
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Sequence
+
+    from orbit.mysql.lane import Lane
+    from orbit.mysql.pool import LanePool
+    from orbit.sdk import OrbitClient
+    from receiver.core.consume.services import Services
+    from receiver.core.observe.survey import Examination
+    from receiver.core.quarantine.rows import Quarantine
+    from receiver.core.retention.cleaner import Cleaner
+    from receiver.core.settings import ConsumeSettings
+
+
+class Hooks(Feature):
+    def add_services(self, services: Services) -> None:
+        """Only with an App as the handler does a task's stored state prove that its result function has committed."""
+        settings, client, database = services.settings, services.client, services.database
+        if features.app_for(settings.handler) is None:
+            return
+        from receiver.flows.checks import JoinChecker
+        from receiver.flows.derived_tasks import compare_derived_tasks
+        from receiver.outbox.service import RelayService
+
+        services.monitor.service(RelayService).check_blocked = JoinChecker(
+            database.lanes,
+            settings.credentials.queue_id,
+            lambda: [settings.consumer_name, *database.admission.earlier_names],
+            partial(compare_derived_tasks, client, database.lanes),
+        ).check_due
+
+    def cleaner(self) -> Cleaner:
+        from receiver.flows.retention.cleaner import FlowsCleaner
+
+        return FlowsCleaner()
+
+    @asynccontextmanager
+    async def discarding(self, quarantine: Quarantine, delivery_ids: Sequence[str]) -> AsyncIterator[None]:
+        from receiver.flows.repairs import notify_of_discards
+
+        yield
+        await notify_of_discards(quarantine, delivery_ids)
+
+    async def after_replay(self, client: OrbitClient, lanes: LanePool) -> tuple[int, int]:
+        from receiver.flows.derived_tasks import compare_derived_tasks
+
+        return await compare_derived_tasks(client, lanes)
+
+    async def examine(self, examination: Examination) -> None:
+        from receiver.flows.survey import examine
+
+        await examine(examination)
+
+    async def dismiss(self, settings: ConsumeSettings, client: OrbitClient, lane: Lane) -> list[str]:
+        from receiver.flows.survey import dismiss
+
+        return await dismiss(settings, client, lane)

@@ -1,0 +1,7 @@
+"""The SQL of flows.
+
+blocked      the rows of the outbox that wait for other tasks
+joins/       the tasks for which they wait
+results/     Celery's result backend
+revocations  which of these tasks were cancelled
+"""

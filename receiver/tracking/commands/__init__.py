@@ -1,0 +1,5 @@
+"""The commands that show tasks.
+
+tasks  `receiver tasks`
+show   `receiver show task`
+"""
