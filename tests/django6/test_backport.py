@@ -2,7 +2,7 @@
 
 import sys
 
-from tests.integration.receiver.test_django_tasks import SITE, SiteProcess, dsn, manage, old_backport, site
+from tests.integration.receiver.django.test_tasks import SITE, SiteProcess, dsn, manage, old_backport, site
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.process import receiver_variables
 

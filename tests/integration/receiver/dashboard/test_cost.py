@@ -4,7 +4,7 @@ import pytest
 
 from receiver.core.restore.lost_tasks import SPOT_CHECKS
 from receiver.tracking.summary import MAX_UNFINISHED_READ
-from tests.integration.receiver.test_rows_examined import examined
+from tests.integration.receiver.core.commands.test_rows_examined import examined
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.celery_apps.failing_jobs import credit, debit, echo

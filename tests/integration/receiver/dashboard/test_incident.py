@@ -9,7 +9,7 @@ from urllib.parse import parse_qsl, urlsplit
 import httpx
 import pytest
 
-from tests.integration.receiver.cli.commands.test_failures import shop  # noqa: F401
+from tests.integration.receiver.core.commands.test_failures import shop  # noqa: F401
 from tests.integration.receiver.dashboard.test_consume import LOGIN, RELOCATE
 from tests.support.browser import watched
 from tests.support.checkout import ROOT

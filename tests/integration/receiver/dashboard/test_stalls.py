@@ -10,8 +10,8 @@ from celery import chord, group
 
 from receiver.cli.commands.status import collect_status
 from receiver.flows.stalls.flows import StallCheck, StallReport
+from tests.integration.receiver.core.commands.test_rows_examined import examined
 from tests.integration.receiver.dashboard.test_cost import copy_row
-from tests.integration.receiver.test_rows_examined import examined
 from tests.support.database.admin import named_rows
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.celery_apps.failing_jobs import charge, credit, echo, hand_over, mail, shrug, step

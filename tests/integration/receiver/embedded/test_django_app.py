@@ -8,7 +8,7 @@ import pytest
 
 from orbit.server.records.migrate import head_revision
 from receiver.django.embedded import migrations
-from tests.integration.receiver.test_django import SITE, SiteProcess
+from tests.integration.receiver.django.test_site import SITE, SiteProcess
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.process import message
 

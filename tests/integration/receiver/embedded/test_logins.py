@@ -12,9 +12,9 @@ import pytest
 from pymysql import OperationalError
 
 from orbit.sandbox.mysql.ports import free_port
+from tests.integration.receiver.django.test_site import SITE, SiteProcess
 from tests.integration.receiver.embedded.test_django_app import manage
 from tests.integration.receiver.embedded.test_node import charged
-from tests.integration.receiver.test_django import SITE, SiteProcess
 from tests.support.processes.waiting import eventually
 from tests.support.receiver.fixtures.embedded import command_line, node_of
 from tests.support.receiver.fixtures.process import message

@@ -17,9 +17,9 @@ import httpx
 import pytest
 
 from tests.integration.docs.test_monitoring import expressions, names
+from tests.integration.receiver.django.test_site import PYTHON, SITE, SiteProcess
 from tests.integration.receiver.embedded.test_django_app import manage, site  # noqa: F401 - a fixture
 from tests.integration.receiver.embedded.test_node import charged
-from tests.integration.receiver.test_django import PYTHON, SITE, SiteProcess
 from tests.support.browser import watched
 from tests.support.processes.scraped import Scraped
 from tests.support.processes.waiting import eventually

@@ -3,7 +3,7 @@
 
 import pytest
 
-from tests.integration.receiver.test_django_tasks import SITE, dsn, manage, site  # noqa: F401
+from tests.integration.receiver.django.test_tasks import SITE, dsn, manage, site  # noqa: F401
 
 pytestmark = pytest.mark.older_mysql
 

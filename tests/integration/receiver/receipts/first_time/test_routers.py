@@ -7,7 +7,7 @@ import json
 import pytest
 
 from receiver.core.setup.install import init
-from tests.integration.receiver.test_django import SiteProcess
+from tests.integration.receiver.django.test_site import SiteProcess
 from tests.support.database import admin
 from tests.support.receiver.fixtures.embedded import APP, own_database  # noqa: F401
 from tests.support.receiver.fixtures.process import message
