@@ -272,9 +272,9 @@ def lowest(session: nox.Session) -> None:
 
 @nox.session(python=NEWEST_PYTHON, requires=["python({python})"])
 def newest_python(session: nox.Session) -> None:
-    """Run the tests that are marked neither `medium` nor `long` with the newest Python."""
+    """Run the tests of `make test` with the newest Python."""
     install_locked(session)
-    pytest(session, FOUR_PROCESSES, "-m", "not medium and not long")
+    pytest(session, FOUR_PROCESSES, "--size=quick")
 
 
 @nox.session(python=OTHER_PYTHONS, requires=["python({python})"], allow_parallel=True)
@@ -291,10 +291,38 @@ def medium(session: nox.Session) -> None:
 
 
 @nox.session(python=OLDEST_PYTHON, requires=["python({python})"])
+def core(session: nox.Session) -> None:
+    """Run all tests of the core in a copy of this checkout that lacks the features' folders."""
+    test_without_features(session)
+
+
+@nox.session(default=False, tags=["ci"])
+def core_quick(session: nox.Session) -> None:
+    """Run only the quick ones there, which include the core's commands from `init` to `replay`."""
+    test_without_features(session, "--size=quick")
+
+
+def test_without_features(session: nox.Session, *selection: str) -> None:
+    copy = Path(session.create_tmp(), "checkout").absolute()
+    shutil.rmtree(copy, ignore_errors=True)
+    shutil.copytree(".", copy, ignore=shutil.ignore_patterns(".*", "__pycache__", "build", "dist"))
+    for folder in (copy / "receiver").glob("*/"):
+        if folder.name not in {"core", "cli", "testing"}:
+            shutil.rmtree(folder)
+    # The copy is installed, so that no process of a test finds a feature in this checkout.
+    session.install("--require-hashes", "--requirement", "requirements.lock")
+    session.install("--no-deps", "--editable", str(copy))
+    sandbox = os.environ.get("ORBIT_SANDBOX_CACHE") or str(CACHE / "sandbox")
+    with session.chdir(copy):
+        tests = ["-m", "core_alone", "tests/integration/receiver/core", "tests/unit/receiver/core"]
+        pytest(session, FOUR_PROCESSES, *selection, *tests, ORBIT_SANDBOX_CACHE=sandbox)
+
+
+@nox.session(python=OLDEST_PYTHON, requires=["python({python})"])
 def tests(session: nox.Session) -> None:
-    """Run the tests of all three sizes with the oldest Python."""
+    """Run the tests of all three sizes with the oldest Python, except the long ones that `core` has."""
     install_locked(session, "mysqlclient")  # some long tests try both of Django's drivers
-    pytest(session, FOUR_PROCESSES)
+    pytest(session, FOUR_PROCESSES, "-m", "medium or not (long and core_alone)")
 
 
 @nox.session(python=False, default=False)

@@ -1,4 +1,7 @@
-"""A plugin of pytest that checks what noxfile.py relies on: a file with a marked test names that marker in its text."""
+"""A plugin of pytest for the markers by which noxfile.py selects tests.
+
+It marks the core's tests, and checks that a file with another marked test names that marker in its text.
+"""
 
 from functools import cache
 
@@ -7,6 +10,11 @@ import pytest
 pytest_plugins = ("tests.support.sizes",)  # it relies on this check too
 
 SEARCHED = ("medium", "lowest", "older_mysql", "oceanbase", "django_site", "django_tasks", "mysqlclient")
+
+
+def pytest_itemcollected(item):
+    if "/receiver/core/" in item.nodeid.partition("::")[0] and not item.get_closest_marker("with_features"):
+        item.add_marker("core_alone")
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` deselects

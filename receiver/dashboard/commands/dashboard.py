@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from orbit.runtime.monitor import Address
 
-_log: Final = get_logger("receiver.cli.commands.dashboard")  # users' filters know this name
+_log: Final = get_logger("receiver.commands.dashboard")  # users' filters know this name
 
 
 def dashboard_command(page: Address, *, page_buttons: bool) -> None:

@@ -9,6 +9,7 @@ import pytest
 from tests.support.database.servers import ReceiverDSNs, receiver_accounts
 from tests.support.receiver.fixtures.commands import Commands, commands
 from tests.support.receiver.fixtures.notes_table import lane  # noqa: F401 - a fixture
+from tests.support.receiver.fixtures.outbox_application import Application
 from tests.support.receiver.fixtures.process import receiver_variables, subscribe
 
 if TYPE_CHECKING:
@@ -52,6 +53,4 @@ def other_dsns(mysql: MySQLServer) -> Iterator[ReceiverDSNs]:
 @pytest.fixture
 def application(receiver, platform_dsn, credentials, variables):
     """An application that submits its tasks through the outbox."""
-    from tests.support.receiver.fixtures.outbox_application import Application  # the core's tests run without it
-
     return Application(receiver, platform_dsn, credentials, variables)

@@ -21,7 +21,7 @@ NEEDS = {
     ),
     "/dev/full": (
         "faults/process/test_ending.py::/dev/full",
-        "integration/receiver/test_output.py::/dev/full",
+        "integration/receiver/core/commands/test_output.py::/dev/full",
         "unit/runtime/process/test_streams.py::takes_nothing",
         "unit/runtime/test_output.py::full_device",
         "unit/test_launch.py::/dev/full",

@@ -30,5 +30,5 @@ class Scraped(dict[str | tuple[str, ...], float]):
 
 def documented(prefix: str) -> dict[str, set[str]]:
     """The same from the manual's list of metrics."""
-    metrics = (metric for source in SOURCES.values() for metric in declared(source))
+    metrics = (metric for sources in SOURCES.values() for source in sources for metric in declared(source))
     return {metric.name: set(metric.labels) for metric in metrics if metric.name.startswith(prefix)}

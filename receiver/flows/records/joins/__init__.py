@@ -18,9 +18,9 @@ These are the transitions:
     waiting, held, failed -> released, or first ready if the row of a task with `after` is locked
     any state -> closed              a chord has sent its callback, or an operator or a cancellation has decided
 
-`receiver.flows.decision` has the rules, and `receiver.core.records.join_states` the ids and states. If a join's id is used again, as when a chord is sent again, the join returns
-to `waiting`, and its counter `run` goes up. Only the members of that run count. A member can change its state until it
-has SUCCEEDED.
+`receiver.flows.decision` has the rules, and `receiver.core.records.join_states` the ids and states. If a join's id is
+used again, as when a chord is sent again, the join returns to `waiting`, and its counter `run` goes up. Only the
+members of that run count. A member can change its state until it has SUCCEEDED.
 
 To avoid deadlocks, every transaction locks in this order: joins by their ids, their members, the outbox, the
 revocations.

@@ -26,7 +26,7 @@ ANY_PORT = "127.0.0.1:0"
 PASSWORD = "a password of some length"
 PROVED = {"DJANGO_SETTINGS_MODULE", "RECEIVER_SHARED_OUTBOX", "RECEIVER_BEAT"}
 """celery/test_tenants.py and celery/test_beat_django.py have the proofs of the last two. `proves` adds the others."""
-PROVED |= {"RECEIVER_ENCRYPTION_KEYS", "RECEIVER_ENCRYPT_ALL"}  # by test_django_tasks.py
+PROVED |= {"RECEIVER_ENCRYPTION_KEYS", "RECEIVER_ENCRYPT_ALL"}  # by test_tasks.py
 PROVED |= {"RECEIVER_WAIT"}  # by test_first_start.py
 
 REFUSED = [

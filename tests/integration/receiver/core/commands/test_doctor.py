@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 from unittest.mock import ANY
 
+import pytest
+
 from receiver.cli.commands.doctor import diagnose
 from receiver.cli.commands.status import collect_status
 from receiver.core.inbox.store import Store
@@ -25,6 +27,7 @@ async def found(variables: dict[str, str]) -> list[tuple[str, str, str]]:
     return [(one.state.value, one.check, one.detail or "") async for one in diagnose(variables)]
 
 
+@pytest.mark.with_features
 async def test_a_receiver_that_can_start_has_no_problems(
     ran: Commands, receiver: ReceiverDatabase, variables: dict[str, str]
 ) -> None:

@@ -119,6 +119,7 @@ async def shop(
 
 
 @pytest.mark.long
+@pytest.mark.with_features
 async def test_a_failed_result_is_found_by_its_key_and_names_it(shop: Shop) -> None:
     ((task_id, delivery_id),) = (await shop.fail("order-4711")).items()
     await shop.change("state = 'EXPIRED'")

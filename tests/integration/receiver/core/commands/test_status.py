@@ -141,6 +141,7 @@ async def test_one_outage_is_one_problem(
 
 
 @pytest.mark.long
+@pytest.mark.with_features
 async def test_open_reviews_are_counted_and_are_no_problem(
     ran: Commands, variables: dict[str, str], node: Node, api: Api
 ) -> None:

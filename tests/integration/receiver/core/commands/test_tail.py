@@ -87,6 +87,7 @@ async def test_a_wrong_password_ends_it(ran: Commands, receiver: ReceiverDatabas
 
 
 @pytest.mark.long
+@pytest.mark.with_features
 async def test_the_readers_name_a_text_that_is_cut_off(ran: Commands, receiver: ReceiverDatabase) -> None:
     await receiver.store().apply(an_event(1, result="some text"))
     await receiver.sql("UPDATE receiver_inbox SET event = LEFT(event, 30)")

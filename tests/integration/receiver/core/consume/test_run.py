@@ -119,6 +119,7 @@ async def test_a_second_name_with_the_same_handler_is_reported(variables, api):
     assert "also uses your handler" in log["handler mistake"]["reason"]
 
 
+@pytest.mark.with_features
 async def test_the_outbox_is_left_to_the_first_application(
     variables, receiver, node, credentials, platform_dsn, tmp_path
 ):

@@ -1,4 +1,4 @@
-"""The short run of tests/support/differential. ../test_handler_compared.py has Django, and further settings."""
+"""The short run of tests/support/differential. ../../django/test_handler_compared.py has further settings."""
 
 import pytest
 

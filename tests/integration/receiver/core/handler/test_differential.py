@@ -218,6 +218,7 @@ async def session_variables(transaction, _):
         yield error.orig.args[0]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "settings",
     [

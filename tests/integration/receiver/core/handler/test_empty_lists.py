@@ -3,7 +3,6 @@
 import pytest
 from sqlalchemy import String, bindparam, delete, insert, literal, select, text, update
 
-from receiver import App, outbox
 from tests.support.receiver.fixtures.notes_table import Note, apply, notes
 
 pytestmark = pytest.mark.lowest
@@ -103,7 +102,10 @@ async def test_an_empty_tuple_runs_a_write_with_all_its_values(lane):
 
 
 @pytest.mark.parametrize("method", ["execute", "execute_later", "fetch"])
+@pytest.mark.with_features
 async def test_a_task_is_submitted(receiver, lane, method):
+    from receiver import App, outbox
+
     @App().task("shop.mail")
     def mail(payload: int) -> int:
         return payload

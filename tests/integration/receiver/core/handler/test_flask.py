@@ -17,6 +17,8 @@ from tests.support.processes.waiting import DEADLINE_S
 from tests.support.receiver.fixtures.manual_examples import engine_of
 from tests.support.receiver.fixtures.notes_table import apply, apply_together, event_of, notes
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.fixture
 async def shop(receiver, lane, tmp_path):

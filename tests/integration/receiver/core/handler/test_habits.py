@@ -446,6 +446,7 @@ async def test_reads_and_other_databases_are_no_mistake(receiver, lane, other_ds
 
 
 @pytest.mark.long
+@pytest.mark.with_features
 async def test_status_reports_the_write_beyond_the_process_until_it_is_dismissed(receiver, api, variables, ran):
     await receiver.sql(shop_handler.TABLE)
     variables["RECEIVER_HANDLER"] = f"{shop_handler.__name__}:on_own_connection"

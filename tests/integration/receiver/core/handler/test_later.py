@@ -13,7 +13,7 @@ from sqlalchemy.exc import IntegrityError
 from orbit.mysql.errors import DEADLOCK, LOCK_WAIT_TIMEOUT, NotCommitted
 from orbit.mysql.times import LaneTimes
 from orbit.mysql.transaction import JOINED_BYTES
-from receiver import outbox, testing
+from receiver import testing
 from receiver.core.handler.call import Handler
 from receiver.core.handler.encryption_scope import note_decrypted
 from receiver.core.handler.guard import NotAllowed
@@ -161,7 +161,10 @@ async def test_a_moved_wrapper_writes_once(receiver, lane):
     assert await notes(receiver) == {event.event_id for event in EVENTS}
 
 
+@pytest.mark.with_features
 async def test_a_task_can_be_queued(receiver, lane, kind):
+    from receiver import outbox
+
     async def handler(tx, event):
         tx.execute_later(outbox.task("mail", event.event_id, key="a"))
 
@@ -171,7 +174,10 @@ async def test_a_task_can_be_queued(receiver, lane, kind):
         await apply(lane, kind(handler), 2)
 
 
+@pytest.mark.with_features
 async def test_only_a_plain_function_can_queue_a_task_with_after(receiver, lane):
+    from receiver import outbox
+
     def plain(tx, _):
         tx.execute_later(outbox.task("mail", 1, key="a"))
         tx.execute_later(outbox.task("mail", 2, key="b", after=["a"]))

@@ -237,6 +237,7 @@ async def test_a_function_that_is_new_in_each_call_is_not_repeated_for_ever(rece
     assert await notes(receiver) == set()
 
 
+@pytest.mark.with_features
 async def test_it_can_be_tested_without_a_loop(receiver):
     dsn, event = receiver.dsns.admin.render(), testing.make_event()
     assert await asyncio.to_thread(testing.apply_sync, blocks, event, dsn=dsn) == "applied"

@@ -16,7 +16,6 @@ from orbit.mysql.dsn import DSN
 from orbit.mysql.errors import Kind, NotCommitted
 from orbit.mysql.lane import Lane
 from orbit.mysql.statement import Statement
-from receiver.celery.database_url import dsn_of_url
 from receiver.core.handler.guard import NotAllowed, StatementGuard
 from receiver.core.handler.pipeline import Outgoing, pipeline_of
 from receiver.core.inbox.outcome import HandlerFailed
@@ -44,7 +43,10 @@ async def seen_by_handler(lane, query, number=1):
     return rows[-1]
 
 
+@pytest.mark.with_features
 async def test_the_options_of_a_url_reach_the_handler(receiver):
+    from receiver.celery.database_url import dsn_of_url
+
     options = {
         "collation": "utf8mb4_unicode_ci",
         "sql_mode": "ANSI_QUOTES",

@@ -53,7 +53,10 @@ def ways(*, quick=None):
     """Together, the variables take a single transaction. One by one, they show which is the cause."""
     sizes = {(framework, True): () if framework == quick else pytest.mark.medium for framework in UNDONE_BY}
     sizes |= {(framework, False): pytest.mark.long for framework in UNDONE_BY}
-    return pytest.mark.parametrize(("framework", "together"), [pytest.param(*way, marks=sizes[way]) for way in sizes])
+    marks = {way: [size] if size else [] for way, size in sizes.items()}
+    for together in (True, False):
+        marks["django", together].append(pytest.mark.with_features)
+    return pytest.mark.parametrize(("framework", "together"), [pytest.param(*way, marks=marks[way]) for way in marks])
 
 
 @ways(quick="sqlalchemy")

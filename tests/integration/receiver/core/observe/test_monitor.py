@@ -47,6 +47,7 @@ def variables(variables: dict[str, str]) -> dict[str, str]:
     return {**variables, "RECEIVER_HTTP": "127.0.0.1:0"}
 
 
+@pytest.mark.with_features
 async def test_metrics_and_health_follow_what_happens(
     receiver: ReceiverDatabase, variables: dict[str, str], api: Api
 ) -> None:

@@ -89,6 +89,7 @@ async def test_a_wrong_setting_still_ends_it(tmp_path, credentials, receiver, wr
 
 
 @pytest.mark.long
+@pytest.mark.with_features
 async def test_a_worker_of_django_waits_for_mysql_or_for_a_signal(site):  # noqa: F811
     await site.install()
     site.settings["RECEIVER_WAIT"] = True
@@ -118,6 +119,7 @@ def secret(): ...
 
 
 @pytest.mark.long
+@pytest.mark.with_features
 async def test_the_start_doctor_and_check_name_near_misses(site, tmp_path):  # noqa: F811
     (tmp_path / "careless").mkdir()
     (tmp_path / "careless/__init__.py").touch()
@@ -158,6 +160,7 @@ assert (encrypts_all(), len(configured_keys()), project_variables()["RECEIVER_RE
 
 
 @pytest.mark.long
+@pytest.mark.with_features
 async def test_a_blank_variable_overrides_no_setting_of_django(site):  # noqa: F811
     site.settings = {"RECEIVER_ENCRYPT_ALL": True, "RECEIVER_ENCRYPTION_KEYS": [OLD_KEY], "RECEIVER_RETENTION": "off"}
     await site.run(READ_SETTINGS)

@@ -4,7 +4,6 @@ import tracemalloc
 
 import pytest
 
-from receiver.celery.failures import failure_details
 from receiver.core.quarantine.failure import describe_failure
 from tests.support.wire.events import an_event
 
@@ -48,7 +47,10 @@ def test_a_handlers_failure_takes_little_memory(place):
     assert "last" in failure.traceback
 
 
+@pytest.mark.with_features
 def test_a_tasks_failure_takes_little_memory():
+    from receiver.celery.failures import failure_details
+
     details, peak_bytes = measured(failure_details, ValueError(TEXT))
     assert peak_bytes < 2 * len(TEXT)
     assert details["message"] == TEXT[:1000]

@@ -3,8 +3,6 @@
 import pytest
 
 from orbit.sdk.usercode.exceptions import MESSAGE_MAX, TRACEBACK_MAX
-from receiver.app.encrypted import encrypt_result, encrypt_to_members
-from receiver.app.exactly_once import hand_back
 from receiver.core.handler.hand_backs import CELERY_ENCRYPTED
 from receiver.core.quarantine.failure import describe_failure, stack_text
 from receiver.testing import make_event
@@ -51,17 +49,18 @@ def test_texts_are_bounded_and_printable(make):
     assert (failure.message + failure.traceback + stack_text(error)).replace("\n", "").isprintable()
 
 
-@pytest.mark.parametrize(
-    "result",
-    [
-        lambda: encrypt_result("private", an_id(1)),
-        lambda: hand_back(an_id(1), "v1 v1", encrypt_to_members(b'"private"')),
-        lambda: hand_back(an_id(1), CELERY_ENCRYPTED, {}),
-    ],
-    ids=["value", "arguments", "celery"],
-)
-def test_an_encrypted_task_keeps_only_the_stack(result, monkeypatch):
+@pytest.mark.with_features
+@pytest.mark.parametrize("kind", ["value", "arguments", "celery"])
+def test_an_encrypted_task_keeps_only_the_stack(kind, monkeypatch):
+    from receiver.app.encrypted import encrypt_result, encrypt_to_members
+    from receiver.app.exactly_once import hand_back
+
     monkeypatch.setenv("RECEIVER_ENCRYPTION_KEYS", "A" * 43)
+    results = {
+        "value": encrypt_result("private", an_id(1)),
+        "arguments": hand_back(an_id(1), "v1 v1", encrypt_to_members(b'"private"')),
+        "celery": hand_back(an_id(1), CELERY_ENCRYPTED, {}),
+    }
     error = raised(KeyError("private"))
-    failure = describe_failure(make_event(result(), task_id=an_id(1)), error)
+    failure = describe_failure(make_event(results[kind], task_id=an_id(1)), error)
     assert (failure.message, failure.traceback) == ("encrypted", stack_text(error))

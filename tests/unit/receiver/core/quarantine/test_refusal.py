@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from orbit.protocol.errors import InvalidValue
-from receiver.app.exactly_once import hand_back
 from receiver.core.handler.hand_backs import CELERY
 from receiver.core.inbox.outcome import HandlerFailed, Outcome
 from receiver.core.quarantine.refusal import (
@@ -37,11 +36,14 @@ def test_members_differ_by_their_text() -> None:
 
 
 def failure(error: Exception, versions: str = CELERY) -> RefusedEvent:
+    from receiver.app.exactly_once import hand_back
+
     event = make_event(hand_back(an_id(1), versions, {}), task_id=an_id(1))
     failed = HandlerFailed(event.event_id, "Error", "shop.py:7", None, "a text: of ours", error)
     return RefusedEvent.from_error("d", event, Outcome.HANDLER_FAILED, failed)
 
 
+@pytest.mark.with_features
 def test_only_the_message_of_a_celery_body_is_kept_and_it_stays_out_of_the_detail() -> None:
     refused = failure(ValueError("secret\nsecond line"))
     assert split_detail(refused.stored_detail)[:2] == ("Error at shop.py:7: a text: of ours", "secret\nsecond line")
@@ -55,6 +57,7 @@ class Unprintable(Exception):
 
 
 @pytest.mark.parametrize("error", [ValueError("\udc80" * 1000), ValueError(), Unprintable()])
+@pytest.mark.with_features
 def test_any_message_fits_the_column(error: Exception) -> None:
     assert len(failure(error).stored_detail.encode().decode()) <= MAX_DETAIL
 
