@@ -20,8 +20,8 @@ def paths(text: str) -> set[str]:
 
 
 def modules(text: str) -> set[str]:
-    """Names such as `orbit.sdk.runner` in backticks."""
-    return set(re.findall(r"`((?:orbit|receiver|toxiproxy)(?:\.\w+)+)", text))
+    """Names such as `orbit.sdk.runner` in backticks. One that ends in `.*` stands for loggers."""
+    return set(re.findall(r"`((?:orbit|receiver|toxiproxy)(?:\.\w+)++)(?!\.\*)", text))
 
 
 def has_module(name: str) -> bool:
