@@ -98,6 +98,7 @@ async def backup(receiver, instance):
 
 
 @pytest.mark.oceanbase
+@pytest.mark.medium  # it needs MySQL's client programs
 async def test_a_restore_leaves_none_of_the_rows(receiver, instance):
     text = await backup(receiver, instance)
     async with instance.in_handler(1) as storing:  # the rest of the dump would wait for the inbox

@@ -177,8 +177,10 @@ async def test_a_worker_whose_credential_was_revoked_gets_nothing_more(shop: Wor
     await shop.submit()
     hand = await shop.hire(capacity=1)
     attempt = await hand.run()
+    # On seekdb, a statement with a cached plan reads a clock that is up to 10 ms behind.
     await shop.sql(
-        "UPDATE credentials SET revoked_at = UTC_TIMESTAMP(6) WHERE credential_id = :id", id=shop.caller.credential_id
+        "UPDATE credentials SET revoked_at = UTC_TIMESTAMP(6) - INTERVAL 1 SECOND WHERE credential_id = :id",
+        id=shop.caller.credential_id,
     )
 
     # What it holds it may still report.
