@@ -36,6 +36,7 @@ pytest_plugins = (
     "tests.support.processes.leftovers",
     "tests.support.processes.sandbox_runs",  # runs
     "tests.support.receiver.fixtures.database",  # receiver
+    "tests.support.remembered",  # remembered
     "tests.support.wire.reserved_names",
 )
 

@@ -37,13 +37,19 @@ def release(request, tree_of):
 
 
 @pytest.fixture(scope="session")
-def observe(mysql):
+def observe(mysql, remembered):
     """Returns what a program reports when it runs with a version's code in empty databases. Each runs only once."""
 
-    @functools.cache
-    def observe(tree, program, *arguments):
+    def run(tree, program, *arguments):
         environ = {name: new_database(mysql).render() for name in ("ORBIT_MYSQL_DSN", "ORBIT_RECEIVER_DSN")}
         environ["SHOP_DSN"] = database_for_embedded(mysql).render()
         return json.loads(tree.run(environ, PROGRAMS / program, *arguments))
+
+    @functools.cache
+    def observe(tree, *command):
+        if tree.root.name not in RELEASES:
+            return run(tree, *command)
+        key = remembered.key(PROGRAMS, tree.root.name, command)
+        return remembered.get(key) or remembered.add(key, run(tree, *command))
 
     return observe

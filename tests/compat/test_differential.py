@@ -9,7 +9,7 @@ import pytest
 
 from orbit.sandbox import mysql_server
 from tests.compat.releases import TODAY, since
-from tests.support.differential.comparison import compare, compare_variables, report
+from tests.support.differential.comparison import DRIVER, SEED, Outcomes, compare, compare_variables, report
 from tests.support.differential.projects import PROJECTS
 
 pytestmark = pytest.mark.long
@@ -36,9 +36,17 @@ CHANGED_BY_NEXT_RELEASE = {
 
 
 @pytest.fixture(scope="module")
-def outcomes_of():
+def outcomes_of(remembered):
+    @functools.cache
+    def outcomes_of(tree, project):
+        if tree is TODAY:
+            return compare(server, project)
+        key = remembered.key(TODAY.root / "tests/support/differential", tree.root.name, project, DRIVER, SEED)
+        outcomes = remembered.get(key) or remembered.add(key, compare(server, project, source=tree.root))
+        return {name: Outcomes(*pair) for name, pair in outcomes.items()}
+
     with mysql_server(own=True) as server:
-        yield functools.cache(lambda tree, project: compare(server, project, source=tree.root))
+        yield outcomes_of
 
 
 def can_run(name, project):

@@ -9,6 +9,7 @@ import subprocess
 import sys
 from contextlib import contextmanager
 from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -61,22 +62,28 @@ class Systems:
     once      the tasks have `exactly_once`
     """
 
-    def __init__(self, folder, mysql, redis, orbit, chosen):
+    def __init__(self, folder, mysql, redis, orbit, chosen, remembered):
         self._folder, self._mysql, self._chosen = folder, mysql, chosen
         self._node, self._platform_dsn = orbit
         self._redis_urls = (f"{redis}/{number}" for number in itertools.count())
-        self._runs = {}
+        self._runs, self._remembered = {}, remembered
 
     async def observed(self, system):
         """Return the observations by scenario."""
         if system not in self._runs:
-            self._runs[system] = asyncio.create_task(self._run_both_applications(system))
+            self._runs[system] = asyncio.create_task(self._recall_or_run(system))
         return await self._runs[system]
 
     def log_lines(self, system):
         """Return the lines of all logs of a system that has run."""
         logs = self._folder.glob(f"{system}-*/*.log")
         return [line for log in logs for line in log.read_text(errors="replace").splitlines()]
+
+    async def _recall_or_run(self, system):
+        if system != "redis":
+            return await self._run_both_applications(system)
+        key = self._remembered.key(Path(__file__).parent, sorted(self._chosen[system] or ()))
+        return self._remembered.get(key) or self._remembered.add(key, await self._run_both_applications(system))
 
     async def _run_both_applications(self, system):
         async with asyncio.TaskGroup() as group:

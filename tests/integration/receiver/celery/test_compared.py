@@ -264,8 +264,8 @@ def separate_orbit(request, chosen):
 
 
 @pytest.fixture(scope="module")
-def systems(tmp_path_factory, redis, mysql, separate_orbit, chosen):
-    return Systems(tmp_path_factory.mktemp("compared"), mysql, redis, separate_orbit, chosen)
+def systems(tmp_path_factory, redis, mysql, separate_orbit, chosen, remembered):
+    return Systems(tmp_path_factory.mktemp("compared"), mysql, redis, separate_orbit, chosen, remembered)
 
 
 def steady(name, observation):
