@@ -25,8 +25,7 @@ if TYPE_CHECKING:
     from orbit.mysql.statement import Statement
     from orbit.mysql.transaction import Transaction
     from orbit.server.platform import Platform
-    from orbit.server.records.ledger import INSERT_ACKED
-from orbit.server.services.caller import Caller
+    from orbit.server.services.caller import Caller
 
 PAGE: Final = 1000
 ENTRIES_MAX: Final = 10_000
