@@ -193,10 +193,10 @@ async def test_screenshot_of_an_incident_that_is_repaired(shop, chromium):
         await browser.follow(page.get_by_role("link", name=re.compile("Retry .* with KeyError")))
         await sql("INSERT INTO rates VALUES ('USD', 2)")
         await page.get_by_role("button", name="Retry").click()
-        await page.get_by_role("heading", name="300 results cannot be stored").wait_for()
-        assert await sql("SELECT COUNT(*) AS n, COUNT(DISTINCT order_key) AS different FROM payments") == [
-            {"n": 1850, "different": 1850}
-        ]
+        await page.get_by_role("heading", name=re.compile("^300 results cannot be stored")).wait_for()
+        # The receiver makes the others due once one is stored. They then count as waiting, and no longer as failed.
+        count = "SELECT COUNT(*) AS n, COUNT(DISTINCT order_key) AS different FROM payments"
+        await eventually(lambda: sql(count), lambda rows: rows == [{"n": 1850, "different": 1850}])
 
         receiver.send(signal.SIGKILL)
         await shop.results("order-EUR-late")
