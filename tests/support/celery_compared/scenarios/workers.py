@@ -8,10 +8,11 @@ import signal
 import time
 
 from tests.support.celery_compared import hooks, tasks
+from tests.support.celery_compared.broker import ON_OUTBOX
 from tests.support.celery_compared.catalogue import scenario, scenario_with_rough
 from tests.support.celery_compared.listeners import OF_WORKERS
 from tests.support.celery_compared.notes import FOLDER, PATIENCE_S, noted, notes
-from tests.support.celery_compared.observe import outcome, ran
+from tests.support.celery_compared.observe import outcome, ran, ready
 from tests.support.celery_compared.workers import log_of, ready_or_refused, worker
 from tests.support.processes.waiting import is_alive, wait_until_gone
 
@@ -90,7 +91,9 @@ def pool_of_threads():
 @scenario
 def refused_content_and_limits_in_the_settings():
     with worker("strict", "strict", worker_concurrency=1, accept_content=["json"], task_soft_time_limit=2):
-        tasks.add.apply_async((1, 1), queue="strict", serializer="pickle")
+        refused = tasks.add.apply_async((1, 1), queue="strict", serializer="pickle")
+        if ON_OUTBOX:  # the next task could overtake it. With Redis, it never ends
+            ready(refused)
         return {"limited": outcome(tasks.sleeps.apply_async(queue="strict"))}
 
 
