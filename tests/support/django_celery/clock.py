@@ -38,6 +38,8 @@ def _now(tz=None, now=api.FakeDatetime.now):
 
 # freezegun forgets in which of the two hours a time is when the clocks go back.
 api.datetime_to_fakedatetime, api.FakeDatetime.now = _with_fold, staticmethod(_now)
+# A night opens hundreds of connections. For each, PyMySQL would read all system certificates, although it checks none.
+os.environ["SSL_CERT_FILE"] = os.devnull
 
 
 def times_of(name, start, *, in_turns):
