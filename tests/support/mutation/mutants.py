@@ -8,6 +8,7 @@ import ast
 from dataclasses import dataclass
 from pathlib import Path
 
+CORE = "receiver/core"
 PACKAGES = ("inbox", "handler", "consume")
 
 
@@ -22,7 +23,7 @@ class Mutant:
 
     @property
     def package(self):
-        return self.path.parts[1]
+        return self.path.relative_to(CORE).parts[0]
 
     def __str__(self):
         return f"{self.path}:{self.line}: {self.change}"
@@ -32,7 +33,7 @@ def instrument_packages(root):
     """Rewrite the packages under `root`, and return their mutants."""
     mutants = []
     for package in PACKAGES:
-        for path in sorted((root / "receiver/core" / package).rglob("*.py")):
+        for path in sorted((root / CORE / package).rglob("*.py")):
             source, found = instrument(path.read_text(), path.relative_to(root), first_number=len(mutants))
             path.write_text(source)
             mutants += found
