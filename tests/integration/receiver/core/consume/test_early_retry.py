@@ -189,7 +189,9 @@ async def test_a_take_over_that_fails_is_not_repeated(shop):
 async def test_a_requested_retry_stores_and_acknowledges_the_result(shop):
     async with shop.failing() as (delivery_id,):
         await shop.press(retry_results, delivery_id)
-        assert (await one_round(REQUESTS_S))["requested retry stored"]["delivery_id"] == delivery_id
+        logged = await one_round(REQUESTS_S)
+        assert logged["requested retry stored"]["delivery_id"] == delivery_id
+        assert logged["event applied"]["outcome"] == "applied"
         await shop.until_acknowledged()
     assert await shop.orders() == [1]
     await shop.sql("UPDATE receiver_quarantine SET last_seen_at = UTC_TIMESTAMP()")  # ends a lease on the request

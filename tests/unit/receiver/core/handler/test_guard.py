@@ -56,6 +56,15 @@ def test_a_savepoint_undoes_only_writes_from_inside_it():
     assert savepoint.rollbacks == 1
 
 
+def test_a_released_savepoint_is_gone():
+    guard = StatementGuard("")
+    savepoint = guard.check("SAVEPOINT a")
+    guard.check("RELEASE SAVEPOINT a")
+    with pytest.raises(NotAllowed, match="was not set"):
+        guard.check("ROLLBACK TO a")
+    assert savepoint.rollbacks == 0
+
+
 def test_variables_and_locks_are_reset():
     guard = StatementGuard("")
     guard.check("SELECT @b := GET_LOCK('a@b', 0), @`a a`, @@time_zone")
