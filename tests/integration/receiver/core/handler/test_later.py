@@ -26,7 +26,7 @@ from tests.support.database.router import router
 from tests.support.differential.values import BAD_UPDATES, FAILING_UPDATE, GOOD_UPDATES, at_each_position
 from tests.support.receiver.fixtures.database import NAME, PATIENT
 from tests.support.receiver.fixtures.notes_table import BUDGET_S, Note, add, apply, apply_together, event_of, notes
-from tests.support.timeouts import time_out
+from tests.support.timeouts import time_out, turns
 from tests.support.wire.events import QUEUE
 from toxiproxy import MySQLProxy
 
@@ -407,6 +407,7 @@ async def test_the_time_limit_names_the_waiting_statement(receiver, locker, kind
     lane = receiver.lane(receiver.dsns.admin, times=PATIENT)
     failing = asyncio.create_task(Batch(lane, kind(handler)).failure())
     await receiver.until_waiting(1)
+    await turns()  # the first statement's answer has arrived by now, but may not have been read
     await time_out(700)
     failure = await failing
     assert (failure.exception, failure.line) == ("TimeoutError", line_with("execute_later", touch_own_row))
